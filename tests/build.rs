@@ -1,11 +1,11 @@
 //! Generates clients for the failpoint service and for the services of `kindred edge`.
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let spoken = [
+    let protos = [
         ("../proto", &["kindred/testing/v1/points.proto"][..]),
         ("../crates/kindred/proto", &["ext_authz.proto", "check.proto"][..]),
     ];
-    for (root, files) in spoken {
+    for (root, files) in protos {
         files.iter().for_each(|file| println!("cargo:rerun-if-changed={root}/{file}"));
         let files = protox::compile(files, [root])?;
         tonic_prost_build::configure().build_server(false).btree_map(".").bytes(".").compile_fds(files)?;

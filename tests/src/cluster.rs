@@ -49,8 +49,7 @@ impl Default for Options {
     }
 }
 
-/// A running cluster. Dropping it kills its processes and removes its files. If the test is panicking, it also prints
-/// the tail of each node's log.
+/// A running cluster. Dropping it kills its processes, removes its files and, on a panic, prints the logs' tails.
 pub struct Cluster {
     /// In region order.
     pub nodes: Vec<Node>,
@@ -82,8 +81,7 @@ impl DerefMut for Node {
 }
 
 impl Cluster {
-    /// Starts three nodes and waits until each serves and leads its region's shard, so no leadership transfer is
-    /// pending.
+    /// Starts three nodes and waits until each leads its region's shard, so no leadership transfer is pending.
     pub async fn start(options: Options) -> anyhow::Result<Self> {
         let permit = CLUSTER_PERMITS.acquire().await?;
         let root = tempfile::Builder::new().prefix("kindred-test-").tempdir()?;
@@ -147,7 +145,6 @@ impl Cluster {
         Ok(Node { process, net: self.net.clone() })
     }
 
-    /// Waits until every started node is serving.
     pub async fn wait_serving(&mut self) -> anyhow::Result<()> {
         for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
             eventually(&format!("{} to serve", node.name), WAIT_TIMEOUT, async || node.check_health().await).await?;
@@ -155,7 +152,6 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all three nodes are serving and each leads its region's shard.
     async fn wait_stable(&mut self) -> anyhow::Result<()> {
         self.wait_serving().await?;
         for node in 0..REGIONS.len() {
@@ -169,7 +165,6 @@ impl Cluster {
         Ok(self.connect(nodes)?.with_retry_policy(RETRY_POLICY))
     }
 
-    /// Returns a client that makes a single attempt, on this node.
     pub fn single_attempt_client(&self, node: usize) -> anyhow::Result<Client> {
         let policy = RetryPolicy { attempts: 1, attempt: Duration::from_secs(30), ..RETRY_POLICY };
         Ok(self.connect(&[node])?.with_retry_policy(policy))
@@ -180,7 +175,6 @@ impl Cluster {
         Ok(Client::connect(self.net.clone(), &gateways)?)
     }
 
-    /// Returns the initial shard map.
     pub fn shard_map(&self) -> ShardMap {
         ShardMap::initial(&REGIONS.map(String::from), 1)
     }
@@ -226,7 +220,6 @@ impl Cluster {
         .await
     }
 
-    /// Uses `net` for all later connections.
     pub fn set_net(&mut self, net: &Arc<dyn Net>) {
         self.net = net.clone();
         for node in &mut self.nodes {
@@ -234,12 +227,10 @@ impl Cluster {
         }
     }
 
-    /// Returns the certificate directory.
     pub fn tls_dir(&self) -> PathBuf {
         self.root.path().join("tls")
     }
 
-    /// Returns a traced node's system calls so far.
     pub fn trace(&self, node: usize) -> anyhow::Result<Vec<trace::Call>> {
         trace::read(&self.nodes[node].dir)
     }
@@ -261,7 +252,6 @@ impl Drop for Cluster {
 }
 
 impl Node {
-    /// Waits for the process to exit by itself.
     pub async fn wait_exit(&mut self, timeout: Duration) -> anyhow::Result<ExitStatus> {
         eventually(&format!("{} to exit", self.name), timeout, async || {
             self.try_wait().map_err(|error| error.to_string())?.ok_or_else(|| "it is still running".to_owned())
@@ -269,18 +259,15 @@ impl Node {
         .await
     }
 
-    /// Deletes the node's data directory.
     pub fn wipe(&mut self) -> anyhow::Result<()> {
         anyhow::ensure!(!self.is_running(), "{} is still running", self.name);
         std::fs::remove_dir_all(self.dir.join("data")).with_context(|| format!("wipe {}", self.name))
     }
 
-    /// Returns the leader and progress of each replica on this node.
     pub async fn status(&self) -> Result<Replicas, String> {
         failpoints::status(self.net.clone(), &self.gateway).await
     }
 
-    /// Succeeds if the node reports `SERVING`.
     pub async fn check_health(&mut self) -> Result<(), String> {
         if !self.is_running() {
             return Err(format!("the process has exited\n{}", self.log_tail(20)));
@@ -303,7 +290,6 @@ pub fn make_certificates(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Creates the key file and certificates through the CLI.
 fn make_secrets(root: &Path) -> anyhow::Result<()> {
     let mut command = crate::kindred()?;
     let output =
@@ -319,7 +305,6 @@ fn gateway_net(root: &Path, options: Options) -> anyhow::Result<Arc<dyn Net>> {
     Ok(Arc::new(Tls::new(Arc::new(Tcp), files(&root.join("tls"), "gateway"))?))
 }
 
-/// A node's identity and configured peers.
 struct NodeSpec<'a> {
     name: &'a str,
     dir_name: &'a str,
@@ -328,7 +313,6 @@ struct NodeSpec<'a> {
     peers: &'a [(&'a str, String)],
 }
 
-/// Renders a node's configuration. The ports are for gateway, operations and web.
 fn config_toml(root: &Path, spec: &NodeSpec<'_>, node_ports: &[u16], options: Options) -> String {
     let NodeSpec { name, dir_name, region, peer, peers: peer_addresses } = spec;
     let peer_addresses = peer_addresses.iter().map(|(name, address)| format!("{name} = {address:?}\n"));

@@ -16,7 +16,6 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Status of a node's replicas, by shard id.
 pub type Replicas = BTreeMap<u32, pb::ShardStatus>;
 
-/// Fetches replica status from the node at this gateway address.
 pub async fn status(net: Arc<dyn Net>, gateway: &str) -> Result<Replicas, String> {
     // Use a new connection: an earlier one may point to a killed process.
     let channel = channel(net, gateway).map_err(|error| error.to_string())?;

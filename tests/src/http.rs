@@ -6,7 +6,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Returns the status code and body of a GET.
 pub async fn get(address: &str, path: &str) -> Result<(u16, String), String> {
     let (head, body) = send_request(address, &format!("GET {path}"), "").await?;
     let code = head.split(' ').nth(1).and_then(|code| code.parse().ok()).ok_or("missing status code")?;

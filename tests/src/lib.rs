@@ -9,8 +9,6 @@
 //!
 //! Nothing here sleeps for a fixed time: [`eventually`] polls until a condition holds. Nodes never outlive their
 //! `Cluster` or the test process.
-//!
-//! Start with [`cluster`].
 
 pub mod cluster;
 pub mod failpoints;
@@ -31,15 +29,13 @@ pub use users::{TestUsers, ValidationResult};
 /// Default timeout for [`eventually`], long enough for a busy two-core machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// Lets a timing-sensitive test run alone by taking the write lock. `run_test` holds the read lock, so it must not be
-/// nested.
+/// A timing-sensitive test takes the write lock to run alone. `run_test` holds the read lock, so do not nest it.
 pub static MACHINE_LOCK: RwLock<()> = RwLock::const_new(());
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 const TEST_TIMEOUT: Duration = Duration::from_secs(150);
 
-/// Runs a test body and panics if it times out.
 pub async fn run_test<T>(body: impl Future<Output = T>) -> T {
     run_long_test(1, body).await
 }

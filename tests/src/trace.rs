@@ -12,13 +12,11 @@ use kindred_core::id::ShardId;
 /// Prefix of the trace files in a node's directory, one file per thread.
 const PREFIX: &str = "strace";
 
-/// One completed system call.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Call {
     pub name: String,
     /// Path of the file descriptor in the first argument.
     pub path: String,
-    /// The data written.
     pub bytes: Vec<u8>,
     pub succeeded: bool,
     /// Start time, in microseconds since the Unix epoch.
@@ -27,14 +25,11 @@ pub struct Call {
     pub ended_us: u64,
 }
 
-/// When a log entry was written and synced on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SyncTimes {
-    /// When the write returned.
     pub written_us: u64,
     /// When a later sync of the same file started.
     pub sync_began_us: u64,
-    /// When that sync returned.
     pub synced_us: u64,
 }
 
@@ -70,7 +65,6 @@ pub(crate) fn under_strace(command: &Command, dir: &Path) -> Command {
     traced
 }
 
-/// Every completed call in the trace files under `dir`.
 pub(crate) fn read(dir: &Path) -> anyhow::Result<Vec<Call>> {
     let mut calls = Vec::new();
     for entry in std::fs::read_dir(dir)? {

@@ -15,14 +15,12 @@ use crate::{WAIT_TIMEOUT, eventually};
 
 pub use kindred_wire::pb::session::v1::Level;
 
-/// Creates the devices of one cluster. Keys and request ids derive from a counter: they must be unique, but need not be
-/// secret.
+/// Creates the devices of one cluster. Keys and request ids derive from a counter: unique, but not secret.
 pub struct TestUsers {
     cluster: ClusterId,
     counter: AtomicU64,
 }
 
-/// An open ticket, as its companion displays it.
 pub struct PendingTicket {
     pub device: Device,
     pub qr: Qr,
@@ -34,7 +32,6 @@ pub struct LinkResult {
     pub companion: LinkedDevice,
 }
 
-/// The result of validating a session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValidationResult {
     Valid,
@@ -46,7 +43,6 @@ pub enum ValidationResult {
 }
 
 impl TestUsers {
-    /// Fetches the cluster id.
     pub async fn new(client: &Client) -> anyhow::Result<Self> {
         let (cluster, _) = client.cluster().await.context("get cluster info")?;
         Ok(Self { cluster, counter: AtomicU64::new(0) })
@@ -82,7 +78,6 @@ impl TestUsers {
         Ok(member)
     }
 
-    /// Opens a ticket for a new companion, in the region of the node that responds.
     pub async fn open(&self, client: &Client) -> Result<PendingTicket, Error> {
         let device = self.new_device();
         let requester = Requester { device: device_info("web"), location: "test".into() };
@@ -108,7 +103,6 @@ impl TestUsers {
 }
 
 impl PendingTicket {
-    /// Builds the approval that the primary sends after scanning.
     pub fn approve(&self) -> anyhow::Result<Approve> {
         let ticket = self.qr.ticket().context("the QR reference has no ticket id")?;
         let envelope = b"opaque to the cluster".to_vec();

@@ -17,8 +17,7 @@
 //! A write without a reply is *unknown*, never absent: it may take effect at any time after its call, or never. The
 //! crate reads no clock; the recorder takes one as an argument.
 //!
-//! Start with [`history`], then [`timeline`], [`checkers`] and [`report`]. [`mod@log`], [`raft`] and [`mod@search`] are
-//! separate checks.
+//! Start with [`history`], then [`timeline`] and [`checkers`]. [`mod@log`], [`raft`] and [`mod@search`] stand alone.
 
 pub mod checkers;
 pub mod history;
@@ -29,20 +28,21 @@ pub mod search;
 #[cfg(test)]
 mod tests;
 pub mod timeline;
+mod violation;
 
 pub use history::note::{Note, RecoveredAccount, StoredTicket, TicketState};
 pub use history::operation::{Level, Operation};
 pub use history::reader::{read, read_file};
 pub use history::recorder::{PendingCall, Recorder};
 pub use history::{Answer, Body, Event, Outcome, Refusal, SetMember, Tombstone, Verdict, WatchEvent};
-pub use report::{Report, Violation, check_history, check_history_file};
+pub use report::{Report, check_history, check_history_file};
+pub use violation::Violation;
 
 /// A history that cannot be read, written or indexed. Broken invariants are [`Violation`]s instead.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("cannot access history {path}: {source}")]
     Io { path: String, source: std::io::Error },
-    /// A line is not a valid event.
     #[error("invalid event on history line {line}: {source}")]
     Line {
         /// One-based.

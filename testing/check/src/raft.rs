@@ -6,7 +6,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::report::Violation;
+use crate::Violation;
 
 /// A log is malformed or conflicts with another.
 pub const NAME: &str = "logs_differ";
@@ -38,9 +38,8 @@ pub struct ReplicaLog {
     pub committed: u64,
 }
 
-/// Checks the logs of one shard, captured at the same instant. `voters` lists the ids of all voting replicas; one
-/// without a log here counts as empty. `None` skips the quorum check, for example while a destroyed disk is being
-/// rebuilt.
+/// Checks the logs of one shard, captured at the same instant. `voters` lists all voting replicas; one without a log
+/// counts as empty. `None` skips the quorum check, as while a destroyed disk is being rebuilt.
 pub fn check(shard: u32, voters: Option<&[u64]>, logs: &[ReplicaLog]) -> Vec<Violation> {
     let mut found = Vec::new();
     let subject = format!("shard {shard}");
@@ -202,11 +201,7 @@ mod tests {
         assert_eq!(findings(&logs), [QUORUM]);
         assert_eq!(check(200, None, &logs), [], "a disk was destroyed");
         assert_eq!(findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 1], 1)]), Vec::<String>::new());
-        assert_eq!(
-            findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]),
-            [QUORUM],
-            "a different entry at that index"
-        );
+        assert_eq!(findings(&[log("n1", &[1, 1], 2), log("n2", &[1, 2], 1)]), [QUORUM], "another entry");
     }
 
     #[test]

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Error;
 use crate::checkers::ALL;
 use crate::checkers::cluster::{elections, liveness};
 use crate::checkers::gateway::{failstatic, revocation_feed, revocation_finality, revocation_latency};
@@ -14,6 +13,7 @@ use crate::checkers::session_set::{duplicates, durability, siblings, tombstones,
 use crate::history::reader::read_file;
 use crate::history::{Event, Note, Operation, Verdict};
 use crate::timeline::{Op, Position, Timeline};
+use crate::{Error, Violation};
 
 /// The result of checking a history. Violation counters count distinct subjects, not occurrences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,28 +50,6 @@ pub struct Report {
     pub violations: Vec<Violation>,
 }
 
-/// Evidence that an invariant is broken.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Violation {
-    /// The counter under which it is reported.
-    pub checker: String,
-    /// A session, an account or `account@version`.
-    pub subject: String,
-    pub text: String,
-    /// Ids of the conflicting events.
-    pub events: Vec<u64>,
-    /// When it became visible, on the recorder's or the simulation's clock.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub at_us: Option<u64>,
-}
-
-impl Violation {
-    pub fn new(checker: &str, subject: &str, text: String, events: impl IntoIterator<Item = u64>) -> Self {
-        let events = BTreeSet::from_iter(events).into_iter().collect();
-        Self { checker: checker.to_owned(), subject: subject.to_owned(), text, events, at_us: None }
-    }
-}
-
 impl Report {
     pub fn is_clean(&self) -> bool {
         self.violations.is_empty()
@@ -100,7 +78,7 @@ pub fn check_history(events: &[Event]) -> Report {
     }
     let mut report = Report {
         violations,
-        not_judged: not_judged(&timeline),
+        not_judged: inapplicable_checkers(&timeline),
         failover_ms: failover_ms(&timeline),
         ..Report::default()
     };
@@ -113,9 +91,9 @@ pub fn check_history(events: &[Event]) -> Report {
             _ => report.unknown += 1,
         }
         if let Operation::Approve { ticket, .. } = op.op {
-            attempted.insert(ticket);
+            attempted.insert(ticket.as_str());
         }
-        if let Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. } = op.op
+        if let Some(ticket) = op.op.link_ticket()
             && op.answer().is_some_and(|answer| answer.session.is_some())
         {
             completed.insert(ticket);
@@ -133,15 +111,14 @@ pub fn check_history(events: &[Event]) -> Report {
     report
 }
 
-/// [`check_history`] for a JSON-lines file. Fails if the file cannot be read or parsed.
 pub fn check_history_file(path: &Path) -> Result<Report, Error> {
     Ok(check_history(&read_file(path)?))
 }
 
-fn not_judged(timeline: &Timeline<'_>) -> Vec<String> {
+fn inapplicable_checkers(timeline: &Timeline<'_>) -> Vec<String> {
     let has = |is_match: fn(&Note) -> bool| timeline.notes.iter().any(|(_, _, note)| is_match(note));
-    let did = |is_match: fn(&Operation) -> bool| timeline.operations.iter().any(|op| is_match(op.op));
-    let is_checked = did(|op| matches!(op, Operation::Check { .. }));
+    let has_op = |is_match: fn(&Operation) -> bool| timeline.operations.iter().any(|op| is_match(op.op));
+    let is_checked = has_op(|op| matches!(op, Operation::Check { .. }));
     let applicable = [
         (ticket_states::NAME, has(|note| matches!(note, Note::Tickets { .. }))),
         (elections::NAME, has(|note| matches!(note, Note::Leader { .. }))),
@@ -149,7 +126,7 @@ fn not_judged(timeline: &Timeline<'_>) -> Vec<String> {
         (failstatic::NAME, is_checked),
         (revocation_latency::NAME, is_checked),
         (revocation_finality::NAME, is_checked),
-        (revocation_feed::NAME, did(|op| matches!(op, Operation::Revocations))),
+        (revocation_feed::NAME, has_op(|op| matches!(op, Operation::Revocations))),
     ];
     applicable.into_iter().filter(|(_, is_applicable)| !is_applicable).map(|(name, _)| name.to_owned()).collect()
 }
@@ -191,21 +168,16 @@ fn failover_ms(timeline: &Timeline<'_>) -> Option<u64> {
         _ => None,
     });
     let gaps = kills.map(|(at_us, position)| {
-        let healed = timeline.operations.iter().filter(|op| is_acknowledged_mutation(op.op) && op.answer().is_some());
-        let healed = healed.filter(|op| op.done.is_some_and(|done| position < done)).map(|op| op.done_us).min()?;
+        // Includes `watch_linked`, which acknowledges the link that it reports.
+        let mutations = timeline.operations.iter().filter(|op| !op.op.is_read() && op.answer().is_some());
+        let healed = mutations.filter(|op| op.done.is_some_and(|done| position < done)).map(|op| op.done_us).min()?;
         Some(healed.saturating_sub(at_us) / 1000)
     });
     gaps.collect::<Option<Vec<_>>>()?.into_iter().max()
 }
 
-/// Includes `watch_linked`, which acknowledges the link that it reports.
-fn is_acknowledged_mutation(op: &Operation) -> bool {
-    !op.is_read()
-}
-
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::history::{Answer, Body, Outcome};
     use crate::tests::history_builder::HistoryBuilder;
@@ -258,15 +230,10 @@ mod tests {
         for number in 4..1000 {
             let (session, ticket) = (format!("s{number}"), format!("t{number}"));
             let present = ["s1", "s2", "s3", session.as_str()];
-            let approve = HistoryBuilder::approve(&ticket, &ticket);
-            history.ok(
-                "phone",
-                approve,
-                Answer { seq: Some(number), ..HistoryBuilder::linked(&session, version + 1, &present) },
-            );
+            let linked = Answer { seq: Some(number), ..HistoryBuilder::linked(&session, version + 1, &present) };
+            history.ok("phone", HistoryBuilder::approve(&ticket, &ticket), linked);
             history.list(version + 1, &present);
-            let ended = HistoryBuilder::ended(&[(&session, &ticket, version + 2)]);
-            history.ok("phone", HistoryBuilder::unlink(&session, &ticket), ended);
+            history.end(&session, &ticket, version + 2);
             version += 2;
         }
         let report = check_history(&history.events);
@@ -276,7 +243,7 @@ mod tests {
     #[test]
     fn power_loss_requires_confirming_every_session() {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.end("s2", "r2", 4);
         assert_eq!(check_history(&history.events).durable_after_power_loss, None);
         history.validate("s3", Verdict::Valid, 4, None);
         let kill = Note::Kill { node: "n1".into(), shard: None, point: "power_loss".into(), log_index: None };
@@ -285,11 +252,7 @@ mod tests {
         history.validate("s1", Verdict::Valid, 4, None);
         history.validate("s2", Verdict::SignedOut, 4, Some("r2"));
         history.validate("s3", Verdict::Undetermined, 4, None);
-        assert_eq!(
-            check_history(&history.events).durable_after_power_loss,
-            Some(false),
-            "s3 was not confirmed after the power loss"
-        );
+        assert_eq!(check_history(&history.events).durable_after_power_loss, Some(false), "s3 is unconfirmed");
         history.validate("s3", Verdict::Valid, 4, None);
         assert_eq!(check_history(&history.events).durable_after_power_loss, Some(true));
     }
@@ -301,11 +264,7 @@ mod tests {
         let at_us = history.events.last().unwrap().at_us;
         history.events.push(Event { id: 900, client: "demo".into(), at_us, body: Body::Note(kill) });
         assert_eq!(check_history(&history.events).failover_ms, None, "no mutation followed the kill");
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.link_s4("k4");
         history.events.last_mut().unwrap().at_us = at_us + 700_000;
         assert_eq!(check_history(&history.events).failover_ms, Some(700));
     }

@@ -17,12 +17,10 @@ pub struct RecordingClient<'a> {
     pub recorder: &'a Recorder,
     /// Retries that this client makes internally are recorded as one operation.
     pub client: &'a Client,
-    /// The caller's name in the history.
     pub actor: &'a str,
 }
 
 impl RecordingClient<'_> {
-    /// Records `op`, awaits `call` and records the outcome.
     pub async fn attempt<T>(
         self,
         op: Operation,
@@ -82,7 +80,6 @@ impl RecordingClient<'_> {
         self.attempt(op, call, record::unlinked_others).await
     }
 
-    /// Reads the session set linearizably.
     pub async fn list(self, account_id: &AccountId) -> Result<session::ListSessionsReply, Error> {
         let op = Operation::List { account: account_id.to_string(), level: Level::Linearizable };
         self.attempt(op, self.client.sessions(account_id, ""), record::listed).await
@@ -104,7 +101,6 @@ impl RecordingClient<'_> {
         self.attempt(op, self.client.validate(request), record::validated).await
     }
 
-    /// Validates one session through `ValidateStream`.
     pub async fn validate_streamed(
         self,
         (account_id, target): (&AccountId, SessionId),
@@ -126,7 +122,6 @@ impl RecordingClient<'_> {
         self.attempt(op, reply, record::validated).await
     }
 
-    /// Calls `WhySignedOut`.
     pub async fn why_signed_out(
         self,
         account_id: &AccountId,

@@ -19,7 +19,6 @@ pub struct RecordingGateway {
 }
 
 impl RecordingGateway {
-    /// Checks a token of this session and records the verdict.
     pub fn check(&self, recorder: &Recorder, (account_id, target): (&AccountId, SessionId), token: &Token) -> Verdict {
         let (account, session) = (account_id.to_string(), target.to_string());
         let op = Operation::Check { account, session, token: token.name().to_owned() };

@@ -48,7 +48,6 @@ pub fn refusal(error: &Error) -> Option<Refusal> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use kindred_wire::reason::Reason;
     use kindred_wire::status::Failure;
 

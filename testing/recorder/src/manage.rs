@@ -18,18 +18,11 @@ impl RecordingClient<'_> {
         (info, keep_companions): (&DeviceInfo, bool),
         request: RequestId,
     ) -> Result<(LinkedDevice, account::ReplacePrimaryReply), Error> {
-        let op = Operation::ReplacePrimary {
-            account: signer.account.to_string(),
-            device_key: device.key().to_string(),
-            keep_companions,
-            request: request.to_string(),
-            ends: None,
-        };
+        let op = replacement(&signer.account, device, keep_companions, request);
         let call = self.client.replace_primary(signer, device, info, keep_companions, request);
         self.attempt(op, call, |(_, reply)| record::primary_replaced(reply)).await
     }
 
-    /// Replaces the primary with `device`, as an operator.
     pub async fn replace_primary_as_operator(
         self,
         account_id: &AccountId,
@@ -37,19 +30,12 @@ impl RecordingClient<'_> {
         (info, keep_companions): (&DeviceInfo, bool),
         request: RequestId,
     ) -> Result<(LinkedDevice, account::ReplacePrimaryReply), Error> {
-        let op = Operation::ReplacePrimary {
-            account: account_id.to_string(),
-            device_key: device.key().to_string(),
-            keep_companions,
-            request: request.to_string(),
-            ends: None,
-        };
+        let op = replacement(account_id, device, keep_companions, request);
         let operator = Operator { client: self.client, account: account_id, request };
         let call = operator.replace_primary(device, info, keep_companions);
         self.attempt(op, call, |(_, reply)| record::primary_replaced(reply)).await
     }
 
-    /// Changes the signer's key to that of `device`.
     pub async fn rotate_key(
         self,
         signer: &LinkedDevice,
@@ -63,34 +49,34 @@ impl RecordingClient<'_> {
             request: request.to_string(),
         };
         let call = self.client.rotate_key(signer, device, request);
-        let answer = |(_, reply): &(LinkedDevice, session::RotateDeviceKeyReply)| Answer {
-            log_index: Some(reply.log_index),
-            ..Answer::default()
-        };
-        self.attempt(op, call, answer).await
+        self.attempt(op, call, |(_, reply)| committed_at(reply.log_index)).await
     }
 
-    /// Locks an account, as an operator.
     pub async fn lock(self, account_id: &AccountId, request: RequestId) -> Result<account::LockReply, Error> {
         let op = Operation::Lock { account: account_id.to_string(), request: request.to_string() };
         let operator = Operator { client: self.client, account: account_id, request };
-        let answer = |reply: &account::LockReply| Answer { log_index: Some(reply.log_index), ..Answer::default() };
-        self.attempt(op, operator.lock(), answer).await
+        self.attempt(op, operator.lock(), |reply| committed_at(reply.log_index)).await
     }
 
-    /// Unlocks an account, as an operator.
     pub async fn unlock(self, account_id: &AccountId, request: RequestId) -> Result<account::UnlockReply, Error> {
         let op = Operation::Unlock { account: account_id.to_string(), request: request.to_string() };
         let operator = Operator { client: self.client, account: account_id, request };
-        let answer = |reply: &account::UnlockReply| Answer { log_index: Some(reply.log_index), ..Answer::default() };
-        self.attempt(op, operator.unlock(), answer).await
+        self.attempt(op, operator.unlock(), |reply| committed_at(reply.log_index)).await
     }
 
-    /// Migrates an account to another home region, as an operator.
     pub async fn move_home(self, account_id: &AccountId, to: &str, request: RequestId) -> Result<(), Error> {
         let op =
             Operation::MoveHome { account: account_id.to_string(), to: to.to_owned(), request: request.to_string() };
         let operator = Operator { client: self.client, account: account_id, request };
         self.attempt(op, operator.move_to(to), |()| Answer::default()).await
     }
+}
+
+fn committed_at(log_index: u64) -> Answer {
+    Answer { log_index: Some(log_index), ..Answer::default() }
+}
+
+fn replacement(account: &AccountId, device: &Device, keep_companions: bool, request: RequestId) -> Operation {
+    let (account, device_key, request) = (account.to_string(), device.key().to_string(), request.to_string());
+    Operation::ReplacePrimary { account, device_key, keep_companions, request, ends: None }
 }

@@ -32,10 +32,8 @@ pub struct DisplayedTicket {
 pub struct PreparedApproval {
     pub account: AccountId,
     pub ticket: TicketId,
-    /// The companion's key.
     pub device_key: DeviceKey,
     pub request: RequestId,
-    /// The session that the link replaces.
     pub replaces: Option<SessionId>,
     pub message: pairing::ApproveTicketRequest,
 }

@@ -47,7 +47,6 @@ pub fn receipt(receipt: &Receipt) -> Answer {
 }
 
 pub fn listed(reply: &session::ListSessionsReply) -> Answer {
-    let member = |s: &session::SessionRecord| SetMember { id: hex(&s.session), seq: Some(s.seq) };
     Answer {
         sessions: Some(reply.sessions.iter().map(member).collect()),
         set_version: Some(reply.set_version),
@@ -79,7 +78,6 @@ pub fn validated(reply: &session::ValidateReply) -> Answer {
     }
 }
 
-/// Converts a gateway's local verdict.
 pub fn checked(verdict: &gateway::Verdict) -> Answer {
     let (verdict, problem, ended) = match verdict {
         gateway::Verdict::Valid(_) => (Verdict::Valid, None, None),
@@ -116,7 +114,6 @@ fn stub(ended: &SessionId, reason: session::EndReason, log_index: u64) -> Tombst
     Tombstone { session: ended.to_string(), reason, command, log_index, set_version: 0 }
 }
 
-/// Converts the reply to an unlink, which is a tombstone or a suspension.
 pub fn unlinked(reply: &session::UnlinkReply) -> Answer {
     if reply.suspension.is_some() {
         return Answer { verdict: Some(Verdict::Suspended), held: true, ..Answer::default() };
@@ -166,6 +163,10 @@ pub fn tombstone(source: &session::Tombstone) -> Tombstone {
     }
 }
 
+pub(crate) fn member(session: &session::SessionRecord) -> SetMember {
+    SetMember { id: hex(&session.session), seq: Some(session.seq) }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -184,8 +185,8 @@ mod tests {
         assert_eq!((answer.verdict, answer.problem), (Some(Verdict::SignedOut), None));
         assert!(answer.tombstones[0].is_stub() && answer.tombstones[0].log_index == 5);
         let ended = EndedSession { session, seq: 2, reason, log_index: 5, keep_ms: 1 };
-        let source = revoked(&FeedEvent::Snapshot { shard: 100, sessions: vec![ended], position: None });
-        assert!(source.is_some_and(|source| source.snapshot && source.tombstones == answer.tombstones));
+        let fed = revoked(&FeedEvent::Snapshot { shard: 100, sessions: vec![ended], position: None });
+        assert!(fed.is_some_and(|fed| fed.snapshot && fed.tombstones == answer.tombstones));
         assert_eq!(revoked(&FeedEvent::Alive { shard: 100, age_ms: 0, key_set_version: 0 }), None);
     }
 

@@ -8,13 +8,11 @@ use kindred_wire::token::{Audience, unverified_kid};
 
 use crate::{RecordingClient, record};
 
-/// A token and its name in the history.
 #[derive(Clone, Debug)]
 pub struct Token {
     pub jwt: String,
     /// A unique prefix of the signature.
     name: String,
-    /// The id of the signing key.
     pub key: String,
 }
 
@@ -60,7 +58,6 @@ impl RecordingClient<'_> {
         self.attempt(op, call, answer).await
     }
 
-    /// Validates a token at a node, linearizably.
     pub async fn validate_token(
         self,
         (account_id, target): (&AccountId, SessionId),

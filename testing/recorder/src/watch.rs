@@ -1,13 +1,13 @@
 //! Records an account watch. The wait for each event is one operation in the history.
 
-use kindred_check::{Answer, Operation, Outcome, Recorder, SetMember, WatchEvent};
+use kindred_check::{Answer, Operation, Outcome, Recorder, WatchEvent};
 use kindred_client::watch::AccountWatch;
 use kindred_client::{Client, Error};
-use kindred_core::id::{AccountId, hex};
-use kindred_wire::pb::session::v1 as session;
+use kindred_core::id::AccountId;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 
-use crate::{record, refusal};
+use crate::record::{self, member};
+use crate::refusal;
 
 pub struct Watcher<'a> {
     recorder: &'a Recorder,
@@ -18,7 +18,6 @@ pub struct Watcher<'a> {
 }
 
 impl<'a> Watcher<'a> {
-    /// Watches an account for changes after `from_version`.
     pub fn new(
         recorder: &'a Recorder,
         actor: &'a str,
@@ -85,12 +84,11 @@ fn to_history(event: Event) -> Option<WatchEvent> {
     })
 }
 
-fn member(session: &session::SessionRecord) -> SetMember {
-    SetMember { id: hex(&session.session), seq: Some(session.seq) }
-}
-
 #[cfg(test)]
 mod tests {
+    use kindred_check::SetMember;
+    use kindred_wire::pb::session::v1 as session;
+
     use super::*;
 
     #[test]

@@ -5,6 +5,7 @@
 pub struct Random(u64);
 
 impl Random {
+    #[expect(clippy::should_implement_trait, reason = "the sequence never ends")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
         let mut z = self.0;
@@ -18,7 +19,6 @@ impl Random {
     }
 }
 
-/// Returns `base` multiplied by `FUZZ_ROUNDS`.
 pub fn rounds(base: usize) -> usize {
     base * number("FUZZ_ROUNDS").unwrap_or(1)
 }
@@ -29,10 +29,8 @@ fn number(variable: &str) -> Option<usize> {
 
 /// Boundary values that commonly break decoders.
 const EDGES: [u64; 9] = [0, 1, 0x7F, 0x80, 0xFF, 0xFFFF, 0x7FFF_FFFF, 0xFFFF_FFFF, u64::MAX];
-/// Maximum length of a mutated input.
 const BYTES_MAX: usize = 64 * 1024;
 
-/// Generates malformed inputs from valid samples.
 pub struct Mutator {
     random: Random,
     samples: Vec<Vec<u8>>,
@@ -101,7 +99,6 @@ impl Mutator {
     }
 }
 
-/// Encodes a protobuf varint.
 fn varint(mut number: u64) -> Vec<u8> {
     let mut out = Vec::new();
     while number >= 0x80 {

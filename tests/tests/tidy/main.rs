@@ -48,8 +48,7 @@ fn crates_use_only_what_the_architecture_allows() {
             problems.push(format!("{name}: missing from ALLOWED_DEPENDENCIES in tests/tests/tidy/main.rs"));
             continue;
         };
-        for dependency in package["dependencies"].as_array().unwrap().iter().filter(|target| target["path"].is_string())
-        {
+        for dependency in package["dependencies"].as_array().unwrap().iter().filter(|entry| entry["path"].is_string()) {
             let target = dependency["name"].as_str().unwrap().trim_start_matches("kindred-");
             // Dev-dependencies may cross layers: the frontend's tests run on the replica.
             let is_for_tests = dependency["kind"] == "dev" && name != "tests";
@@ -151,9 +150,10 @@ fn every_rpc_and_every_field_is_documented() {
 
 #[test]
 fn proto_lint_finds_undocumented_items() {
-    let text = "service S {\n  // Does it.\n  rpc Do(A) returns (B);\n  rpc Bare(A)\n      returns (B);\n}\nmessage A {\n  \
-         // One.\n  string one = 1;\n  map<string, bytes> two = 2;\n  reserved 9;\n  oneof kind {\n    B b = 3;\n  \
-         }\n\n  enum E { E_UNSPECIFIED = 0; }\n  enum F {\n    F_A = 0;\n  }\n  B after = 4;  // Trails.\n}\n";
+    let text = "service S {\n  // Does it.\n  rpc Do(A) returns (B);\n  rpc Bare(A)\n      returns (B);\n}\n\
+         message A {\n  // One.\n  string one = 1;\n  map<string, bytes> two = 2;\n  reserved 9;\n  \
+         oneof kind {\n    B b = 3;\n  }\n\n  enum E { E_UNSPECIFIED = 0; }\n  \
+         enum F {\n    F_A = 0;\n  }\n  B after = 4;  // Trails.\n}\n";
     let found = undocumented(Path::new("x.proto"), text);
     let names: Vec<_> = found.iter().map(|line| line.split(": ").nth(1).unwrap().to_owned()).collect();
     assert_eq!(names, ["rpc Bare(A)", "map<string, bytes> two = 2;", "B b = 3;", "B after = 4;"]);
@@ -180,7 +180,6 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is inside the workspace").to_owned()
 }
 
-/// Runs Cargo in the workspace root and returns its standard output.
 fn cargo(arguments: &str) -> String {
     let program = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let output = Command::new(program).args(arguments.split(' ')).current_dir(root()).output().expect("cargo runs");
@@ -197,7 +196,6 @@ fn packages() -> Vec<serde_json::Value> {
     }
 }
 
-/// Returns the relative path and text of every Rust file in the workspace.
 fn sources() -> Vec<(PathBuf, String)> {
     let all: Vec<_> =
         ["crates", "tools", "testing", "tests", "simulations"].iter().flat_map(|dir| files(dir, "rs")).collect();

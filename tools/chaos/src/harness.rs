@@ -2,6 +2,7 @@
 
 use std::ops::Deref;
 use std::path::PathBuf;
+use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -65,7 +66,6 @@ impl<'a> Run<'a> {
         Ok(Self { args, root, temporary, history, recorder, started })
     }
 
-    /// Starts one node per region and connects a driver to them.
     pub(crate) async fn start(
         &self,
         topology: Topology,
@@ -178,4 +178,24 @@ impl Harness {
     pub(crate) fn is_over(&self) -> bool {
         self.is_over.load(Ordering::Relaxed)
     }
+}
+
+/// A shell that runs a script once its stdin closes: on drop, or when this process dies.
+pub(crate) struct ExitHook(Child);
+
+impl ExitHook {
+    pub(crate) fn spawn(shell: &mut Command) -> std::io::Result<Self> {
+        shell.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().map(Self)
+    }
+}
+
+impl Drop for ExitHook {
+    fn drop(&mut self) {
+        drop(self.0.stdin.take());
+        let _ = self.0.wait();
+    }
+}
+
+pub(crate) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -36,7 +36,7 @@ pub mod gateway;
 pub mod pairing;
 pub mod session_set;
 
-use crate::report::Violation;
+use crate::Violation;
 use crate::timeline::Timeline;
 
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
@@ -71,12 +71,13 @@ pub const ALL: [Check; 24] = [
 #[cfg(test)]
 pub(crate) mod testing {
     use super::Check;
-    use crate::tests::history_builder::HistoryBuilder;
+    pub(crate) use crate::tests::history_builder::HistoryBuilder;
     use crate::timeline::Timeline;
+
+    pub(crate) const NONE: [&str; 0] = [];
 
     /// The violations as `"checker subject"`, sorted and deduplicated.
     #[track_caller]
-    #[allow(clippy::unwrap_used)]
     pub(crate) fn findings(check: Check, history: &HistoryBuilder) -> Vec<String> {
         let violations = check(&Timeline::new(&history.events).unwrap());
         let mut subjects: Vec<_> = violations.into_iter().map(|v| format!("{} {}", v.checker, v.subject)).collect();
@@ -85,12 +86,17 @@ pub(crate) mod testing {
         subjects
     }
 
+    #[track_caller]
+    pub(crate) fn assert_passes(check: Check, history: &HistoryBuilder) {
+        assert_eq!(findings(check, history), NONE);
+    }
+
     /// Asserts that the valid history and all its prefixes pass.
     #[track_caller]
     pub(crate) fn assert_valid_history_passes(check: Check) {
         let mut history = HistoryBuilder::valid();
         while !history.events.is_empty() {
-            assert_eq!(findings(check, &history), Vec::<String>::new(), "after {} events", history.events.len());
+            assert_eq!(findings(check, &history), NONE, "after {} events", history.events.len());
             history.events.pop();
         }
     }

@@ -111,7 +111,6 @@ pub struct Answer {
     pub snapshot: bool,
 }
 
-/// One event of an account watch.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 pub enum WatchEvent {
@@ -142,7 +141,6 @@ impl WatchEvent {
     }
 }
 
-/// A session in a set.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SetMember {
     pub id: String,
@@ -156,7 +154,6 @@ pub struct SetMember {
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum Verdict {
     Valid,
-    /// Ended, with a tombstone.
     SignedOut,
     /// Provisionally denied; the device keeps its credentials.
     Suspended,
@@ -177,7 +174,6 @@ pub struct Refusal {
     pub tombstone: Option<Tombstone>,
 }
 
-/// The record of an ended session.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tombstone {
     pub session: String,
@@ -214,44 +210,41 @@ impl Tombstone {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[track_caller]
-    fn assert_round_trip(event: &Event, line: &str) {
-        assert_eq!(serde_json::to_string(event).unwrap(), line);
-        assert_eq!(&serde_json::from_str::<Event>(line).unwrap(), event);
-    }
-
-    fn event(body: Body) -> Event {
-        Event { id: 7, client: "phone".into(), at_us: 12, body }
+    fn assert_round_trip(body: Body, fields: &str) {
+        let event = Event { id: 7, client: "phone".into(), at_us: 12, body };
+        let line = format!(r#"{{"id":7,"client":"phone","at_us":12,{fields}}}"#);
+        assert_eq!(serde_json::to_string(&event).unwrap(), line);
+        assert_eq!(serde_json::from_str::<Event>(&line).unwrap(), event);
     }
 
     #[test]
     fn format_is_stable() {
         let unlink = Operation::Unlink { account: "a".into(), session: "s".into(), request: "r".into() };
         assert_round_trip(
-            &event(Body::Call(unlink)),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"unlink","account":"a","session":"s","request":"r"}"#,
+            Body::Call(unlink),
+            r#""kind":"call","op":"unlink","account":"a","session":"s","request":"r""#,
         );
         let answer = Answer { verdict: Some(Verdict::SignedOut), set_version: Some(3), ..Answer::default() };
         assert_round_trip(
-            &event(Body::Return { op: "validate".into(), outcome: Outcome::Ok(Box::new(answer)) }),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"validate","outcome":"ok","set_version":3,"verdict":"SIGNED_OUT"}"#,
+            Body::Return { op: "validate".into(), outcome: Outcome::Ok(Box::new(answer)) },
+            r#""kind":"return","op":"validate","outcome":"ok","set_version":3,"verdict":"SIGNED_OUT""#,
         );
         assert_round_trip(
-            &event(Body::Return { op: "list".into(), outcome: Outcome::Unknown }),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"list","outcome":"unknown"}"#,
+            Body::Return { op: "list".into(), outcome: Outcome::Unknown },
+            r#""kind":"return","op":"list","outcome":"unknown""#,
         );
         let refusal = Refusal { reason: "TICKET_EXPIRED".into(), tombstone: None };
         assert_round_trip(
-            &event(Body::Return { op: "approve".into(), outcome: Outcome::Refused(refusal) }),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"approve","outcome":"refused","reason":"TICKET_EXPIRED"}"#,
+            Body::Return { op: "approve".into(), outcome: Outcome::Refused(refusal) },
+            r#""kind":"return","op":"approve","outcome":"refused","reason":"TICKET_EXPIRED""#,
         );
         let kill = Note::Kill { node: "n1".into(), shard: Some(2), point: "link.committed".into(), log_index: Some(9) };
         assert_round_trip(
-            &event(Body::Note(kill)),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"note","note":"kill","node":"n1","shard":2,"point":"link.committed","log_index":9}"#,
+            Body::Note(kill),
+            r#""kind":"note","note":"kill","node":"n1","shard":2,"point":"link.committed","log_index":9"#,
         );
     }
 
@@ -259,17 +252,14 @@ mod tests {
     fn gateway_operations_round_trip() {
         let (account, session, token) = ("a".into(), "s".into(), "t".into());
         assert_round_trip(
-            &event(Body::Call(Operation::Check { account, session, token })),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"check","account":"a","session":"s","token":"t"}"#,
+            Body::Call(Operation::Check { account, session, token }),
+            r#""kind":"call","op":"check","account":"a","session":"s","token":"t""#,
         );
-        assert_round_trip(
-            &event(Body::Call(Operation::Revocations)),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"call","op":"revocations"}"#,
-        );
+        assert_round_trip(Body::Call(Operation::Revocations), r#""kind":"call","op":"revocations""#);
         let answer = Answer { shard: Some(100), snapshot: true, ..Answer::default() };
         assert_round_trip(
-            &event(Body::Return { op: "revocations".into(), outcome: Outcome::Ok(Box::new(answer)) }),
-            r#"{"id":7,"client":"phone","at_us":12,"kind":"return","op":"revocations","outcome":"ok","shard":100,"snapshot":true}"#,
+            Body::Return { op: "revocations".into(), outcome: Outcome::Ok(Box::new(answer)) },
+            r#""kind":"return","op":"revocations","outcome":"ok","shard":100,"snapshot":true"#,
         );
     }
 

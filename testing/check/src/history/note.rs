@@ -21,7 +21,6 @@ pub enum Note {
     Freeze {
         node: String,
     },
-    /// A paused node resumed.
     Thaw {
         node: String,
     },
@@ -35,10 +34,8 @@ pub enum Note {
         /// Absent if the fault affects all nodes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         node: Option<String>,
-        /// The other end of the affected network link.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         peer: Option<String>,
-        /// Free text for display.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         detail: Option<String>,
     },
@@ -70,7 +67,6 @@ pub enum Note {
         node: String,
         /// The last surviving committed entry. The effects of later entries are lost.
         log_index: u64,
-        /// The accounts in the shard.
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         accounts: Vec<RecoveredAccount>,
         /// Tickets opened by lost entries.
@@ -90,7 +86,6 @@ pub enum Note {
     },
 }
 
-/// An account after a recovery.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RecoveredAccount {
     pub account: String,
@@ -102,7 +97,6 @@ pub struct RecoveredAccount {
 pub struct StoredTicket {
     pub ticket: String,
     pub state: TicketState,
-    /// Set in state `linked`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
 }

@@ -6,11 +6,17 @@ use serde::{Deserialize, Serialize};
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Operation {
     /// Creates an account with its primary session.
-    Register { account: String, device_key: String },
-    /// A companion opens a ticket.
-    Open { device_key: String },
-    /// The primary scans a ticket.
-    Scan { account: String, ticket: String },
+    Register {
+        account: String,
+        device_key: String,
+    },
+    Open {
+        device_key: String,
+    },
+    Scan {
+        account: String,
+        ticket: String,
+    },
     /// The primary approves a ticket, which links the companion.
     Approve {
         account: String,
@@ -18,15 +24,16 @@ pub enum Operation {
         /// The companion's key.
         device_key: String,
         request: String,
-        /// The session that the link replaces.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         replaces: Option<String>,
     },
-    /// The primary denies a ticket.
-    Deny { account: String, ticket: String },
-    /// The companion cancels its ticket.
-    Cancel { ticket: String },
-    /// Reads the session set.
+    Deny {
+        account: String,
+        ticket: String,
+    },
+    Cancel {
+        ticket: String,
+    },
     List {
         account: String,
         #[serde(default)]
@@ -52,25 +59,25 @@ pub enum Operation {
     /// A gateway waits for the next revocations on its feed, from any shard.
     Revocations,
     /// A device requests a new token. Changes no state.
-    Renew { account: String, session: String },
-    /// An operator rotates a region's token-signing key or ticket key.
+    Renew {
+        account: String,
+        session: String,
+    },
+    /// Rotates a region's token-signing key or ticket key.
     TurnKey {
         /// The key being replaced.
         key: String,
         /// The key is retired at once, which invalidates everything it signed.
         retires: bool,
     },
-    /// Ends one session.
     Unlink {
         account: String,
         session: String,
         /// The request id, which the tombstone will cite.
         request: String,
     },
-    /// Ends all sessions but one.
     UnlinkOthers {
         account: String,
-        /// The session to keep.
         keep: String,
         /// The request id, which the tombstones will cite.
         request: String,
@@ -78,12 +85,20 @@ pub enum Operation {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         set_version: Option<u64>,
     },
-    /// Asks why a session was signed out.
-    Why { account: String, session: String },
+    Why {
+        account: String,
+        session: String,
+    },
     /// The companion watches its ticket. Returns with the new session or the ticket's failure.
-    WatchLinked { ticket: String, device_key: String },
+    WatchLinked {
+        ticket: String,
+        device_key: String,
+    },
     /// A companion opens a ticket for the given account, to be paired by a typed code.
-    OpenCode { device_key: String, account: String },
+    OpenCode {
+        device_key: String,
+        account: String,
+    },
     /// The primary submits a typed code.
     ScanCode {
         account: String,
@@ -113,26 +128,31 @@ pub enum Operation {
     RotateKey {
         account: String,
         session: String,
-        /// The new key.
         device_key: String,
         request: String,
     },
     /// An operator locks the account, which suspends its sessions without ending them.
-    Lock { account: String, request: String },
-    /// An operator unlocks the account.
-    Unlock { account: String, request: String },
+    Lock {
+        account: String,
+        request: String,
+    },
+    Unlock {
+        account: String,
+        request: String,
+    },
     /// An operator migrates the account to another home region. Names no session.
     MoveHome {
         account: String,
-        /// The destination region.
         to: String,
         request: String,
     },
     /// Deletes the account. Names all its sessions.
-    Delete { account: String, request: String },
+    Delete {
+        account: String,
+        request: String,
+    },
 }
 
-/// Read consistency.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Level {
@@ -229,6 +249,14 @@ impl Operation {
             | Self::Unlock { request, .. }
             | Self::MoveHome { request, .. }
             | Self::Delete { request, .. } => Some(request),
+            _ => None,
+        }
+    }
+
+    /// The ticket of an operation that can report a link.
+    pub fn link_ticket(&self) -> Option<&str> {
+        match self {
+            Self::Approve { ticket, .. } | Self::WatchLinked { ticket, .. } => Some(ticket),
             _ => None,
         }
     }

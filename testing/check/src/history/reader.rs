@@ -1,5 +1,3 @@
-//! Parses a history file.
-
 use std::fs::File;
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -23,7 +21,6 @@ pub fn read(source: impl BufRead) -> Result<Vec<Event>, Error> {
     Ok(events)
 }
 
-/// [`read`] from a file.
 pub fn read_file(path: &Path) -> Result<Vec<Event>, Error> {
     let file = File::open(path).map_err(|source| Error::Io { path: path.display().to_string(), source })?;
     read(BufReader::new(file))
@@ -31,7 +28,6 @@ pub fn read_file(path: &Path) -> Result<Vec<Event>, Error> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::path::Path;
 
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 
 use crate::Error;
 use crate::history::{Answer, Body, EVENTS_MAX, Event, Note, Operation, Outcome, Refusal, Tombstone};
@@ -53,14 +53,14 @@ impl Recorder {
         }
         let file = File::create(path).map_err(io)?;
         let recorder = Self::in_memory(now_us);
-        recorder.lock().file = Some((name, file));
+        recorder.inner.lock().file = Some((name, file));
         Ok(recorder)
     }
 
     /// Call this *before* sending the request.
     pub fn call(&self, client: &str, op: Operation) -> PendingCall {
         let name = op.name();
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let id = inner.take_id();
         inner.push(&self.now_us, id, client, Body::Call(op));
         PendingCall { id, client: client.to_owned(), op: name }
@@ -69,7 +69,7 @@ impl Recorder {
     /// Call this *after* receiving the reply.
     pub fn done(&self, pending: PendingCall, outcome: Outcome) {
         let body = Body::Return { op: pending.op.to_owned(), outcome };
-        self.lock().push(&self.now_us, pending.id, &pending.client, body);
+        self.inner.lock().push(&self.now_us, pending.id, &pending.client, body);
     }
 
     pub fn ok(&self, pending: PendingCall, answer: Answer) {
@@ -81,24 +81,23 @@ impl Recorder {
         self.done(pending, Outcome::Refused(Refusal { reason: reason.to_owned(), tombstone }));
     }
 
-    /// Records that the operation may or may not take effect.
     pub fn unknown(&self, pending: PendingCall) {
         self.done(pending, Outcome::Unknown);
     }
 
     pub fn note(&self, client: &str, note: Note) {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         let id = inner.take_id();
         inner.push(&self.now_us, id, client, Body::Note(note));
     }
 
     pub fn events(&self) -> Vec<Event> {
-        self.lock().events.clone()
+        self.inner.lock().events.clone()
     }
 
     /// Returns the first recording error, or else syncs the file.
     pub fn finish(&self) -> Result<(), Error> {
-        let mut inner = self.lock();
+        let mut inner = self.inner.lock();
         if let Some(error) = inner.first_error.take() {
             return Err(error);
         }
@@ -106,10 +105,6 @@ impl Recorder {
             Some((path, file)) => file.sync_all().map_err(|source| Error::Io { path: path.clone(), source }),
             None => Ok(()),
         }
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Inner> {
-        self.inner.lock()
     }
 }
 
@@ -145,7 +140,6 @@ impl Inner {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use std::sync::atomic::{AtomicU64, Ordering};
 
     use super::*;

@@ -10,8 +10,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Violation;
 use crate::history::Tombstone;
-use crate::report::Violation;
 
 mod invariants;
 mod ownership;
@@ -31,6 +31,9 @@ pub const INDEXES_KEPT: usize = 4_096;
 pub const LAG_MAX: u64 = 64;
 /// Further violations are dropped.
 const VIOLATIONS_MAX: usize = 1_000;
+
+/// A counter and a description.
+type Problem = (&'static str, String);
 
 /// The state of one account on one replica after one entry.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -76,13 +79,11 @@ pub struct LiveSession {
     pub digest: String,
 }
 
-/// A replica at the end of the run.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaState {
     pub node: String,
     pub replica: u64,
     pub shard: u32,
-    /// The last applied entry.
     pub log_index: u64,
     /// Digest of the whole state; empty if not computed.
     pub digest: String,
@@ -98,7 +99,6 @@ struct StateDigest {
     digest: String,
 }
 
-/// What has been seen of one account in one shard.
 #[derive(Debug, Default)]
 struct AccountHistory {
     /// The latest state, in full.
@@ -111,7 +111,6 @@ struct AccountHistory {
     seqs: BTreeMap<u64, String>,
 }
 
-/// The state of a running check.
 #[derive(Debug, Default)]
 pub struct LogCheck {
     accounts: BTreeMap<(u32, String), AccountHistory>,
@@ -137,16 +136,17 @@ impl LogCheck {
         } else if applied.is_digest_only {
             // Too old to compare with a retained state. The first report of it was already checked.
         } else if account.states.is_empty() {
-            problems.extend(invariants::first(applied));
+            problems.extend(invariants::first(applied).into_iter().map(|text| (INVARIANTS, text)));
             problems.extend(self.owners.entry(applied.account.clone()).or_default().observe(applied));
             account.accept(applied);
         } else if account.last.log_index < applied.log_index {
-            problems.extend(match (account.last.is_moved_out, applied.is_moved_out) {
+            let broken = match (account.last.is_moved_out, applied.is_moved_out) {
                 (false, false) => invariants::step(&account.last, applied),
                 // The account migrates back and may have changed elsewhere.
                 (true, false) => invariants::first(applied),
                 (_, true) => Vec::new(),
-            });
+            };
+            problems.extend(broken.into_iter().map(|text| (INVARIANTS, text)));
             problems.extend(self.owners.entry(applied.account.clone()).or_default().observe(applied));
             account.accept(applied);
         } else if account.states.first_key_value().is_some_and(|(oldest, _)| *oldest < applied.log_index) {
@@ -228,15 +228,12 @@ impl AccountHistory {
     }
 
     /// Checks that each version has one set and each `seq` one session (I4, I5).
-    fn check_uniqueness(&mut self, applied: &AppliedState) -> Vec<(&'static str, String)> {
+    fn check_uniqueness(&mut self, applied: &AppliedState) -> Vec<Problem> {
         let mut problems = Vec::new();
         for live in &applied.sessions {
             let owner = self.seqs.entry(live.seq).or_insert_with(|| live.id.clone());
             if *owner != live.id {
-                problems.push((
-                    INVARIANTS,
-                    format!("seq {} of session {owner} was reused for session {}", live.seq, live.id),
-                ));
+                problems.push((INVARIANTS, format!("seq {} of session {owner} was reused for {}", live.seq, live.id)));
             }
         }
         if applied.set_version > 0 {
@@ -244,17 +241,15 @@ impl AccountHistory {
             let known = self.sets.entry(applied.set_version).or_insert_with(|| set.clone());
             if *known != set {
                 let version = applied.set_version;
-                problems.push((
-                    AGREEMENT,
-                    format!("version {version} has two sets: {:?} and {:?}", known.keys(), set.keys()),
-                ));
+                let text = format!("version {version} has two sets: {:?} and {:?}", known.keys(), set.keys());
+                problems.push((AGREEMENT, text));
             }
         }
         problems
     }
 }
 
-fn mismatch(known: &StateDigest, applied: &AppliedState) -> Option<(&'static str, String)> {
+fn mismatch(known: &StateDigest, applied: &AppliedState) -> Option<Problem> {
     let StateDigest { node, term, digest } = known;
     if *term != applied.term {
         return Some((AGREEMENT, format!("the entry has term {} here, but term {term} on {node}", applied.term)));

@@ -3,12 +3,9 @@
 
 use std::collections::BTreeMap;
 
-use super::{AppliedState, HOME, INVARIANTS, ids};
+use super::{AppliedState, HOME, INVARIANTS, Problem, ids};
 use crate::history::Tombstone;
 
-type Problem = (&'static str, String);
-
-/// The ownership of one account across shards.
 #[derive(Debug, Default)]
 pub(super) struct Owner {
     /// The highest `home_epoch` seen, and the shard that owns the account in it.
@@ -79,10 +76,8 @@ fn check_arrival(before: &AppliedState, after: &AppliedState) -> Vec<Problem> {
     let now: BTreeMap<&str, &Tombstone> = after.tombstones.iter().map(|t| (t.session.as_str(), t)).collect();
     for tombstone in &before.tombstones {
         if !now.get(tombstone.session.as_str()).is_some_and(|other| tombstone.agrees(other)) {
-            problems.push((
-                INVARIANTS,
-                format!("the tombstone of {} was lost or changed in the migration (I3)", tombstone.session),
-            ));
+            let text = format!("the tombstone of {} was lost or changed in the migration (I3)", tombstone.session);
+            problems.push((INVARIANTS, text));
         }
     }
     problems

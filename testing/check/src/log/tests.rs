@@ -1,7 +1,6 @@
-#![allow(clippy::unwrap_used)]
 use super::*;
+use crate::checkers::testing::NONE;
 
-/// Builds the successive states of one account.
 struct LogBuilder {
     state: AppliedState,
 }
@@ -67,7 +66,6 @@ fn valid_log() -> Vec<AppliedState> {
     states
 }
 
-/// The rules violated after applying `change` to the last state.
 #[track_caller]
 fn findings(change: impl FnOnce(&mut AppliedState)) -> Vec<String> {
     let mut states = valid_log();
@@ -99,7 +97,7 @@ fn valid_log_passes_on_all_replicas_and_on_replay() {
     all.extend(states[2..].iter().cloned());
     // A late replica that starts from a snapshot.
     all.extend(on("n3", &states[3..]));
-    assert_eq!(run(&all), Vec::<String>::new());
+    assert_eq!(run(&all), NONE);
 }
 
 #[test]
@@ -107,14 +105,14 @@ fn entry_may_create_several_versions() {
     let mut builder = LogBuilder::registered();
     let first = builder.state.clone();
     let both = builder.entry(&["s2", "s3"], &["s2"]).link("s2").link("s3").end("s2").state.clone();
-    assert_eq!(run(&[first.clone(), both]), Vec::<String>::new());
+    assert_eq!(run(&[first.clone(), both]), NONE);
     // A replacing link adds one session and ends another in a single version.
     let mut builder = LogBuilder::registered();
     let two = builder.entry(&["s2"], &[]).link("s2").state.clone();
     builder.entry(&["s3"], &["s2"]).end("s2");
     builder.state.sessions.push(live("s3", 3));
     builder.update_digest();
-    assert_eq!(run(&[first, two, builder.state]), Vec::<String>::new());
+    assert_eq!(run(&[first, two, builder.state]), NONE);
 }
 
 #[test]
@@ -150,9 +148,9 @@ fn tombstones_only_change_into_stubs() {
         states.push(last);
         run(&states)
     };
-    assert_eq!(next(|_| {}), Vec::<String>::new());
+    assert_eq!(next(|_| {}), NONE);
     let to_stub = |t: &mut Tombstone| (t.command, t.set_version) = (String::new(), 0);
-    assert_eq!(next(to_stub), Vec::<String>::new());
+    assert_eq!(next(to_stub), NONE);
     assert_eq!(next(|t| t.reason = "LOGOUT_OTHERS".into()), [INVARIANTS]);
     let mut states = valid_log();
     let mut last = states.last().unwrap().clone();
@@ -176,7 +174,7 @@ fn sibling_keeps_its_seq_and_record() {
         last.sessions[1].digest = "another key".into();
         last.touched = vec!["s3".into()];
     };
-    assert_eq!(findings(touched), Vec::<String>::new());
+    assert_eq!(findings(touched), NONE);
 }
 
 #[test]
@@ -231,7 +229,7 @@ fn deletion_leaves_stubs_and_is_permanent() {
         gone.tombstones.push(Tombstone { session, reason, command, log_index, set_version });
     }
     states.push(gone.clone());
-    assert_eq!(run(&states), Vec::<String>::new());
+    assert_eq!(run(&states), NONE);
     let mut back = gone;
     (back.log_index, back.set_version) = (back.log_index + 1, 5);
     states.push(back);
@@ -253,7 +251,7 @@ fn replicas_must_converge() {
         }
         check.finish(replicas).into_iter().map(|v| v.checker).collect::<Vec<_>>()
     };
-    assert_eq!(end(&[at("n1", 20, "x"), at("n2", 20, "x"), at("n3", 19, "w")]), Vec::<String>::new());
+    assert_eq!(end(&[at("n1", 20, "x"), at("n2", 20, "x"), at("n3", 19, "w")]), NONE);
     assert_eq!(end(&[at("n1", 20, "x"), at("n2", 20, "y")]), [CONVERGENCE]);
     assert_eq!(end(&[at("n1", 200, "x"), at("n2", 20, "y")]), [CONVERGENCE]);
     let mut stale = at("n2", 20, "");
@@ -263,12 +261,9 @@ fn replicas_must_converge() {
 
 /// An account in shard 200, with one ended companion, migrates to shard 300.
 fn migration() -> Vec<AppliedState> {
-    let mut builder = LogBuilder::registered();
-    builder.state.home_epoch = 1;
-    let mut states = vec![builder.state.clone()];
-    states.push(builder.entry(&["s2"], &[]).link("s2").state.clone());
-    states.push(builder.entry(&["s3"], &[]).link("s3").state.clone());
-    states.push(builder.entry(&[], &["s2"]).end("s2").state.clone());
+    let mut states = valid_log();
+    states.iter_mut().for_each(|state| state.home_epoch = 1);
+    let mut builder = LogBuilder { state: states[3].clone() };
     let mut destination = builder.state.clone();
     (destination.shard, destination.log_index, destination.home_epoch) = (300, 5, 2);
     (destination.linked, destination.named) = (vec![], vec![]);
@@ -281,7 +276,6 @@ fn migration() -> Vec<AppliedState> {
     states
 }
 
-/// The rules violated after applying `change` to the migration's states.
 fn migration_findings(change: impl FnOnce(&mut Vec<AppliedState>)) -> Vec<String> {
     let mut states = migration();
     change(&mut states);
@@ -294,7 +288,7 @@ fn account_may_migrate_back() {
         let last = states.last().unwrap().clone();
         states.push(AppliedState { shard: 200, log_index: 30, home_epoch: 3, linked: vec![], ..last });
     };
-    assert_eq!(migration_findings(back), Vec::<String>::new());
+    assert_eq!(migration_findings(back), NONE);
 }
 
 #[test]
@@ -309,7 +303,7 @@ fn account_has_one_owner() {
             states.truncate(6);
         })
     };
-    assert_eq!(stays(1, 0), Vec::<String>::new(), "an unchanged leftover copy is allowed");
+    assert_eq!(stays(1, 0), NONE, "an unchanged leftover copy is allowed");
     assert_eq!(stays(2, 0), [HOME]);
     assert!(stays(1, 1).contains(&HOME.to_owned()));
     // The account leaves before another shard has it.
@@ -318,7 +312,7 @@ fn account_has_one_owner() {
 
 #[test]
 fn account_arrives_unchanged() {
-    assert_eq!(migration_findings(|states| states.truncate(5)), Vec::<String>::new());
+    assert_eq!(migration_findings(|states| states.truncate(5)), NONE);
     let arrival = |change: fn(&mut AppliedState)| {
         migration_findings(|states| {
             states.truncate(5);
@@ -338,7 +332,7 @@ fn slot_migration_keeps_home_epoch_and_freezes_source() {
             change(states);
         })
     };
-    assert_eq!(slot_import(|_| {}), Vec::<String>::new());
+    assert_eq!(slot_import(|_| {}), NONE);
     assert!(slot_import(|states| states[4].is_slot_import = false).contains(&HOME.to_owned()));
     assert!(slot_import(|states| states.swap(3, 4)).contains(&HOME.to_owned()));
 }

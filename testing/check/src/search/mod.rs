@@ -8,7 +8,7 @@
 
 use std::collections::BTreeSet;
 
-use crate::timeline::{Position, Timeline};
+use crate::timeline::Timeline;
 
 mod steps;
 
@@ -99,15 +99,11 @@ impl<'a> Search<'_, 'a> {
     }
 }
 
-fn earlier(one: Option<Position>, other: Position) -> Option<Position> {
-    Some(one.map_or(other, |one| one.min(other)))
-}
-
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
+    use super::SearchResult::{Linearizable, NotLinearizable, Undecided};
     use super::*;
-    use crate::history::{Operation, Outcome, Verdict};
+    use crate::history::Verdict;
     use crate::tests::history_builder::HistoryBuilder;
 
     #[track_caller]
@@ -120,12 +116,7 @@ mod tests {
     fn valid_history_and_prefixes_are_linearizable() {
         let mut history = HistoryBuilder::valid();
         while history.events.len() > 2 {
-            assert_eq!(
-                both(&history),
-                (SearchResult::Linearizable, SearchResult::Linearizable),
-                "after {} events",
-                history.events.len()
-            );
+            assert_eq!(both(&history), (Linearizable, Linearizable), "after {} events", history.events.len());
             history.events.pop();
         }
     }
@@ -134,41 +125,40 @@ mod tests {
     fn impossible_set_is_detected_without_versions() {
         let mut history = HistoryBuilder::base();
         history.list(3, &["s1", "s3"]);
-        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
+        assert_eq!(both(&history), (NotLinearizable, NotLinearizable));
     }
 
     #[test]
     fn stale_read_is_not_linearizable() {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.end("s2", "r2", 4);
         history.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
+        assert_eq!(both(&history), (NotLinearizable, NotLinearizable));
     }
 
     #[test]
     fn wrong_version_is_detected_only_with_versions() {
         let mut history = HistoryBuilder::base();
         history.list(2, &["s1", "s2", "s3"]);
-        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::Linearizable));
+        assert_eq!(both(&history), (NotLinearizable, Linearizable));
     }
 
     #[test]
     fn unknown_mutation_may_apply_late_or_never() {
         let mut history = HistoryBuilder::base();
-        let unlink = history.call("phone", HistoryBuilder::unlink("s2", "r2"));
-        history.ret(unlink, Outcome::Unknown);
+        history.unanswered("phone", HistoryBuilder::unlink("s2", "r2"));
         history.list(3, &["s1", "s2", "s3"]);
         history.list(4, &["s1", "s3"]);
-        assert_eq!(both(&history), (SearchResult::Linearizable, SearchResult::Linearizable));
+        assert_eq!(both(&history), (Linearizable, Linearizable));
         history.list(4, &["s1", "s2", "s3"]);
-        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
+        assert_eq!(both(&history), (NotLinearizable, NotLinearizable));
     }
 
     #[test]
     fn preexisting_account_is_undecided() {
         let mut history = HistoryBuilder::default();
         history.list(3, &["s1"]);
-        assert_eq!(both(&history), (SearchResult::Undecided, SearchResult::Undecided));
+        assert_eq!(both(&history), (Undecided, Undecided));
     }
 
     #[test]
@@ -176,12 +166,10 @@ mod tests {
         let mut history = HistoryBuilder::base();
         for number in 4..18 {
             let ticket = format!("t{number}");
-            let id = history.call(&ticket, HistoryBuilder::approve(&ticket, &ticket));
-            history.ret(id, Outcome::Unknown);
+            history.unanswered(&ticket, HistoryBuilder::approve(&ticket, &ticket));
         }
         history.list(3, &["s1", "s2"]);
-        let op = Operation::List { account: "a".into(), level: Default::default() };
-        history.call("reader", op);
-        assert_eq!(both(&history), (SearchResult::NotLinearizable, SearchResult::NotLinearizable));
+        history.call("reader", HistoryBuilder::list_op());
+        assert_eq!(both(&history), (NotLinearizable, NotLinearizable));
     }
 }

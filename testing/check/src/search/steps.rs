@@ -2,8 +2,8 @@
 //! read, or one mutation with all its attempts.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 
-use super::earlier;
 use crate::history::{Answer, Operation, Verdict};
 use crate::timeline::{Op, Position, Timeline, ids};
 
@@ -20,7 +20,6 @@ pub(super) struct State<'a> {
 
 #[derive(Clone, Debug)]
 pub(super) struct Step<'a> {
-    /// Earliest call.
     pub(super) call: Position,
     /// Earliest reply. `None` if the outcome is unknown, in which case the step may never happen.
     pub(super) done: Option<Position>,
@@ -29,7 +28,7 @@ pub(super) struct Step<'a> {
     versions: BTreeSet<u64>,
     /// The set after this step, according to each reply.
     sets: BTreeSet<BTreeSet<&'a str>>,
-    known: std::rc::Rc<KnownSessions<'a>>,
+    known: Rc<KnownSessions<'a>>,
     /// The attempts have different arguments.
     is_ambiguous: bool,
     /// An attempt was answered, so its arguments are authoritative.
@@ -47,7 +46,6 @@ struct KnownSessions<'a> {
 enum Effect<'a> {
     /// Adds a companion, whose id may be unknown, and ends some sessions.
     AddCompanion(Option<&'a str>, Removal<'a>),
-    /// Adds a primary and ends some sessions.
     AddPrimary(Option<&'a str>, Removal<'a>),
     Remove(Removal<'a>),
     ReadSet,
@@ -142,7 +140,7 @@ impl<'a> Step<'a> {
 /// The steps of an account. `None` if it predates the history, or a link has no call or is ambiguous.
 pub(super) fn for_account<'a>(timeline: &Timeline<'a>, account: &str, versions: bool) -> Option<Vec<Step<'a>>> {
     let of_account = || timeline.origins.iter().filter(|(_, origin)| origin.account == account);
-    let known = std::rc::Rc::new(KnownSessions {
+    let known = Rc::new(KnownSessions {
         named: of_account().map(|(session, _)| *session).collect(),
         primaries: of_account().filter(|(_, origin)| origin.is_primary).map(|(session, _)| *session).collect(),
     });
@@ -180,8 +178,7 @@ pub(super) fn for_account<'a>(timeline: &Timeline<'a>, account: &str, versions: 
 }
 
 impl<'a> Step<'a> {
-    /// Merges another attempt. A reply is authoritative; a ticket watch reports the new session, but not the replaced
-    /// one.
+    /// Merges another attempt. A reply is authoritative, but a ticket watch omits the replaced session.
     fn merge(&mut self, op: &Op<'a>, effect: Effect<'a>) {
         let is_exact = op.answer().is_some() || self.done.is_none();
         self.effect = match (self.effect.clone(), effect) {
@@ -202,7 +199,7 @@ impl<'a> Step<'a> {
     }
 
     fn add_reply(&mut self, answer: &'a Answer, done: Position, versions: bool) {
-        self.done = earlier(self.done, done);
+        self.done = Some(self.done.map_or(done, |known| known.min(done)));
         // Prefer the tombstone's version: an earlier command may have ended the session.
         let version = answer.tombstones.iter().find_map(|tombstone| tombstone.version()).or(answer.set_version);
         self.versions.extend(version.filter(|_| versions));
@@ -210,7 +207,7 @@ impl<'a> Step<'a> {
     }
 }
 
-fn read<'a>(op: &Op<'a>, known: &std::rc::Rc<KnownSessions<'a>>, versions: bool) -> Option<Step<'a>> {
+fn read<'a>(op: &Op<'a>, known: &Rc<KnownSessions<'a>>, versions: bool) -> Option<Step<'a>> {
     if !op.op.is_linearizable_read() {
         return None;
     }

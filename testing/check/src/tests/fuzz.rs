@@ -1,6 +1,4 @@
 //! A fuzzed history yields an error or a report, never a panic.
-#![allow(clippy::unwrap_used, clippy::expect_used)]
-
 use kindred_test_support::fuzz;
 
 use crate::history::reader::read;

@@ -14,8 +14,8 @@ impl HistoryBuilder {
         let mut history = Self::default();
         let primary = Answer { session: Some("s1".into()), seq: Some(1), set_version: Some(1), ..Answer::default() };
         history.ok("phone", Operation::Register { account: "a".into(), device_key: "k1".into() }, primary);
-        history.ok("phone", Self::approve("t2", "k2"), Self::linked("s2", 2, &["s1", "s2"]));
-        history.ok("phone", Self::approve("t3", "k3"), Self::linked("s3", 3, &["s1", "s2", "s3"]));
+        history.link(("t2", "k2"), "s2", 2, &["s1", "s2"]);
+        history.link(("t3", "k3"), "s3", 3, &["s1", "s2", "s3"]);
         history
     }
 
@@ -24,12 +24,11 @@ impl HistoryBuilder {
         let mut history = Self::base();
         history.list(3, &["s1", "s2", "s3"]);
         // A link whose reply is lost. The companion's watch reports it, and the primary retries later.
-        let lost = history.call("phone", Self::approve("t4", "k4"));
-        history.ret(lost, Outcome::Unknown);
+        history.unanswered("phone", Self::approve("t4", "k4"));
         let watch = Operation::WatchLinked { ticket: "t4".into(), device_key: "k4".into() };
         history.ok("web4", watch, Answer { sessions: None, ..Self::linked("s4", 4, &[]) });
-        history.ok("phone", Self::unlink("s2", "r2"), Self::ended(&[("s2", "r2", 5)]));
-        history.ok("phone", Self::approve("t4", "k4"), Self::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
+        history.end("s2", "r2", 5);
+        history.link_s4("k4");
         history.list(5, &["s1", "s3", "s4"]);
         history.validate("s2", Verdict::SignedOut, 5, Some("r2"));
         history.validate("s3", Verdict::Valid, 5, None);
@@ -53,7 +52,6 @@ impl HistoryBuilder {
         id
     }
 
-    /// Records the return of call `id`. Panics if there is no such call.
     pub(crate) fn ret(&mut self, id: u64, outcome: Outcome) {
         let called = self.events.iter().find(|event| event.id == id && matches!(event.body, Body::Call(_)));
         let Some(Event { client, body: Body::Call(op), .. }) = called else { panic!("no call {id}") };
@@ -67,9 +65,54 @@ impl HistoryBuilder {
         id
     }
 
+    pub(crate) fn refuse(&mut self, client: &str, op: Operation, reason: &str) {
+        let id = self.call(client, op);
+        self.ret(id, Outcome::Refused(Refusal { reason: reason.into(), tombstone: None }));
+    }
+
+    pub(crate) fn unanswered(&mut self, client: &str, op: Operation) {
+        let id = self.call(client, op);
+        self.ret(id, Outcome::Unknown);
+    }
+
+    pub(crate) fn open(&mut self, client: &str, ticket: &str, key: &str) {
+        let answer = Answer { ticket: Some(ticket.into()), ..Answer::default() };
+        self.ok(client, Operation::Open { device_key: key.into() }, answer);
+    }
+
+    pub(crate) fn link(&mut self, (ticket, key): (&str, &str), session: &str, version: u64, after: &[&str]) {
+        self.ok("phone", Self::approve(ticket, key), Self::linked(session, version, after));
+    }
+
+    /// Adds `s4` to the base set by ticket `t4`, at version 4.
+    pub(crate) fn link_s4(&mut self, key: &str) {
+        self.link(("t4", key), "s4", 4, &["s1", "s2", "s3", "s4"]);
+    }
+
+    /// Links `s4` in place of `s2`, at version 4.
+    pub(crate) fn replace_s2(&mut self) {
+        self.ok("phone", Self::replace("t4", "k4", "s2"), Self::linked("s4", 4, &["s1", "s3", "s4"]));
+    }
+
+    pub(crate) fn end(&mut self, session: &str, request: &str, version: u64) {
+        self.ok("phone", Self::unlink(session, request), Self::ended(&[(session, request, version)]));
+    }
+
+    /// Ends `s2` and `s3` by request `r9`, at version 4.
+    pub(crate) fn end_others(&mut self) {
+        self.ok("phone", Self::unlink_others("s1", "r9", None), Self::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]));
+    }
+
+    pub(crate) fn rotate_region_key(&mut self, key: &str, retires: bool) {
+        self.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
+    }
+
+    pub(crate) fn fault(&mut self, fault: &str) {
+        self.note(Note::Fault { fault: fault.into(), node: None, peer: None, detail: None });
+    }
+
     pub(crate) fn list(&mut self, version: u64, sessions: &[&str]) -> u64 {
-        let op = Operation::List { account: "a".into(), level: Level::Linearizable };
-        self.ok("reader", op, Self::set(version, sessions))
+        self.ok("reader", Self::list_op(), Self::set(version, sessions))
     }
 
     pub(crate) fn validate(&mut self, session: &str, verdict: Verdict, version: u64, ended_by: Option<&str>) -> u64 {
@@ -96,42 +139,35 @@ impl HistoryBuilder {
 
     /// Delivers revocations to gateway `feed`, each with its index in the log of shard 100.
     pub(crate) fn revoke(&mut self, sessions: &[(&str, u64)]) -> u64 {
-        let stub = |(session, log_index): &(&str, u64)| Tombstone {
-            log_index: *log_index,
-            ..Tombstone { command: String::new(), ..Self::tombstone(session, "", 0) }
-        };
+        let stub = |&(session, log_index): &(&str, u64)| Tombstone { log_index, ..Self::tombstone(session, "", 0) };
         let tombstones = sessions.iter().map(stub).collect();
         self.ok("feed", Operation::Revocations, Answer { shard: Some(100), tombstones, ..Answer::default() })
     }
 
-    /// Starts a fault-free period.
     pub(crate) fn serve(&mut self) {
         self.note(Note::Step { name: crate::timeline::healthy_periods::SERVE.into(), ms: 1 });
     }
 
-    /// Advances the clock.
     pub(crate) fn advance(&mut self, us: u64) {
         self.note(Note::Step { name: "later".into(), ms: us / 1_000 });
         self.events.iter_mut().next_back().into_iter().for_each(|event| event.at_us += us);
     }
 
     pub(crate) fn approve(ticket: &str, key: &str) -> Operation {
-        Operation::Approve {
-            account: "a".into(),
-            ticket: ticket.into(),
-            device_key: key.into(),
-            request: format!("approve-{ticket}"),
-            replaces: None,
-        }
+        Self::approval(ticket, key, None)
     }
 
     pub(crate) fn replace(ticket: &str, key: &str, target: &str) -> Operation {
-        match Self::approve(ticket, key) {
-            Operation::Approve { account, ticket, device_key, request, .. } => {
-                Operation::Approve { account, ticket, device_key, request, replaces: Some(target.into()) }
-            }
-            other => other,
-        }
+        Self::approval(ticket, key, Some(target.into()))
+    }
+
+    fn approval(ticket: &str, key: &str, replaces: Option<String>) -> Operation {
+        let request = format!("approve-{ticket}");
+        Operation::Approve { account: "a".into(), ticket: ticket.into(), device_key: key.into(), request, replaces }
+    }
+
+    pub(crate) fn list_op() -> Operation {
+        Operation::List { account: "a".into(), level: Level::Linearizable }
     }
 
     pub(crate) fn unlink(session: &str, request: &str) -> Operation {

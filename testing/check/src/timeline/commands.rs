@@ -94,7 +94,6 @@ impl<'a> Commands<'a> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use crate::history::{Answer, Operation};
     use crate::tests::history_builder::HistoryBuilder;
     use crate::timeline::Timeline;
@@ -144,8 +143,7 @@ mod tests {
     #[test]
     fn unanswered_command_does_not_name_much_later_links() {
         let mut history = HistoryBuilder::base();
-        let lost = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
-        history.ret(lost, crate::history::Outcome::Unknown);
+        history.unanswered("phone", HistoryBuilder::unlink_others("s1", "r9", None));
         let named = |history: &HistoryBuilder| {
             let timeline = Timeline::new(&history.events).unwrap();
             let of = |op: &&crate::timeline::Op<'_>| matches!(op.op, Operation::UnlinkOthers { .. });
@@ -153,11 +151,7 @@ mod tests {
             ["s3", "s4"].map(|session| timeline.names(others, session))
         };
         let before = history.events.len();
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.link_s4("k4");
         assert_eq!(named(&history), [true, true], "the command may have seen the new session");
         history.events[before..].iter_mut().for_each(|event| event.at_us += super::RESOLVED_WITHIN_US + 100);
         assert_eq!(named(&history), [true, false]);

@@ -22,7 +22,6 @@ impl HealthyPeriod {
     }
 }
 
-/// All fault-free periods, in order.
 pub(crate) fn healthy_periods(timeline: &Timeline<'_>) -> Vec<HealthyPeriod> {
     let mut healthy: Vec<HealthyPeriod> = Vec::new();
     for (at_us, position, note) in &timeline.notes {
@@ -43,7 +42,6 @@ pub(crate) fn healthy_periods(timeline: &Timeline<'_>) -> Vec<HealthyPeriod> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::tests::history_builder::HistoryBuilder;
 
@@ -52,9 +50,8 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.serve();
         history.advance(1_000);
-        let fault = Note::Fault { fault: "partition".into(), node: None, peer: None, detail: None };
-        history.note(fault.clone());
-        history.note(fault);
+        history.fault("partition");
+        history.fault("partition");
         history.serve();
         history.list(3, &["s1", "s2", "s3"]);
         let timeline = Timeline::new(&history.events).unwrap();

@@ -3,7 +3,7 @@
 //! Order is the *position* of an event in the history: `a` finished before `b` began if and only if `a.done < b.call`.
 //! The timeline uses timestamps only to bound which sessions a command can name (`commands`).
 
-pub(crate) mod commands;
+mod commands;
 pub(crate) mod healthy_periods;
 pub(crate) mod recovery;
 pub mod watch_views;
@@ -16,7 +16,6 @@ use crate::timeline::commands::Commands;
 use crate::timeline::recovery::RecoveryLosses;
 use crate::timeline::watch_views::{Gap, View};
 
-/// Position of an event in the history.
 pub type Position = usize;
 
 #[derive(Debug)]
@@ -31,13 +30,10 @@ pub struct Timeline<'a> {
     pub accounts: BTreeMap<&'a str, Vec<usize>>,
     /// Watch events that skipped, repeated or went back a version.
     pub gaps: Vec<Gap>,
-    /// Time of the last event.
     pub end_us: u64,
     /// The sets derived from watches, per account.
     views: BTreeMap<&'a str, Vec<View>>,
-    /// The commands that name several sessions.
     commands: Commands<'a>,
-    /// Links lost in recoveries.
     pub(crate) losses: RecoveryLosses<'a>,
 }
 
@@ -59,7 +55,6 @@ pub struct Op<'a> {
     pub is_held: bool,
 }
 
-/// How a session was created.
 #[derive(Clone, Debug)]
 pub struct SessionOrigin<'a> {
     pub account: &'a str,
@@ -74,7 +69,6 @@ pub struct SessionOrigin<'a> {
     pub requested_us: u64,
     /// The operation that reported it first.
     pub reported_by: u64,
-    /// Its initial device key.
     pub device_key: &'a str,
     pub is_primary: bool,
 }
@@ -195,7 +189,7 @@ impl<'a> Timeline<'a> {
 
     /// Every session set shown for `account`, including those derived from watches.
     pub fn sets<'t>(&'t self, account: &str) -> impl Iterator<Item = SetObservation<'t>> + use<'t, 'a> {
-        let reported = self.views.get(account).into_iter().flatten().map(|view| SetObservation {
+        let watched = self.views.get(account).into_iter().flatten().map(|view| SetObservation {
             op: &self.operations[view.op],
             done: view.done,
             version: Some(view.version),
@@ -212,7 +206,7 @@ impl<'a> Timeline<'a> {
                 is_current: op.op.is_linearizable_read(),
             })
         });
-        answered.chain(reported)
+        answered.chain(watched)
     }
 
     /// Every SIGNED_OUT verdict of a node or gateway, and every refusal due to an ended session.
@@ -256,6 +250,11 @@ impl<'a> Timeline<'a> {
             };
             shown.into_iter().filter_map(move |tombstone| Some((op, op.done?, tombstone)))
         })
+    }
+
+    /// The history does not show which clock was wrong when.
+    pub fn has_clock_fault(&self) -> bool {
+        self.notes.iter().any(|(.., note)| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_")))
     }
 
     fn find_accounts(&mut self) {
@@ -322,7 +321,6 @@ impl<'a> Timeline<'a> {
 }
 
 impl<'a> Op<'a> {
-    /// The reply, if the operation succeeded.
     pub fn answer(&self) -> Option<&'a Answer> {
         match self.outcome {
             Outcome::Ok(answer) => Some(answer),
@@ -336,8 +334,8 @@ impl<'a> Op<'a> {
     }
 }
 
-fn ended(reported: &WatchEvent) -> &[Tombstone] {
-    match reported {
+fn ended(event: &WatchEvent) -> &[Tombstone] {
+    match event {
         WatchEvent::Change { ended, .. } => ended,
         WatchEvent::Snapshot { .. } | WatchEvent::Same { .. } | WatchEvent::Deleted { .. } => &[],
     }
@@ -349,7 +347,6 @@ pub(crate) fn ids(sessions: &[SetMember]) -> BTreeSet<&str> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use crate::tests::history_builder::HistoryBuilder;
 
@@ -376,14 +373,9 @@ mod tests {
     #[test]
     fn unlink_others_reply_applies_to_lost_attempts() {
         let mut history = HistoryBuilder::base();
-        let lost = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
-        history.ret(lost, Outcome::Unknown);
-        history.ok(
-            "phone",
-            HistoryBuilder::unlink_others("s1", "r9", None),
-            HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]),
-        );
-        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 5, &["s1", "s4"]));
+        history.unanswered("phone", HistoryBuilder::unlink_others("s1", "r9", None));
+        history.end_others();
+        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
         let timeline = Timeline::new(&history.events).unwrap();
         assert_eq!(timeline.named_from("a", "s4"), Position::MAX, "linked after the command");
         assert_eq!(timeline.named_from("a", "s2"), timeline.operations[3].call);

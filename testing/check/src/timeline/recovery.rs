@@ -19,7 +19,6 @@ pub(crate) struct RecoveryLosses<'a> {
     links: BTreeMap<&'a str, Range<u64>>,
 }
 
-/// An account after a recovery.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Recovery {
     /// Position of the `recovered` note.
@@ -94,11 +93,9 @@ fn readmitted_at(timeline: &Timeline<'_>, account: &str, session: &str, from: u6
 mod tests {
     use crate::checkers::Check;
     use crate::checkers::session_set::{durability, linearizability, siblings, versions};
-    use crate::checkers::testing::findings;
+    use crate::checkers::testing::*;
     use crate::history::{Answer, Body, Level, Note, Operation, Outcome, RecoveredAccount, Verdict};
-    use crate::tests::history_builder::HistoryBuilder;
 
-    /// The version at which accounts resume.
     const RESUMED: u64 = 1_002;
 
     /// The base history, with `s2` linked at log index 12 and `s3` at 13, followed by a recovery of the shard of
@@ -122,7 +119,7 @@ mod tests {
         history.list(RESUMED + 1, &["s1", "s2", "s3"]);
         let all: [Check; 4] = [siblings::check, durability::check, versions::check, linearizability::check];
         for check in all {
-            assert_eq!(findings(check, &history), Vec::<String>::new());
+            assert_passes(check, &history);
         }
         history.list(RESUMED + 2, &["s1", "s2"]);
         assert_eq!(findings(siblings::check, &history), ["siblings_lost s3"]);
@@ -194,7 +191,7 @@ mod tests {
             history.ok("reader", Operation::List { account: "a".into(), level: Level::Local }, answer);
             findings(versions::check, &history)
         };
-        assert_eq!(listed(RESUMED + 1, 2, RESUMED), Vec::<String>::new());
+        assert_eq!(listed(RESUMED + 1, 2, RESUMED), NONE);
         assert_eq!(listed(RESUMED + 2, 2, RESUMED + 1), ["version_conflicts s3"]);
         assert_eq!(listed(RESUMED + 3, 1, RESUMED + 2), ["version_conflicts s2", "version_conflicts s3"]);
     }
@@ -203,7 +200,7 @@ mod tests {
     fn each_lost_link_explains_one_version() {
         let mut history = recovered(12, "a");
         history.list(RESUMED + 1, &["s1", "s2", "s3"]);
-        assert_eq!(findings(linearizability::check, &history), Vec::<String>::new());
+        assert_passes(linearizability::check, &history);
         history.list(RESUMED + 2, &["s1", "s2", "s3"]);
         assert_eq!(findings(linearizability::check, &history), [format!("not_linearizable a@{}", RESUMED + 2)]);
     }

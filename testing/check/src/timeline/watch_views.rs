@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use crate::history::{Operation, SetMember, Tombstone, WatchEvent};
 use crate::timeline::{Op, Position};
 
-/// A session set derived from a watch.
 #[derive(Debug)]
 pub(crate) struct View {
     /// Index of the operation that delivered the last event.
@@ -24,7 +23,6 @@ pub struct Gap {
     pub text: String,
 }
 
-/// One client's view of one account.
 #[derive(Default)]
 struct Watcher {
     version: u64,

@@ -15,10 +15,8 @@ use crate::{DisplayedTicket, PreparedApproval, RecordingClient};
 
 /// How many past requests of each kind are kept for replay.
 const REPLAY_ITEMS_MAX: usize = 16;
-/// How many retry loops a registration gets.
 const REGISTER_ROUNDS: usize = 5;
 
-/// An account with its primary and companions.
 pub struct TestAccount {
     pub name: String,
     pub account: AccountId,
@@ -85,7 +83,6 @@ impl TestAccount {
         LinkedDevice { auth_epoch: self.state().primary.auth_epoch, ..device.clone() }
     }
 
-    /// Raises the known `auth_epoch`.
     pub fn observe_epoch(&self, epoch: u64) {
         let primary = &mut self.state().primary;
         primary.auth_epoch = primary.auth_epoch.max(epoch);
@@ -105,12 +102,10 @@ impl TestAccount {
         self.state().companions.clone()
     }
 
-    /// The sessions that have ended or may have ended.
     pub fn ended(&self) -> Vec<SessionId> {
         self.state().ended.clone()
     }
 
-    /// Returns a new companion name.
     pub fn next_companion(&self) -> String {
         let mut state = self.state();
         state.companions_created += 1;
@@ -132,7 +127,6 @@ impl TestAccount {
         }
     }
 
-    /// Marks sessions as ended or possibly ended.
     pub fn remove(&self, sessions: &[SessionId]) {
         let mut state = self.state();
         state.companions.retain(|companion| !sessions.contains(&companion.session));
@@ -144,14 +138,12 @@ impl TestAccount {
         self.state().companions.retain(|companion| companion.session != *session);
     }
 
-    /// Stores a companion's new key.
     pub fn rekey(&self, companion: &LinkedDevice) {
         for known in self.state().companions.iter_mut().filter(|known| known.session == companion.session) {
             known.device = companion.device.clone();
         }
     }
 
-    /// The most recent approvals, for replay.
     pub fn past_approvals(&self) -> Vec<PreparedApproval> {
         self.state().approvals.clone().into()
     }
@@ -161,7 +153,6 @@ impl TestAccount {
         self.state().unlinks.clone().into()
     }
 
-    /// The most recently opened tickets, for replay.
     pub fn past_tickets(&self) -> Vec<DisplayedTicket> {
         self.state().tickets.clone().into()
     }
@@ -189,7 +180,6 @@ impl TestAccount {
         Some(reply)
     }
 
-    /// Unlinks every companion.
     pub async fn unlink_others(&self, actor: &Actor, route: Route) {
         let (primary, request) = (self.primary(), request_id(&self.driver.env));
         let reply = self.write(actor, route, None, async |client| client.unlink_others(&primary, request).await).await;
@@ -235,7 +225,6 @@ impl TestAccount {
     }
 }
 
-/// Appends an item to a replay buffer, dropping the oldest if it is full.
 pub fn push_bounded<T>(items: &mut VecDeque<T>, item: T) {
     if items.len() >= REPLAY_ITEMS_MAX {
         items.pop_front();
@@ -243,12 +232,10 @@ pub fn push_bounded<T>(items: &mut VecDeque<T>, item: T) {
     items.push_back(item);
 }
 
-/// The sessions that these tombstones name.
 pub fn ended_sessions(tombstones: &[Tombstone]) -> Vec<SessionId> {
     tombstones.iter().filter_map(|tombstone| SessionId::from_slice(&tombstone.session.as_ref()?.session)).collect()
 }
 
-/// The description that a test device sends.
 pub fn device_info(platform: &str, name: &str) -> DeviceInfo {
     DeviceInfo {
         platform: platform.to_owned(),

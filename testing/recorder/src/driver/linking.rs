@@ -15,14 +15,12 @@ const WATCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long the companion keeps watching after the approval has failed.
 const GRACE: Duration = Duration::from_secs(1);
 
-/// The parameters of one link.
 #[derive(Clone, Default)]
 pub struct LinkOptions {
     /// The node through which the companion opens and watches its ticket.
     pub companion_at: usize,
     /// The node that the approving device tries first.
     pub primary_at: usize,
-    /// The session that the link replaces.
     pub replaces: Option<SessionId>,
     /// The approving device, if it is not the primary.
     pub approver: Option<LinkedDevice>,
@@ -35,7 +33,6 @@ pub struct LinkOptions {
 }
 
 impl LinkOptions {
-    /// A plain link through these nodes.
     pub fn via(companion_at: usize, primary_at: usize) -> Self {
         Self { companion_at, primary_at, ..Self::default() }
     }
@@ -45,7 +42,6 @@ impl LinkOptions {
 pub struct SignedApproval {
     pub displayed: DisplayedTicket,
     pub approval: PreparedApproval,
-    /// The approving device.
     pub approver: LinkedDevice,
 }
 
@@ -57,12 +53,10 @@ impl TestAccount {
         self.finish(actor, &signed, options).await
     }
 
-    /// Opens a ticket for a new companion through this node.
     pub async fn open(&self, node: usize) -> Option<DisplayedTicket> {
         self.open_as(self.driver.device(), "web", node).await
     }
 
-    /// Opens a ticket for a companion with this key and platform.
     pub async fn open_as(&self, device: Device, platform: &str, node: usize) -> Option<DisplayedTicket> {
         let name = self.next_companion();
         let requester = Requester { device: device_info(platform, &name), location: "somewhere".into() };
@@ -93,7 +87,6 @@ impl TestAccount {
         Some(approver)
     }
 
-    /// Scans a ticket and signs its approval.
     pub async fn sign(
         &self,
         actor: &Actor,
@@ -151,7 +144,6 @@ impl TestAccount {
         reply.await.ok().map(|(_, receipt)| receipt)
     }
 
-    /// Adds the linked companion and removes the session that it replaced.
     pub fn add_linked(&self, signed: &SignedApproval, receipt: &Receipt) {
         self.remove(signed.approval.replaces.as_slice());
         self.add(LinkedDevice {
@@ -180,7 +172,6 @@ impl TestAccount {
 }
 
 impl super::Driver {
-    /// Signs an approval that links this device key.
     pub fn approval(
         &self,
         approver: &LinkedDevice,

@@ -25,7 +25,6 @@ pub use self::account::{TestAccount, device_info, ended_sessions, push_bounded};
 pub use self::linking::{LinkOptions, SignedApproval};
 use crate::{RecordingClient, refusal};
 
-/// Chooses the nodes that the driver uses.
 pub trait NodeSelector: Send + Sync {
     /// The node that takes a request meant for `node`. Both numbers wrap around the number of nodes.
     fn select(&self, node: usize) -> usize {
@@ -46,14 +45,11 @@ pub trait NodeSelector: Send + Sync {
     fn on_abandoned(&self) {}
 }
 
-/// The timing of retries.
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
     /// No attempt starts later than this after the first.
     pub deadline: Duration,
-    /// The timeout of one attempt.
     pub attempt: Duration,
-    /// The delay after a failed attempt.
     pub backoff: Duration,
     /// The delay after skipping a node that is down.
     pub skip: Duration,
@@ -88,7 +84,6 @@ impl Actor {
         }
     }
 
-    /// Moves on to the next name.
     pub fn rename(&self) {
         self.generation.fetch_add(1, Ordering::Relaxed);
     }
@@ -104,7 +99,6 @@ pub enum Reply<T> {
 }
 
 impl<T> Reply<T> {
-    /// The value of a successful reply.
     pub fn ok(self) -> Option<T> {
         match self {
             Self::Ok(value) => Some(value),
@@ -113,7 +107,6 @@ impl<T> Reply<T> {
     }
 }
 
-/// Where and how a request is sent.
 #[derive(Clone, Copy, Debug)]
 pub struct Route {
     /// The node of the first attempt. Retries go to the following nodes in turn.
@@ -127,12 +120,10 @@ pub struct Route {
 }
 
 impl Route {
-    /// A request that may change state.
     pub fn write(first: usize) -> Self {
         Self { is_write: true, ..Self::read(first) }
     }
 
-    /// A request that changes nothing.
     pub fn read(first: usize) -> Self {
         Self { first, abandon_after: None, is_write: false, is_pinned: false }
     }
@@ -155,7 +146,6 @@ pub struct WriteTarget {
     pub ticket: Option<TicketId>,
 }
 
-/// The connections to a cluster under test.
 pub struct Connections {
     /// The cluster id that devices sign for.
     pub cluster: ClusterId,
@@ -170,11 +160,8 @@ pub struct Connections {
 /// Sends the requests of a workload and tracks the sessions that it creates.
 pub struct Driver {
     pub recorder: Arc<Recorder>,
-    /// The clients' clock and entropy.
     pub env: Env,
-    /// The region names, by index.
     pub regions: Vec<String>,
-    /// A client of all nodes, which retries and resumes streams by itself.
     pub any_node: Client,
     cluster: ClusterId,
     nodes: Vec<Client>,
@@ -212,7 +199,6 @@ impl Driver {
         })
     }
 
-    /// A device with a new key.
     pub fn device(&self) -> Device {
         Device::new(&self.env.random(), self.cluster)
     }
@@ -226,7 +212,6 @@ impl Driver {
         self.selector.select(node) % self.nodes.len()
     }
 
-    /// A recording client of this node.
     pub fn recording<'a>(&'a self, node: usize, actor: &'a str) -> RecordingClient<'a> {
         RecordingClient { recorder: &self.recorder, client: self.client(node), actor }
     }
@@ -313,7 +298,6 @@ impl Driver {
         self.in_flight.lock().iter().filter_map(Weak::upgrade).map(Arc::unwrap_or_clone).collect()
     }
 
-    /// Adds an acknowledged session to those that the workload validates.
     pub fn add_session(&self, account: &AccountId, session: SessionId) {
         let mut sessions = self.sessions.lock();
         // The other side of the same link may have just added it.
@@ -322,12 +306,10 @@ impl Driver {
         }
     }
 
-    /// Every acknowledged session, oldest first.
     pub fn sessions(&self) -> Vec<KnownSession> {
         self.sessions.lock().clone()
     }
 
-    /// The number of acknowledged sessions.
     pub fn session_count(&self) -> usize {
         self.sessions.lock().len()
     }
@@ -338,12 +320,10 @@ impl Driver {
         sessions.get(sessions.len().saturating_sub(back + 1)).cloned()
     }
 
-    /// Notes that an unlink of this session was answered with a suspension.
     pub fn mark_suspended(&self, session: SessionId) {
         self.suspended.lock().insert(session);
     }
 
-    /// Whether [`Self::mark_suspended`] was ever called for this session.
     pub fn was_suspended(&self, session: &SessionId) -> bool {
         self.suspended.lock().contains(session)
     }

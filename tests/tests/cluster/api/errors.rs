@@ -8,7 +8,7 @@ use kindred_core::id::{AccountId, RequestId, SessionId, TicketId};
 use kindred_core::limits::ENVELOPE_BYTES_MAX;
 use kindred_core::model::Requester;
 use kindred_tests::users::{PendingTicket, device_info};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
+use kindred_tests::{Cluster, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::net::channel;
 use kindred_wire::pb::account::v1::account_client::AccountClient;
@@ -27,10 +27,12 @@ use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 use tonic_reflection::pb::v1::{ServerReflectionRequest, ServerReflectionResponse};
 
+use crate::support::start;
+
 #[tokio::test]
 async fn health_and_reflection_are_served() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         for node in &cluster.nodes {
             let channel = channel(cluster.net.clone(), &node.gateway).unwrap();
             let request = HealthCheckRequest { service: String::new() };
@@ -46,7 +48,6 @@ async fn health_and_reflection_are_served() {
             }
             assert!(names.iter().all(|name| !name.starts_with("kindred.testing.")), "{names:?}");
 
-            // Reflection returns the descriptors that a generic client needs.
             let symbol = MessageRequest::FileContainingSymbol("kindred.session.v1.Session.Validate".to_owned());
             let found = reflect(&channel, symbol).await;
             assert!(
@@ -69,7 +70,7 @@ async fn reflect(channel: &Channel, message: MessageRequest) -> MessageResponse 
 #[tokio::test]
 async fn every_refusal_carries_error_info() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         let world = World::new(&cluster).await;
         let before = world.client.sessions(&world.phone.account, "").await.unwrap();
 
@@ -90,11 +91,8 @@ async fn every_refusal_carries_error_info() {
         }
         assert!(problems.is_empty(), "\n  {}\n", problems.join("\n  "));
 
-        assert_eq!(
-            world.client.sessions(&world.phone.account, "").await.unwrap(),
-            before,
-            "a refused call changed the session set"
-        );
+        let after = world.client.sessions(&world.phone.account, "").await.unwrap();
+        assert_eq!(after, before, "a refused call changed the session set");
         for node in &mut cluster.nodes {
             assert_eq!(node.check_health().await, Ok(()), "{}", node.name);
         }
@@ -106,7 +104,6 @@ async fn every_refusal_carries_error_info() {
     .await;
 }
 
-/// A call and the error that it must return.
 struct Case {
     name: &'static str,
     call: Call,
@@ -128,7 +125,6 @@ macro_rules! calls {
     ($($variant:ident($request:ty) = $client:ident.$method:ident;)*) => {
         enum Call {
             $($variant($request),)*
-            /// Sends a message to an arbitrary method path.
             Path(&'static str, session::SessionRecord),
         }
 
@@ -304,7 +300,6 @@ impl World {
     }
 }
 
-/// Requests with missing, malformed or oversized fields.
 fn malformed_requests(world: &World) -> Vec<Case> {
     let validate = |account: &[u8], session: &[u8]| session::ValidateRequest {
         account: raw(account),
@@ -372,11 +367,7 @@ fn unauthorized_requests(world: &World) -> Vec<Case> {
         case("a lock by a gateway", account::LockRequest::default(), Reason::CallerNotAllowed),
         case("an unlock by a gateway", account::UnlockRequest::default(), Reason::CallerNotAllowed),
         case("a deletion by a companion", world.deletion(&world.companion), Reason::CallerNotAllowed),
-        case(
-            "an unlink signed with the wrong key",
-            world.unlink(&wrong_key, &world.companion.session),
-            Reason::ProofInvalid,
-        ),
+        case("an unlink by a wrong key", world.unlink(&wrong_key, &world.companion.session), Reason::ProofInvalid),
         case("an unlink with an altered target", swapped, Reason::ProofInvalid),
         case("an approval of another key", other_key, Reason::ApprovalInvalid),
         case("an approval with another envelope", other_envelope, Reason::ApprovalInvalid),
@@ -400,7 +391,6 @@ fn unauthorized_requests(world: &World) -> Vec<Case> {
     ]
 }
 
-/// Requests for accounts, sessions, tickets, regions and versions that do not exist.
 async fn unknown_targets(world: &World) -> Vec<Case> {
     let unknown_account = account::GetAccountRequest { account: raw(b"nobody"), home_region: String::new() };
     let list = session::ListSessionsRequest { account: raw(b"nobody"), home_region: REGIONS[1].to_owned() };
@@ -411,8 +401,8 @@ async fn unknown_targets(world: &World) -> Vec<Case> {
         home_region: String::new(),
     };
     let approval = |ticket: TicketId| {
-        let name = Approve { ticket, ..world.pending.approve().unwrap() };
-        world.client.approval(&world.phone, &name, world.users.request_id())
+        let approve = Approve { ticket, ..world.pending.approve().unwrap() };
+        world.client.approval(&world.phone, &approve, world.users.request_id())
     };
     let mut unissued = world.pending.qr.reference.clone();
     *unissued.last_mut().unwrap() ^= 1;

@@ -7,12 +7,13 @@ use std::process::Output;
 
 use kindred_tests::{Cluster, Options, run_test};
 
+use crate::support::{addresses, start};
+
 fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// Returns `KINDRED_PYTHON` or the interpreter from `scripts/setup`. A missing one fails the test instead of skipping
-/// it.
+/// `KINDRED_PYTHON` or the interpreter from `scripts/setup`. A missing one fails the test instead of skipping it.
 fn interpreter() -> PathBuf {
     let named = std::env::var_os("KINDRED_PYTHON").map(PathBuf::from);
     let python = named.unwrap_or_else(|| {
@@ -40,8 +41,7 @@ fn output_text(output: &Output) -> String {
 
 async fn run_lifecycle(cluster: &Cluster, tls: Option<&Path>) {
     let (page, protos) = (root().join("docs/reference/encoding.md"), root().join("proto"));
-    let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.as_str()).collect();
-    let nodes = nodes.join(",");
+    let nodes = addresses(cluster);
     let web = OsStr::new(&cluster.nodes[0].web);
     let mut args = vec![OsStr::new("cluster"), page.as_os_str(), protos.as_os_str(), OsStr::new(&nodes), web];
     args.extend(tls.map(Path::as_os_str));
@@ -63,11 +63,8 @@ async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
         let copy = dir.path().join("encoding.md");
         std::fs::write(&copy, text.replace(line, &format!("{}{digit}", &line[..line.len() - 1]))).unwrap();
         let wrong = run_python_client(&[OsStr::new("vectors"), copy.as_os_str()]).await;
-        assert!(
-            !wrong.status.success() && output_text(&wrong).contains("vectors that differ:\nticket id:"),
-            "{}",
-            output_text(&wrong)
-        );
+        let text = output_text(&wrong);
+        assert!(!wrong.status.success() && text.contains("vectors that differ:\nticket id:"), "{text}");
     })
     .await;
 }
@@ -75,7 +72,7 @@ async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
 #[tokio::test]
 async fn account_lifecycle_over_mutual_tls() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         run_lifecycle(&cluster, Some(&cluster.tls_dir())).await;
     })
     .await;

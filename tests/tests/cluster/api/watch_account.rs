@@ -5,17 +5,18 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, RequestId, SessionId};
 use kindred_core::model::{Actor, Device, EndReason, Role, Session, Tombstone};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
+use kindred_tests::{REGIONS, TestUsers, WAIT_TIMEOUT, run_test};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 
-/// Number of companions that are linked and then unlinked.
+use crate::support::{start, wait_for};
+
 const COMPANIONS: u64 = 5;
 
 #[tokio::test]
 async fn watch_account_is_gapless() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         // The watched node leads the account's shard. Writes go through the other nodes.
         let (watched, writer) = (cluster.client(&[2, 0, 1]).unwrap(), cluster.client(&[0, 1]).unwrap());
         let users = TestUsers::new(&writer).await.unwrap();
@@ -29,11 +30,8 @@ async fn watch_account_is_gapless() {
             let mut watch = watched.watch_account(&account, 0, "");
             let mut changes: Vec<pb::SetChange> = Vec::new();
             while last_version.load(Ordering::Relaxed) < 1 + 2 * COMPANIONS {
-                match tokio::time::timeout(WAIT_TIMEOUT, watch.next())
-                    .await
-                    .expect("timed out waiting for the watch")
-                    .unwrap()
-                {
+                let next = tokio::time::timeout(WAIT_TIMEOUT, watch.next()).await;
+                match next.expect("timed out waiting for the watch").unwrap() {
                     Event::Change(change) => {
                         last_version.store(change.version, Ordering::Relaxed);
                         changes.push(change);
@@ -52,12 +50,11 @@ async fn watch_account_is_gapless() {
                 sessions.push(users.link(&mut phone, &writer, &writer).await.unwrap().companion.session);
                 if number == 2 {
                     // Kill the node once the watch has delivered some changes and more are to come.
-                    eventually("the watch", WAIT_TIMEOUT, async || match last_version.load(Ordering::Relaxed) {
+                    wait_for("the watch", async || match last_version.load(Ordering::Relaxed) {
                         0 => Err("no change received yet".to_owned()),
                         _ => Ok(()),
                     })
-                    .await
-                    .unwrap();
+                    .await;
                     cluster.nodes[2].kill();
                 }
             }
@@ -112,7 +109,6 @@ fn session(record: &pb::SessionRecord) -> Session {
     }
 }
 
-/// Like [`session`], for a tombstone.
 fn tombstone(record: &pb::Tombstone) -> Tombstone {
     assert_eq!(record.reason(), pb::EndReason::UserUnlinkedFromPrimary);
     let session = session(record.session.as_ref().unwrap());

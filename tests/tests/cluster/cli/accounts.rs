@@ -1,20 +1,18 @@
-//! Account management, export, import and reconciliation through the CLI. `KINDRED_TEST_ACCOUNTS` sets the size of the
-//! import.
+//! Account management, export, import and reconciliation by CLI. `KINDRED_TEST_ACCOUNTS` sets the import's size.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use kindred_core::id::{AccountId, SessionId};
 use kindred_tests::users::{Level, validate};
-use kindred_tests::{Cluster, Options, TestUsers, ValidationResult, WAIT_TIMEOUT, eventually, kindred, run_test};
+use kindred_tests::{Cluster, TestUsers, ValidationResult, kindred, run_test};
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::export_frame::Frame;
 use prost::Message as _;
 use serde_json::Value;
+use tokio::task::spawn_blocking;
 
-fn addresses(cluster: &Cluster) -> String {
-    cluster.nodes.iter().map(|node| node.gateway.clone()).collect::<Vec<_>>().join(",")
-}
+use crate::support::{addresses, disguise_gateway, start, wait_for};
 
 fn command(cluster: &Cluster, args: &[&str]) -> Command {
     let mut command = kindred().unwrap();
@@ -26,7 +24,7 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
 /// Returns the exit code and the last JSON line, or standard error if there is no output.
 async fn run(cluster: &Cluster, args: &[&str]) -> (i32, Value) {
     let mut command = command(cluster, args);
-    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    let output = spawn_blocking(move || command.output().unwrap()).await.unwrap();
     let reply = String::from_utf8_lossy(&output.stdout).into_owned();
     let value = reply.lines().last().map(|line| serde_json::from_str(line).unwrap());
     (output.status.code().unwrap(), value.unwrap_or_else(|| String::from_utf8_lossy(&output.stderr).into()))
@@ -116,24 +114,22 @@ async fn import_with_kills(cluster: &mut Cluster, file: &Path, count: u64) -> Va
     let state = PathBuf::from(state);
     let mut child =
         command(cluster, &["ctl", "import", text(file), "--jobs", "1"]).stdout(Stdio::null()).spawn().unwrap();
-    eventually("the first page to be imported", WAIT_TIMEOUT, async || {
+    wait_for("the first page to be imported", async || {
         if state.exists() { Ok(()) } else { Err("no state file yet".to_owned()) }
     })
-    .await
-    .unwrap();
+    .await;
     child.kill().unwrap();
     child.wait().unwrap();
     let before = std::fs::read_to_string(&state).unwrap();
     let mut resumed = command(cluster, &["ctl", "import", text(file)]).stdout(Stdio::piped()).spawn().unwrap();
-    eventually("the import to resume", WAIT_TIMEOUT, async || {
+    wait_for("the import to resume", async || {
         let now = std::fs::read_to_string(&state).map_err(|error| error.to_string())?;
         if now == before && resumed.try_wait().unwrap().is_none() { Err("no progress yet".to_owned()) } else { Ok(()) }
     })
-    .await
-    .unwrap();
+    .await;
     cluster.nodes[0].kill();
     cluster.nodes[0].spawn().unwrap();
-    let output = tokio::task::spawn_blocking(move || resumed.wait_with_output().unwrap()).await.unwrap();
+    let output = spawn_blocking(move || resumed.wait_with_output().unwrap()).await.unwrap();
     let (exit, reply) = (output.status.code().unwrap(), String::from_utf8_lossy(&output.stdout).into_owned());
     let reply: Value = serde_json::from_str(reply.lines().last().unwrap()).unwrap();
     cluster.wait_serving().await.unwrap();
@@ -150,7 +146,7 @@ async fn export_round_trips_and_killed_import_resumes() {
         let dir = tempfile::tempdir().unwrap();
         let (file, many) = (dir.path().join("accounts"), dir.path().join("many"));
         let users = {
-            let cluster = Cluster::start(Options::default()).await.unwrap();
+            let cluster = start().await;
             let users = populate(&cluster).await;
             let (exit, reply) = run(&cluster, &["ctl", "export", "--out", text(&file)]).await;
             assert_eq!((exit, reply["accounts"].as_u64()), (0, Some(3)), "{reply}");
@@ -163,7 +159,7 @@ async fn export_round_trips_and_killed_import_resumes() {
             assert_eq!((exit, &reply["refused"]["ACCOUNT_EXISTS"]), (3, &3.into()), "{reply}");
             users
         };
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         // An unknown region is rejected, and the rejection does not affect the corrected import.
         let (exit, reply) = run(&cluster, &["ctl", "import", text(&file), "--home", "atlantis"]).await;
         assert_eq!((exit, &reply["refused"]["INVALID_REQUEST home_region"]), (3, &3.into()), "{reply}");
@@ -200,22 +196,19 @@ async fn export_round_trips_and_killed_import_resumes() {
     .await;
 }
 
-/// Runs the command with the gateway's certificate under the operator's file names.
 async fn run_as_gateway(cluster: &Cluster, args: &[&str]) -> (i32, Value) {
     let dir = tempfile::tempdir().unwrap();
-    for (from, to) in [("gateway.pem", "operator.pem"), ("gateway.key", "operator.key"), ("ca.pem", "ca.pem")] {
-        std::fs::copy(cluster.tls_dir().join(from), dir.path().join(to)).unwrap();
-    }
+    disguise_gateway(cluster, dir.path());
     let mut command = command(cluster, args);
     command.env("KINDRED_TLS", dir.path());
-    let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+    let output = spawn_blocking(move || command.output().unwrap()).await.unwrap();
     (output.status.code().unwrap(), String::from_utf8_lossy(&output.stderr).into())
 }
 
 #[tokio::test]
 async fn phone_reconciles_changes_and_detects_divergence() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         let dir = tempfile::tempdir().unwrap();
         let (keys, view) = (dir.path().join("ann.json"), dir.path().join("ann.view.json"));
         let phone = async |args: &[&str]| run(&cluster, &[&["phone", "--keys", text(&keys)], args].concat()).await;
@@ -276,7 +269,7 @@ async fn phone_reconciles_changes_and_detects_divergence() {
 #[tokio::test]
 async fn account_lifecycle_through_the_cli() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         let dir = tempfile::tempdir().unwrap();
         let phone = async |keys: &str, args: &[&str]| {
             let keys = dir.path().join(keys);
@@ -317,8 +310,7 @@ async fn account_lifecycle_through_the_cli() {
         assert_eq!((exit, listed["sessions"].as_array().map(Vec::len)), (0, Some(2)), "{listed}");
         assert!(phone("desk.json", &["why"]).await.1["active"].is_object(), "the companion survives both replacements");
 
-        // Deletion requires `--yes`. Sessions that ended earlier keep their reason, and the account id cannot be
-        // reused.
+        // Deletion requires `--yes`. Sessions that ended earlier keep their reason, and the id cannot be reused.
         assert_eq!((phone("third.json", &["delete"]).await.0, ctl(&["delete"]).await.0), (2, 2));
         let (exit, reply) = phone("third.json", &["delete", "--yes"]).await;
         assert_eq!((exit, reply["stubs"].as_array().map(Vec::len)), (0, Some(2)), "{reply}");
@@ -335,12 +327,12 @@ async fn link(cluster: &Cluster, companion: &Path, phone: &Path) -> String {
     use std::io::{BufRead as _, BufReader};
     let mut child = command(cluster, &["companion", "--keys", text(companion)]).stdout(Stdio::piped()).spawn().unwrap();
     let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-    let mut first = tokio::task::spawn_blocking(move || (lines.next().unwrap().unwrap(), lines)).await.unwrap();
+    let mut first = spawn_blocking(move || (lines.next().unwrap().unwrap(), lines)).await.unwrap();
     let offered: Value = serde_json::from_str(&first.0).unwrap();
     let qr = offered["qr"].as_str().unwrap().to_owned();
     let (exit, linked) = run(cluster, &["phone", "--keys", text(phone), "pair", "--yes", &qr]).await;
     assert_eq!(exit, 0, "{linked}");
-    tokio::task::spawn_blocking(move || {
+    spawn_blocking(move || {
         while first.1.next().is_some() {}
         child.wait().unwrap()
     })

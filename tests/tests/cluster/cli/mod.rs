@@ -1,5 +1,3 @@
-//! Tests of the device and operator commands.
-
 mod accounts;
 mod quickstart;
 mod tutorial;

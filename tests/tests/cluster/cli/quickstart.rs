@@ -2,13 +2,13 @@
 
 use std::process::Stdio;
 
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, binary, kindred, run_test};
+use kindred_tests::{REGIONS, binary, kindred, run_test};
 use kindred_wire::token::Audience;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
-use crate::ctl;
+use crate::support::{ctl, start_with_users};
 
 #[tokio::test]
 async fn phone_registers_with_the_dev_cluster() {
@@ -28,13 +28,8 @@ async fn phone_registers_with_the_dev_cluster() {
         phone
             .env("KINDRED_ADDRESS", info["nodes"][0]["gateway"].as_str().unwrap())
             .env("KINDRED_TLS", info["tls"].as_str().unwrap());
-        let output = phone
-            .args(["phone", "--keys"])
-            .arg(dir.path().join("phone.json"))
-            .args(["register", "alice"])
-            .output()
-            .await
-            .unwrap();
+        phone.args(["phone", "--keys"]).arg(dir.path().join("phone.json")).args(["register", "alice"]);
+        let output = phone.output().await.unwrap();
         assert!(output.status.success(), "{output:?}");
     })
     .await;
@@ -43,14 +38,10 @@ async fn phone_registers_with_the_dev_cluster() {
 #[tokio::test]
 async fn example_gateway_handles_takeover_key_rotation_and_outage() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        let client = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&client).await.unwrap();
+        let (mut cluster, client, users) = start_with_users().await;
         let phone = users.register(&client, "ann", REGIONS[0]).await.unwrap();
-        let token = format!(
-            "{}\n",
-            client.renew_token(&phone, Audience::Edge, || 0, users.request_id()).await.unwrap().token.unwrap().jwt
-        );
+        let renewed = client.renew_token(&phone, Audience::Edge, || 0, users.request_id()).await.unwrap();
+        let token = renewed.token.unwrap().jwt + "\n";
         let before = ctl(&cluster, &["keys", "list"]).await.unwrap().unwrap();
         assert_ne!(ctl(&cluster, &["keys", "rotate", "--now"]).await.unwrap().unwrap(), before);
 

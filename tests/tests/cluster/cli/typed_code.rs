@@ -2,12 +2,13 @@
 
 use std::io::{BufRead as _, BufReader};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 
-use kindred_tests::{Cluster, Options, kindred, run_test};
+use kindred_tests::{kindred, run_test};
 use serde_json::Value;
 
-/// Runs device commands with JSON output.
+use crate::support::{KillOnDrop, addresses, exit_and_json, start};
+
 struct Cli<'a> {
     dir: &'a Path,
     address: String,
@@ -22,25 +23,20 @@ impl Cli<'_> {
         command
     }
 
-    /// Returns the exit code and the JSON output, or standard error if there is none.
     fn phone(&self, args: &[&str]) -> (i32, Value) {
         let args: Vec<_> = ["phone", "--keys", "phone.json"].into_iter().chain(args.iter().copied()).collect();
-        let output = self.command(&args).output().unwrap();
-        let value =
-            serde_json::from_slice(&output.stdout).unwrap_or_else(|_| String::from_utf8_lossy(&output.stderr).into());
-        (output.status.code().unwrap(), value)
+        exit_and_json(&self.command(&args).output().unwrap())
     }
 
     fn follow(&self, args: &[&str]) -> EventStream {
         let mut child = self.command(args).stdout(Stdio::piped()).spawn().unwrap();
         let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        EventStream { child, lines: Box::new(lines.map(Result::unwrap)) }
+        EventStream { child: KillOnDrop(child), lines: Box::new(lines.map(Result::unwrap)) }
     }
 }
 
-/// A running command that prints one event per line.
 struct EventStream {
-    child: Child,
+    child: KillOnDrop,
     lines: Box<dyn Iterator<Item = String>>,
 }
 
@@ -50,13 +46,6 @@ impl EventStream {
         let value: Value = serde_json::from_str(&line).unwrap();
         assert_eq!(value["event"], event, "{value}");
         value
-    }
-}
-
-impl Drop for EventStream {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -88,25 +77,22 @@ fn pair_by_code(cli: &Cli<'_>) {
 
     let (exit, scanned) = cli.phone(&["scan", "--code", &code.to_lowercase()]);
     let number = scanned["number"].as_str().unwrap().to_owned();
-    assert_eq!(
-        (exit, companion.next("scanned")["number"].as_str()),
-        (0, Some(number.as_str())),
-        "both devices show the same number"
-    );
+    let displayed = companion.next("scanned");
+    assert_eq!((exit, displayed["number"].as_str()), (0, Some(number.as_str())), "both show the same number");
 
     let wrong_number = if number == "0000" { "0001" } else { "0000" };
     assert_eq!(cli.phone(&["approve", "--code", &code, "--number", wrong_number]).0, 3);
     let (exit, linked) = cli.phone(&["approve", "--code", &code, "--number", &number]);
     assert_eq!(exit, 0, "{linked}");
     assert_eq!(companion.next("linked")["session"]["session"], linked["session"]);
-    assert!(companion.child.wait().unwrap().success());
+    assert!(companion.child.0.wait().unwrap().success());
 }
 
 #[tokio::test]
 async fn typed_code_links_only_with_the_matching_number() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
-        let address = cluster.nodes.iter().map(|node| node.gateway.clone()).collect::<Vec<_>>().join(",");
+        let cluster = start().await;
+        let address = addresses(&cluster);
         let tls = cluster.tls_dir();
         tokio::task::spawn_blocking(move || {
             let dir = tempfile::tempdir().unwrap();

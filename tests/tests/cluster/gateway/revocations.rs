@@ -1,20 +1,18 @@
 //! The revocation feed delivers every ended session through every node, also across node failures.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_cli::launcher::Signal;
 use kindred_client::revocations::{EndReason, Feed, FeedEvent};
 use kindred_client::{Approve, Client, LinkedDevice, Operator};
 use kindred_core::id::SessionId;
-use kindred_tests::cluster::files;
 use kindred_tests::users::device_info;
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
-use kindred_wire::net::Tcp;
-use kindred_wire::tls::Tls;
+use kindred_tests::{Cluster, REGIONS, TestUsers, WAIT_TIMEOUT, run_test};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
+
+use crate::support::{client_as, start, wait_for};
 
 type Revocations = Vec<(SessionId, EndReason)>;
 
@@ -53,12 +51,8 @@ impl Gateway {
     async fn receive(&mut self, count: usize) -> Revocations {
         let mut revocations = Vec::new();
         while revocations.len() < count {
-            revocations.push(
-                timeout(WAIT_TIMEOUT, self.0.recv())
-                    .await
-                    .expect("timed out waiting for a revocation")
-                    .expect("the subscriber task exited"),
-            );
+            let next = timeout(WAIT_TIMEOUT, self.0.recv()).await.expect("timed out waiting for a revocation");
+            revocations.push(next.expect("the subscriber task exited"));
         }
         revocations
     }
@@ -66,8 +60,7 @@ impl Gateway {
 
 /// Ends sessions in every way that is possible on the first day. Returns the expected revocations.
 async fn end_all(cluster: &Cluster, users: &TestUsers, client: &Client) -> Revocations {
-    let ops = Arc::new(Tls::new(Arc::new(Tcp), files(&cluster.tls_dir(), "operator")).unwrap());
-    let ops = Client::connect(ops, &[cluster.nodes[1].gateway.clone()]).unwrap();
+    let ops = client_as(cluster, "operator");
     let mut phone = users.register(client, "ann", REGIONS[0]).await.unwrap();
     client.set_limit(&phone, 9, users.request_id()).await.unwrap();
     let mut linked: Vec<LinkedDevice> = Vec::new();
@@ -88,9 +81,9 @@ async fn end_all(cluster: &Cluster, users: &TestUsers, client: &Client) -> Revoc
     operator().unlink(&stolen.session, true).await.unwrap();
     revocations.push((stolen.session, EndReason::CredentialCompromised));
 
-    let shown = users.open(client).await.unwrap();
-    client.scan(&mut phone, &shown.qr.reference, users.request_id()).await.unwrap();
-    let approve = Approve { replaces: Some(replaced.session), ..shown.approve().unwrap() };
+    let pending = users.open(client).await.unwrap();
+    client.scan(&mut phone, &pending.qr.reference, users.request_id()).await.unwrap();
+    let approve = Approve { replaces: Some(replaced.session), ..pending.approve().unwrap() };
     let newest = client.approve(&phone, &approve, users.request_id()).await.unwrap().session;
     revocations.push((replaced.session, EndReason::ReplacedByLink));
 
@@ -111,7 +104,7 @@ async fn end_all(cluster: &Cluster, users: &TestUsers, client: &Client) -> Revoc
 #[tokio::test]
 async fn revocations_arrive_once_and_in_order_across_failover() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         let client = cluster.client(&[0, 1]).unwrap();
         let users = TestUsers::new(&client).await.unwrap();
         let mut near = Gateway::start(&cluster.client(&[1]).unwrap()).await;
@@ -154,17 +147,16 @@ async fn revocations_arrive_once_and_in_order_across_failover() {
 #[tokio::test]
 async fn isolated_node_reports_its_staleness() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         let mut feed = Feed::follow(&cluster.client(&[2]).unwrap(), BTreeMap::new());
         let mut age = async |is_expected: fn(u64) -> bool| {
-            eventually("a heartbeat with the expected age", WAIT_TIMEOUT, async || {
+            wait_for("a heartbeat with the expected age", async || {
                 match timeout(Duration::from_secs(9), feed.next()).await {
                     Ok(FeedEvent::Alive { age_ms, .. }) if is_expected(age_ms) => Ok(()),
                     other => Err(format!("{other:?}")),
                 }
             })
-            .await
-            .unwrap();
+            .await;
         };
         age(|age_ms| age_ms < 1_000).await;
         cluster.nodes[0].signal(Signal::STOP).unwrap();

@@ -3,14 +3,14 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::{Child, Stdio};
+use std::process::Stdio;
 use std::sync::Arc;
 
 use kindred_cli::launcher::free_ports;
 use kindred_client::gateway::{CloseReason, Gateway, Options as GatewayOptions, Verdict};
 use kindred_client::{Client, LinkedDevice, env};
-use kindred_tests::http::{get, send_request};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, kindred, run_test};
+use kindred_tests::http::send_request;
+use kindred_tests::{Cluster, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, kindred, run_test};
 use kindred_wire::convert::raw;
 use kindred_wire::net::{Tcp, channel};
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
@@ -29,6 +29,8 @@ use envoy::check_response::HttpResponse;
 use plain::Verdict as GrpcVerdict;
 use plain::checks_client::ChecksClient;
 
+use crate::support::{KillOnDrop, addresses, restart_all, start_with_users, wait_ready};
+
 #[allow(missing_docs, clippy::all)]
 mod envoy {
     tonic::include_proto!("envoy.service.auth.v3");
@@ -38,26 +40,25 @@ mod plain {
     tonic::include_proto!("kindred.sidecar.v1");
 }
 
-/// A `kindred edge` process, killed on drop.
+/// A `kindred edge` process.
 struct Sidecar {
     checks: String,
     operations: String,
     oauth: String,
     grpc: String,
-    child: Child,
+    child: KillOnDrop,
 }
 
 impl Sidecar {
     fn start(cluster: &Cluster, file: &Path) -> Self {
         let ports = free_ports(4).unwrap();
         let [checks, operations, oauth, grpc] = [0, 1, 2, 3].map(|index| format!("127.0.0.1:{}", ports[index]));
-        let nodes: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.as_str()).collect();
         let mut command = kindred().unwrap();
         command.args(["edge", "--lifeline", "--log", "warn", "--listen", &checks, "--listen-operations", &operations]);
         command.args(["--listen-oauth", &oauth, "--listen-grpc", &grpc]);
-        command.args(["--address", &nodes.join(",")]).arg("--tls").arg(cluster.tls_dir()).arg("--file").arg(file);
+        command.args(["--address", &addresses(cluster)]).arg("--tls").arg(cluster.tls_dir()).arg("--file").arg(file);
         let child = command.stdin(Stdio::piped()).spawn().unwrap();
-        Self { checks, operations, oauth, grpc, child }
+        Self { checks, operations, oauth, grpc, child: KillOnDrop(child) }
     }
 
     fn channel(&self) -> Channel {
@@ -76,10 +77,7 @@ impl Sidecar {
             HttpResponse::DeniedResponse(denied) => (denied.status.unwrap().code, denied.headers),
         };
         assert_eq!(is_accepted, code == 200, "the gRPC status must match the HTTP response");
-        assert!(
-            headers.iter().all(|header| header.append == Some(false)),
-            "headers must replace those that the client sent"
-        );
+        assert!(headers.iter().all(|header| header.append == Some(false)), "headers replace the client's");
         let headers = headers.into_iter().filter_map(|header| header.header);
         Ok((u32::try_from(code).unwrap(), headers.map(|header| (header.key, header.value)).collect()))
     }
@@ -91,13 +89,7 @@ impl Sidecar {
     }
 
     async fn wait_ready(&self) {
-        let ready = eventually("the sidecar to be ready", WAIT_TIMEOUT, async || {
-            match get(&self.operations, "/readyz").await? {
-                (200, _) => Ok(()),
-                (_, why) => Err(why),
-            }
-        });
-        ready.await.unwrap();
+        wait_ready(&self.operations).await.unwrap();
     }
 
     /// Sends an HTTP check. Returns the status code, the verdict and the response head.
@@ -113,18 +105,10 @@ impl Sidecar {
         self.post_form("/introspect", token).await.map(|(_, body)| body)
     }
 
-    /// Posts the token as a form. Returns the response head and body.
     async fn post_form(&self, path: &str, token: &str) -> Result<(String, String), String> {
         let form = format!("token={token}");
         let rest = format!("content-length: {}\r\n\r\n{form}", form.len());
         send_request(&self.oauth, &format!("POST {path}"), &rest).await
-    }
-}
-
-impl Drop for Sidecar {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -136,9 +120,7 @@ async fn token(client: &Client, users: &TestUsers, member: &LinkedDevice, audien
 #[tokio::test]
 async fn gateways_survive_an_outage_and_apply_revocations() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        let client = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&client).await.unwrap();
+        let (mut cluster, client, users) = start_with_users().await;
         let mut phone = users.register(&client, "ann", REGIONS[1]).await.unwrap();
         let laptop = users.link(&mut phone, &client, &client).await.unwrap().companion;
         let phone_token = token(&client, &users, &phone, Audience::Edge).await;
@@ -197,10 +179,7 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
         let unconfirmed = gateway.confirm(&laptop_token, Level::Linearizable).await;
         assert!(matches!(unconfirmed, Verdict::Undetermined { .. }), "{unconfirmed:?}");
 
-        for node in &mut cluster.nodes {
-            node.spawn().unwrap();
-        }
-        cluster.wait_serving().await.unwrap();
+        restart_all(&mut cluster).await;
         client.unlink(&phone, &laptop.session, users.request_id()).await.unwrap();
         let applied = eventually("the revocation to reach the gateway", WAIT_TIMEOUT, async || {
             match gateway.check(&laptop_token) {
@@ -217,11 +196,8 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
             }
         });
         assert!(refused.await.unwrap().contains("x-kindred-reason: USER_UNLINKED_FROM_PRIMARY"));
-        assert_eq!(
-            sidecar.check_http(&tablet_token).await.unwrap().1,
-            "SIGNED_OUT",
-            "the feed resumes from the position in the state file"
-        );
+        let (_, verdict, _) = sidecar.check_http(&tablet_token).await.unwrap();
+        assert_eq!(verdict, "SIGNED_OUT", "the feed resumes from the position in the state file");
         let (code, headers) = sidecar.check_envoy(&laptop_token).await.unwrap();
         assert_eq!((code, headers["x-kindred-verdict"].as_str()), (401, "SIGNED_OUT"), "{headers:?}");
         assert_eq!(headers["x-kindred-reason"], "USER_UNLINKED_FROM_PRIMARY");
@@ -262,20 +238,17 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
     .await;
 }
 
-/// NGINX with the configuration from docs/how-to/integrate-a-gateway.md, killed on drop.
+/// NGINX with the configuration from docs/how-to/integrate-a-gateway.md.
 struct Nginx {
     address: String,
-    child: Child,
+    _child: KillOnDrop,
 }
 
 impl Nginx {
     fn start(dir: &Path, sidecar: &Sidecar, service: &str) -> Self {
         let page = include_str!("../../../../docs/how-to/integrate-a-gateway.md");
-        let server = page
-            .split("```nginx\n")
-            .nth(1)
-            .and_then(|rest| rest.split("```").next())
-            .expect("the page has an nginx block");
+        let (_, rest) = page.split_once("```nginx\n").expect("the page has an nginx block");
+        let server = rest.split("```").next().unwrap();
         let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
         let mut server = server.to_owned();
         for (documented, here) in [
@@ -301,7 +274,7 @@ impl Nginx {
         let mut command = std::process::Command::new(installed.unwrap_or("nginx"));
         command.args(["-e", "stderr", "-p", &dir.to_string(), "-c", "nginx.conf"]).stdin(Stdio::null());
         let child = command.spawn().expect("cannot start nginx; run `scripts/setup tests`");
-        Self { address, child }
+        Self { address, _child: KillOnDrop(child) }
     }
 
     async fn request_inbox(&self, token: &str) -> Result<String, String> {
@@ -310,7 +283,6 @@ impl Nginx {
         Ok(head + &body)
     }
 
-    /// Waits for a response with the expected status code and returns it.
     async fn wait_for_status(&self, token: &str, expected: &str) -> String {
         let what = format!("NGINX to return {expected}");
         let response = eventually(&what, WAIT_TIMEOUT, async || {
@@ -318,13 +290,6 @@ impl Nginx {
             if response.starts_with(&format!("HTTP/1.1 {expected} ")) { Ok(response) } else { Err(response) }
         });
         response.await.unwrap()
-    }
-}
-
-impl Drop for Nginx {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }
 
@@ -346,15 +311,11 @@ async fn echo() -> String {
 #[tokio::test]
 async fn documented_nginx_config_separates_outage_from_sign_out() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        let client = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&client).await.unwrap();
+        let (mut cluster, client, users) = start_with_users().await;
         let mut phone = users.register(&client, "ann", REGIONS[1]).await.unwrap();
         let laptop = users.link(&mut phone, &client, &client).await.unwrap().companion;
-        let [phone_token, laptop_token] = [
-            token(&client, &users, &phone, Audience::Edge).await,
-            token(&client, &users, &laptop, Audience::Edge).await,
-        ];
+        let phone_token = token(&client, &users, &phone, Audience::Edge).await;
+        let laptop_token = token(&client, &users, &laptop, Audience::Edge).await;
         let sidecar = Sidecar::start(&cluster, &cluster.root().join("edge"));
         sidecar.wait_ready().await;
         let nginx = Nginx::start(&cluster.root().join("nginx"), &sidecar, &echo().await);
@@ -371,20 +332,17 @@ async fn documented_nginx_config_separates_outage_from_sign_out() {
         cluster.kill_all();
         nginx.wait_for_status(&phone_token, "200").await;
         drop(sidecar);
-        assert!(
-            nginx.wait_for_status(&phone_token, "503").await.contains("UNDETERMINED"),
-            "a sidecar outage is not a sign-out"
-        );
+        let outage = nginx.wait_for_status(&phone_token, "503").await;
+        assert!(outage.contains("UNDETERMINED"), "a sidecar outage is not a sign-out");
     })
     .await;
 }
 
-/// Sends SIGTERM and asserts a clean exit.
 fn stop(sidecar: &mut Sidecar) {
     // `wait` closes the child's standard input, which would also stop it.
-    let _lifeline = sidecar.child.stdin.take();
+    let _lifeline = sidecar.child.0.stdin.take();
     // Use the shell builtin: slim images have no `kill` program.
-    let sent = std::process::Command::new("sh").arg("-c").arg(format!("kill -TERM {}", sidecar.child.id())).status();
+    let sent = std::process::Command::new("sh").arg("-c").arg(format!("kill -TERM {}", sidecar.child.0.id())).status();
     assert!(sent.unwrap().success());
-    assert!(sidecar.child.wait().unwrap().success());
+    assert!(sidecar.child.0.wait().unwrap().success());
 }

@@ -1,34 +1,33 @@
 //! Token signing keys are published over HTTP and survive a power failure.
 
 use kindred_tests::http::{get, send_request};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
+use kindred_tests::{REGIONS, run_test};
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::token::Audience;
+
+use crate::support::{restart_all, start_with_users, wait_for};
 
 const JWKS: &str = "/.well-known/jwks.json";
 
 #[tokio::test]
 async fn keys_are_cacheable_and_survive_a_full_restart() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        let client = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&client).await.unwrap();
+        let (mut cluster, client, users) = start_with_users().await;
         let phone = users.register(&client, "ann", REGIONS[1]).await.unwrap();
         let renew = async || client.renew_token(&phone, Audience::Edge, || 0, users.request_id()).await;
         let token = renew().await.unwrap().token.unwrap().jwt;
 
         let web = cluster.nodes[2].web.clone();
         // Each region has one active key and two upcoming ones.
-        let (head, keys) = eventually("all keys to be published", WAIT_TIMEOUT, async || {
+        let (head, keys) = wait_for("all keys to be published", async || {
             let (head, keys) = send_request(&web, &format!("GET {JWKS}"), "").await?;
             match keys.matches("\"kid\"").count() {
                 9 => Ok((head, keys)),
                 count => Err(format!("{count} keys: {head}")),
             }
         })
-        .await
-        .unwrap();
+        .await;
         let tag = head.lines().find_map(|line| line.strip_prefix("etag: ")).expect("an ETag");
         assert!(head.contains("cache-control: public, max-age=300"), "{head}");
         let (again, body) =
@@ -43,10 +42,7 @@ async fn keys_are_cacheable_and_survive_a_full_restart() {
         assert_eq!(get(&web, "/statuslists/300/2").await.unwrap().0, 404);
 
         cluster.kill_all();
-        for node in &mut cluster.nodes {
-            node.spawn().unwrap();
-        }
-        cluster.wait_serving().await.unwrap();
+        restart_all(&mut cluster).await;
         assert_eq!(get(&web, JWKS).await.unwrap(), (200, keys));
         let reply = client.validate(ValidateRequest { token, ..ValidateRequest::default() }).await.unwrap();
         assert!(matches!(reply.verdict, Some(Verdict::Valid(_))), "{reply:?}");

@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
+use crate::support::temp_dir;
+
 const USAGE: i32 = 2;
 
 /// A directory with the keys and certificates for a valid configuration.
@@ -12,7 +14,7 @@ struct Fixture {
 
 impl Fixture {
     fn new() -> Self {
-        let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
+        let dir = temp_dir();
         let run = |arguments: &[&str]| {
             let output = kindred_tests::kindred().unwrap().args(arguments).current_dir(dir.path()).output().unwrap();
             assert!(output.status.success(), "{arguments:?}: {output:?}");
@@ -47,7 +49,6 @@ impl Fixture {
         self.dir.path().join("data")
     }
 
-    /// Runs `kindred serve` on this configuration.
     fn serve(&self, text: &str, arguments: &[&str], environment: &[(&str, &str)]) -> Output {
         let file = self.dir.path().join("kindred.toml");
         std::fs::write(&file, text).unwrap();

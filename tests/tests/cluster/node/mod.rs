@@ -1,5 +1,3 @@
-//! Tests of a node's binary, configuration, probes and shutdown.
-
 mod configuration;
 mod deployment;
 #[cfg(not(kindred_mutants))]

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use kindred_cli::launcher::Signal;
 use kindred_tests::http::{get, metric};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
+use kindred_tests::{REGIONS, TestUsers, run_test};
+
+use crate::support::{start, wait_ready, wait_unready};
 
 /// Upper bound on shutdown when no peer can take over leadership.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -12,7 +14,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 #[tokio::test]
 async fn serving_node_passes_probes_and_exports_metrics() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         let client = cluster.client(&[0]).unwrap();
         let users = TestUsers::new(&client).await.unwrap();
         let mut phone = users.register(&client, "ann", REGIONS[0]).await.unwrap();
@@ -45,28 +47,17 @@ async fn serving_node_passes_probes_and_exports_metrics() {
 #[tokio::test]
 async fn node_without_quorum_is_live_but_not_ready() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         cluster.nodes[1].kill();
         cluster.nodes[2].kill();
         let port = cluster.nodes[0].operations.clone();
-        let readiness =
-            eventually("the node to be unready", WAIT_TIMEOUT, async || match get(&port, "/readyz").await? {
-                (503, body) => Ok(body),
-                (code, body) => Err(format!("{code} {body}")),
-            })
-            .await
-            .unwrap();
+        let readiness = wait_unready(&port, "").await;
         assert!(readiness.contains("\"ready\":false") && readiness.contains("shard "), "{readiness}");
         // Liveness must hold, because a restart would not restore the quorum.
         assert_eq!(get(&port, "/livez").await.unwrap().0, 200);
         assert_eq!(get(&port, "/startupz").await.unwrap().0, 200);
         cluster.nodes[1].spawn().unwrap();
-        eventually("the node to be ready", WAIT_TIMEOUT, async || match get(&port, "/readyz").await? {
-            (200, _) => Ok(()),
-            (code, body) => Err(format!("{code} {body}")),
-        })
-        .await
-        .unwrap();
+        wait_ready(&port).await.unwrap();
     })
     .await;
 }
@@ -74,21 +65,14 @@ async fn node_without_quorum_is_live_but_not_ready() {
 #[tokio::test]
 async fn stopping_node_is_unready_before_leadership_transfer() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         cluster.wait_home_leader(0).await.unwrap();
         // With both peers frozen, the node stays leader until the transfer times out.
         cluster.nodes[1].signal(Signal::STOP).unwrap();
         cluster.nodes[2].signal(Signal::STOP).unwrap();
         let port = cluster.nodes[0].operations.clone();
         cluster.nodes[0].signal(Signal::TERM).unwrap();
-        eventually("the node to report that it is stopping", WAIT_TIMEOUT, async || {
-            match get(&port, "/readyz").await? {
-                (503, body) if body.contains("this node is stopping") => Ok(()),
-                (code, body) => Err(format!("{code} {body}")),
-            }
-        })
-        .await
-        .unwrap();
+        wait_unready(&port, "this node is stopping").await;
         let now = cluster.nodes[0].status().await.unwrap();
         assert!(now.values().any(|shard| shard.leader == cluster.nodes[0].name), "{now:?}");
         let status = cluster.nodes[0].wait_exit(STOP_TIMEOUT).await.unwrap();

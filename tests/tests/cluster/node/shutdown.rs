@@ -7,8 +7,10 @@ use std::time::Duration;
 use kindred_cli::launcher::Signal;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_tests::users::{Level, validate};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, run_test};
+use kindred_tests::{REGIONS, ValidationResult, run_test};
 use parking_lot::Mutex;
+
+use crate::support::{start_with_users, wait_for};
 
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -18,9 +20,7 @@ const ALL_STOP_TIMEOUT: Duration = Duration::from_secs(15);
 #[tokio::test]
 async fn sigterm_transfers_leadership_and_exits_cleanly() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        let all = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&all).await.unwrap();
+        let (mut cluster, all, users) = start_with_users().await;
         let mut phone = users.register(&all, "ann", REGIONS[0]).await.unwrap();
         let companion = users.link(&mut phone, &all, &all).await.unwrap();
         let leader = 0;
@@ -67,7 +67,6 @@ async fn sigterm_transfers_leadership_and_exits_cleanly() {
     .await;
 }
 
-/// Tally of validation results.
 #[derive(Debug, Default)]
 struct Verdicts {
     valid: AtomicU32,
@@ -103,11 +102,10 @@ impl Verdicts {
 
     async fn wait_for_more(&self, count: u32) {
         let until = self.valid.load(Ordering::Relaxed) + count;
-        kindred_tests::eventually("validations", kindred_tests::WAIT_TIMEOUT, async || {
+        wait_for("validations", async || {
             let now = self.valid.load(Ordering::Relaxed);
             if now >= until { Ok(()) } else { Err(format!("{now} of {until}")) }
         })
-        .await
-        .unwrap();
+        .await;
     }
 }

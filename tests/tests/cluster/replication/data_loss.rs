@@ -5,14 +5,14 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_cli::launcher::Signal;
-use kindred_client::LinkedDevice;
-use kindred_core::id::SessionId;
 use kindred_tests::failpoints::Replicas;
 use kindred_tests::users::{Level, validate};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, WAIT_TIMEOUT, eventually, run_test};
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, eventually, run_test};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
+
+use crate::support::{TestAccount, start_with_users, wait_for};
 
 /// A node without a quorum must refuse a call within this time.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(30);
@@ -29,12 +29,6 @@ const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 /// Small enough that the log is purged and a wiped replica needs a snapshot.
 const SNAPSHOT_EVERY: u64 = 8;
 
-/// An account and the sessions that it must have.
-struct TestAccount {
-    phone: LinkedDevice,
-    sessions: Vec<SessionId>,
-}
-
 #[tokio::test]
 async fn wiped_node_rejoins_as_voter_with_new_replica_ids() {
     run_test(async {
@@ -43,18 +37,18 @@ async fn wiped_node_rejoins_as_voter_with_new_replica_ids() {
         let all = cluster.client(&[0, 1, 2]).unwrap();
         let users = TestUsers::new(&all).await.unwrap();
         let phone = users.register(&all, "ann", REGIONS[1]).await.unwrap();
-        let mut test_account = TestAccount { sessions: vec![phone.session], phone };
-        all.set_limit(&test_account.phone, 16, users.request_id()).await.unwrap();
+        let mut account = TestAccount::new(phone);
+        all.set_limit(&account.phone, 16, users.request_id()).await.unwrap();
 
         // Wipe an ordinary node, then the bootstrap node, which must not bootstrap a second cluster.
         for (wiped, other) in [(2, 1), (0, 2)] {
-            link(&users, &cluster, &mut test_account, &[0, 1, 2]).await;
-            fill_log(&cluster, &users, &test_account).await;
+            link(&users, &cluster, &mut account, &[0, 1, 2]).await;
+            fill_log(&cluster, &users, &account).await;
             let before = cluster.wait_converged(&[0, 1, 2]).await.unwrap();
 
             cluster.nodes[wiped].kill();
             cluster.nodes[wiped].wipe().unwrap();
-            link(&users, &cluster, &mut test_account, &nodes_except(&[wiped])).await;
+            link(&users, &cluster, &mut account, &nodes_except(&[wiped])).await;
             cluster.nodes[wiped].spawn().unwrap();
             let after = cluster.wait_converged(&[0, 1, 2]).await.unwrap();
             assert_new_ids(&before[wiped], &after[wiped]);
@@ -64,18 +58,18 @@ async fn wiped_node_rejoins_as_voter_with_new_replica_ids() {
                 after[wiped]
             );
             cluster.wait_serving().await.unwrap();
-            assert_valid(&cluster, &[wiped], &test_account).await;
+            account.assert_valid(&cluster, &[wiped]).await;
             assert_eq!(cluster.client(&[wiped]).unwrap().cluster().await.unwrap().0, users.cluster());
 
             wait_voter(&cluster, &users, wiped, other).await;
             cluster.nodes[other].kill();
-            link(&users, &cluster, &mut test_account, &nodes_except(&[other])).await;
-            assert_valid(&cluster, &nodes_except(&[other]), &test_account).await;
+            link(&users, &cluster, &mut account, &nodes_except(&[other])).await;
+            account.assert_valid(&cluster, &nodes_except(&[other])).await;
             cluster.nodes[other].spawn().unwrap();
             cluster.wait_serving().await.unwrap();
         }
         cluster.wait_converged(&[0, 1, 2]).await.unwrap();
-        assert_valid(&cluster, &[0, 1, 2], &test_account).await;
+        account.assert_valid(&cluster, &[0, 1, 2]).await;
     })
     .await;
 }
@@ -83,16 +77,14 @@ async fn wiped_node_rejoins_as_voter_with_new_replica_ids() {
 #[tokio::test]
 async fn wiped_majority_leaves_the_cluster_unavailable() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        let all = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&all).await.unwrap();
+        let (mut cluster, all, users) = start_with_users().await;
         let phone = users.register(&all, "ann", REGIONS[1]).await.unwrap();
-        let mut test_account = TestAccount { sessions: vec![phone.session], phone };
-        link(&users, &cluster, &mut test_account, &[0, 1, 2]).await;
-        let gone = all.unlink(&test_account.phone, &test_account.sessions[1], users.request_id()).await;
+        let mut account = TestAccount::new(phone);
+        link(&users, &cluster, &mut account, &[0, 1, 2]).await;
+        let gone = all.unlink(&account.phone, &account.sessions[1], users.request_id()).await;
         gone.unwrap();
-        test_account.sessions.remove(1);
-        link(&users, &cluster, &mut test_account, &[0, 1, 2]).await;
+        account.sessions.remove(1);
+        link(&users, &cluster, &mut account, &[0, 1, 2]).await;
         let survivor = 1;
         cluster.wait_home_leader(survivor).await.unwrap();
         let before = cluster.wait_converged(&[0, 1, 2]).await.unwrap();
@@ -102,7 +94,7 @@ async fn wiped_majority_leaves_the_cluster_unavailable() {
         for wiped in nodes_except(&[survivor]) {
             wait_replicas(&cluster, wiped).await;
         }
-        assert_stays_unavailable(&cluster, &users, &test_account, &[0, 1, 2]).await;
+        assert_stays_unavailable(&cluster, &users, &account, &[0, 1, 2]).await;
         // The survivor's replica is intact.
         let home = cluster.shard_map().regions[survivor].shards[0].0.0;
         let now = cluster.nodes[survivor].status().await.unwrap();
@@ -115,12 +107,12 @@ async fn wiped_majority_leaves_the_cluster_unavailable() {
         for wiped in nodes_except(&[survivor]) {
             wait_listening(&cluster, wiped).await;
         }
-        assert_stays_unavailable(&cluster, &users, &test_account, &nodes_except(&[survivor])).await;
+        assert_stays_unavailable(&cluster, &users, &account, &nodes_except(&[survivor])).await;
         cluster.nodes[survivor].spawn().unwrap();
         for node in 0..REGIONS.len() {
             wait_replicas(&cluster, node).await;
         }
-        assert_stays_unavailable(&cluster, &users, &test_account, &[0, 1, 2]).await;
+        assert_stays_unavailable(&cluster, &users, &account, &[0, 1, 2]).await;
         for node in &mut cluster.nodes {
             assert!(node.is_running(), "{} exited", node.name);
         }
@@ -132,7 +124,6 @@ async fn wiped_majority_leaves_the_cluster_unavailable() {
     .await;
 }
 
-/// Kills, wipes and restarts all nodes except one.
 fn wipe_all_but(cluster: &mut Cluster, survivor: usize) {
     for node in nodes_except(&[survivor]) {
         cluster.nodes[node].kill();
@@ -148,19 +139,15 @@ fn nodes_except(down: &[usize]) -> Vec<usize> {
 }
 
 /// Links a companion. The ticket is opened at the last of these nodes and approved at the first.
-async fn link(users: &TestUsers, cluster: &Cluster, test_account: &mut TestAccount, nodes: &[usize]) {
-    let companion = cluster.client(&nodes[nodes.len() - 1..]).unwrap();
-    let approver = cluster.client(nodes).unwrap();
-    let receipt = users.link(&mut test_account.phone, &companion, &approver).await.unwrap().receipt;
-    assert_eq!(receipt.sessions_before, test_account.sessions, "a sibling is lost");
-    test_account.sessions.push(receipt.session);
+async fn link(users: &TestUsers, cluster: &Cluster, account: &mut TestAccount, nodes: &[usize]) {
+    account.link(users, cluster, &nodes[nodes.len() - 1..], nodes).await;
 }
 
 /// Waits until the wiped node is a voter again. Voters are listed by name, which has not changed, so this freezes
 /// another node and checks that the shards can still commit.
 async fn wait_voter(cluster: &Cluster, users: &TestUsers, wiped: usize, frozen: usize) {
     let client = cluster.single_attempt_client(wiped).unwrap();
-    eventually(&format!("{} to be a voter", cluster.nodes[wiped].name), WAIT_TIMEOUT, async || {
+    wait_for(&format!("{} to be a voter", cluster.nodes[wiped].name), async || {
         cluster.nodes[frozen].signal(Signal::STOP).unwrap();
         // A registration commits in both the directory shard and a shard of its region.
         let committed = REGIONS.iter().map(async |region| {
@@ -178,15 +165,14 @@ async fn wait_voter(cluster: &Cluster, users: &TestUsers, wiped: usize, frozen: 
         }
         committed.map(drop).map_err(|error| format!("{error:#}"))
     })
-    .await
-    .unwrap();
+    .await;
 }
 
 /// Writes enough entries to the home shard that its replicas take snapshots and purge their logs.
-async fn fill_log(cluster: &Cluster, users: &TestUsers, test_account: &TestAccount) {
+async fn fill_log(cluster: &Cluster, users: &TestUsers, account: &TestAccount) {
     let all = cluster.client(&[1, 0, 2]).unwrap();
     for limit in (0..5 * SNAPSHOT_EVERY).map(|n| 16 + u32::try_from(n % 2).unwrap()) {
-        all.set_limit(&test_account.phone, limit, users.request_id()).await.unwrap();
+        all.set_limit(&account.phone, limit, users.request_id()).await.unwrap();
     }
 }
 
@@ -197,58 +183,36 @@ fn assert_new_ids(before: &Replicas, after: &Replicas) {
     assert!(ids(after).iter().all(|id| *id != 0 && !old.contains(id)), "{before:?} then {after:?}");
 }
 
-/// Asserts that each of these nodes validates every session linearizably.
-async fn assert_valid(cluster: &Cluster, nodes: &[usize], test_account: &TestAccount) {
-    for node in nodes {
-        let client = cluster.single_attempt_client(*node).unwrap();
-        for session in &test_account.sessions {
-            eventually(&format!("a verdict through {}", cluster.nodes[*node].name), WAIT_TIMEOUT, async || {
-                match validate(&client, &test_account.phone.account, session, Level::Linearizable).await {
-                    ValidationResult::Valid => Ok(()),
-                    ValidationResult::SignedOut => panic!("{session} was reported as signed out"),
-                    other => Err(format!("{other:?}")),
-                }
-            })
-            .await
-            .unwrap();
-        }
-    }
-}
-
-/// Waits until the node's gateway port responds.
 async fn wait_listening(cluster: &Cluster, node: usize) {
     let node = &cluster.nodes[node];
-    eventually(&format!("{} to respond", node.name), WAIT_TIMEOUT, async || node.status().await.map(drop))
-        .await
-        .unwrap();
+    wait_for(&format!("{} to respond", node.name), async || node.status().await.map(drop)).await;
 }
 
 /// Waits until the node has created its replicas, by bootstrapping or by joining.
 async fn wait_replicas(cluster: &Cluster, node: usize) {
     let (node, count) = (&cluster.nodes[node], cluster.shard_map().shards().len());
-    eventually(&format!("{} to have replicas", node.name), WAIT_TIMEOUT, async || {
+    wait_for(&format!("{} to have replicas", node.name), async || {
         let replicas = node.status().await?;
         if replicas.len() == count { Ok(()) } else { Err(format!("{replicas:?}")) }
     })
-    .await
-    .unwrap();
+    .await;
 }
 
 /// Asserts, for several election timeouts, that these nodes give no verdict, accept no write, report nothing as missing
 /// and belong to no other cluster.
-async fn assert_stays_unavailable(cluster: &Cluster, users: &TestUsers, test_account: &TestAccount, nodes: &[usize]) {
+async fn assert_stays_unavailable(cluster: &Cluster, users: &TestUsers, account: &TestAccount, nodes: &[usize]) {
     let until = tokio::time::Instant::now() + OBSERVATION_PERIOD;
     while tokio::time::Instant::now() < until {
-        assert_all_calls_refused(cluster, users, test_account, nodes).await;
+        assert_all_calls_refused(cluster, users, account, nodes).await;
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
-async fn assert_all_calls_refused(cluster: &Cluster, users: &TestUsers, test_account: &TestAccount, nodes: &[usize]) {
+async fn assert_all_calls_refused(cluster: &Cluster, users: &TestUsers, account: &TestAccount, nodes: &[usize]) {
     let checks = nodes.iter().map(|node| async {
         let (client, phone, name) =
-            (cluster.single_attempt_client(*node).unwrap(), &test_account.phone, &cluster.nodes[*node].name);
-        let verdicts = test_account.sessions.iter().map(async |session| {
+            (cluster.single_attempt_client(*node).unwrap(), &account.phone, &cluster.nodes[*node].name);
+        let verdicts = account.sessions.iter().map(async |session| {
             let result = validate(&client, &phone.account, session, Level::Linearizable).await;
             assert!(matches!(&result, ValidationResult::Undetermined(_)), "{session} through {name}: {result:?}");
             let result = validate(&client, &phone.account, session, Level::Local).await;
@@ -256,10 +220,10 @@ async fn assert_all_calls_refused(cluster: &Cluster, users: &TestUsers, test_acc
         });
         let which = Which::Session(raw(phone.session.as_bytes()));
         let registration = users.register(&client, name, REGIONS[*node]);
-        let (_, opened, unlinked, listed, account, why, registered, cluster_info) = tokio::join!(
+        let (_, opened, unlinked, listed, details, why, registered, cluster_info) = tokio::join!(
             join_all(verdicts),
             users.open(&client),
-            client.unlink(phone, &test_account.sessions[1], users.request_id()),
+            client.unlink(phone, &account.sessions[1], users.request_id()),
             client.sessions(&phone.account, ""),
             client.account(&phone.account, REGIONS[1]),
             client.why(&phone.account, which, ""),
@@ -269,7 +233,7 @@ async fn assert_all_calls_refused(cluster: &Cluster, users: &TestUsers, test_acc
         assert_unavailable(name, opened.map(drop));
         assert_unavailable(name, unlinked);
         assert_unavailable(name, listed);
-        assert_unavailable(name, account);
+        assert_unavailable(name, details);
         assert_unavailable(name, why);
         assert!(registered.is_err(), "{name} registered an account");
         if let Ok((cluster, _)) = cluster_info {

@@ -6,7 +6,9 @@ use kindred_core::id::{RegionIndex, SessionId};
 use kindred_core::model::Receipt;
 use kindred_tests::trace::{self, SyncTimes};
 use kindred_tests::users::{Level, validate};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, WAIT_TIMEOUT, eventually, run_test};
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, run_test};
+
+use crate::support::{restart_all, start_with_users, wait_for};
 
 #[tokio::test]
 async fn a_link_is_acknowledged_only_after_fdatasync_on_a_majority() {
@@ -18,8 +20,7 @@ async fn a_link_is_acknowledged_only_after_fdatasync_on_a_majority() {
         let all = cluster.client(&[0, 1, 2]).unwrap();
         let users = TestUsers::new(&all).await.unwrap();
         let mut phone = users.register(&all, "ann", REGIONS[0]).await.unwrap();
-        // A ticket opened in the home region links in one log entry. A cross-region ticket takes entries in both
-        // shards.
+        // A link takes one log entry in the home region, and entries in both shards across regions.
         for (opened_in, location) in [(0, "in the home region"), (1, "in another region")] {
             let companion = cluster.client(&[opened_in]).unwrap();
             let pending = users.open(&companion).await.unwrap();
@@ -49,43 +50,33 @@ async fn a_link_is_acknowledged_only_after_fdatasync_on_a_majority() {
 fn describe(synced: Option<&SyncTimes>, sent_us: u64) -> String {
     let Some(synced) = synced else { return "not on disk yet".to_owned() };
     let [written, began, ended] =
-        [synced.written_us, synced.sync_began_us, synced.synced_us].map(|location| location.saturating_sub(sent_us));
+        [synced.written_us, synced.sync_began_us, synced.synced_us].map(|at_us| at_us.saturating_sub(sent_us));
     format!("written at {written} µs, fdatasync from {began} to {ended} µs")
 }
 
 #[tokio::test]
 async fn kill_all_and_restart_keeps_every_session() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
-        let all = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&all).await.unwrap();
+        let (mut cluster, all, users) = start_with_users().await;
         let mut accounts = Vec::new();
         for (home, account) in [(0, "ann"), (1, "ben"), (2, "cleo")] {
-            accounts.push(TestAccount::new(&users, &cluster, &all, account, home).await);
+            accounts.push(Account::new(&users, &cluster, &all, account, home).await);
         }
         let mut before = Vec::new();
-        for test_account in &accounts {
-            before.push(all.sessions(&test_account.phone.account, "").await.unwrap());
+        for account in &accounts {
+            before.push(all.sessions(&account.phone.account, "").await.unwrap());
         }
 
         cluster.kill_all();
-        for node in &mut cluster.nodes {
-            node.spawn().unwrap();
-        }
-        cluster.wait_serving().await.unwrap();
+        restart_all(&mut cluster).await;
 
-        for (test_account, before) in accounts.iter().zip(before) {
-            assert_eq!(all.sessions(&test_account.phone.account, "").await.unwrap(), before);
+        for (account, before) in accounts.iter().zip(before) {
+            assert_eq!(all.sessions(&account.phone.account, "").await.unwrap(), before);
             for node in 0..REGIONS.len() {
                 let client = cluster.single_attempt_client(node).unwrap();
-                join_all(
-                    test_account
-                        .live
-                        .iter()
-                        .map(|session| test_account.assert_verdict(&client, session, ValidationResult::Valid)),
-                )
-                .await;
-                test_account.assert_verdict(&client, &test_account.unlinked, ValidationResult::SignedOut).await;
+                let is_valid = |session| account.assert_verdict(&client, session, ValidationResult::Valid);
+                join_all(account.live.iter().map(is_valid)).await;
+                account.assert_verdict(&client, &account.unlinked, ValidationResult::SignedOut).await;
             }
         }
     })
@@ -93,13 +84,13 @@ async fn kill_all_and_restart_keeps_every_session() {
 }
 
 /// An account with two live companions and an unlinked one.
-struct TestAccount {
+struct Account {
     phone: LinkedDevice,
     live: Vec<SessionId>,
     unlinked: SessionId,
 }
 
-impl TestAccount {
+impl Account {
     async fn new(users: &TestUsers, cluster: &Cluster, all: &Client, account: &str, home: usize) -> Self {
         let mut phone = users.register(all, account, REGIONS[home]).await.unwrap();
         let mut receipts: Vec<Receipt> = Vec::new();
@@ -115,7 +106,7 @@ impl TestAccount {
 
     /// UNDETERMINED is allowed until the shards have leaders again; a wrong verdict never is.
     async fn assert_verdict(&self, client: &Client, session: &SessionId, expected: ValidationResult) {
-        eventually("a verdict", WAIT_TIMEOUT, async || {
+        wait_for("a verdict", async || {
             match validate(client, &self.phone.account, session, Level::Linearizable).await {
                 result if result == expected => Ok(()),
                 wrong @ (ValidationResult::Valid | ValidationResult::SignedOut) => {
@@ -124,7 +115,6 @@ impl TestAccount {
                 other => Err(format!("{other:?}")),
             }
         })
-        .await
-        .unwrap();
+        .await;
     }
 }

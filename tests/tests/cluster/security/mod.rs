@@ -1,5 +1,3 @@
-//! Tests of TLS, operator authorization and secret handling.
-
 mod operators;
 mod secrets;
 mod tls;

@@ -1,32 +1,21 @@
 //! Operator actions on an account through `kindred ctl` over mutual TLS. Gateways may not perform them.
 
 use std::path::Path;
-use std::sync::Arc;
 
-use kindred_client::{Client, Error, Operator};
+use kindred_client::{Error, Operator};
 use kindred_core::id::{AccountId, SessionId};
-use kindred_tests::cluster::files;
 use kindred_tests::users::{Level, validate};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, kindred, run_test};
-use kindred_wire::net::Tcp;
+use kindred_tests::{Cluster, REGIONS, TestUsers, ValidationResult, kindred, run_test};
 use kindred_wire::reason::Reason;
-use kindred_wire::tls::Tls;
 use serde_json::Value;
 
-/// Returns the exit code and the JSON output, or standard error if there is none.
+use crate::support::{client_as, disguise_gateway, exit_and_json, start_with_users};
+
 fn ctl(cluster: &Cluster, tls: &Path, args: &[&str]) -> (i32, Value) {
     let mut command = kindred().unwrap();
     command.args(["ctl", "account", "ann"]).args(args).arg("--tls").arg(tls);
     let output = command.args(["--output", "json", "--address", &cluster.nodes[0].gateway]).output().unwrap();
-    let value =
-        serde_json::from_slice(&output.stdout).unwrap_or_else(|_| String::from_utf8_lossy(&output.stderr).into());
-    (output.status.code().unwrap(), value)
-}
-
-/// Returns a client that presents this holder's certificate.
-fn client(cluster: &Cluster, holder: &str) -> Client {
-    let net = Arc::new(Tls::new(Arc::new(Tcp), files(&cluster.tls_dir(), holder)).unwrap());
-    Client::connect(net, &[cluster.nodes[1].gateway.clone()]).unwrap()
+    exit_and_json(&output)
 }
 
 fn refusal_reason<T: std::fmt::Debug>(result: Result<T, Error>) -> Option<Reason> {
@@ -36,9 +25,7 @@ fn refusal_reason<T: std::fmt::Debug>(result: Result<T, Error>) -> Option<Reason
 #[tokio::test]
 async fn only_operators_can_lock_and_unlink() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
-        let all = cluster.client(&[0, 1, 2]).unwrap();
-        let users = TestUsers::new(&all).await.unwrap();
+        let (cluster, all, users) = start_with_users().await;
         let mut phone = users.register(&all, "ann", REGIONS[1]).await.unwrap();
         let companion = users.link(&mut phone, &all, &all).await.unwrap().companion.session;
         let verdict = async || validate(&all, &phone.account, &companion, Level::Linearizable).await;
@@ -52,10 +39,7 @@ async fn only_operators_can_lock_and_unlink() {
         assert_eq!((code, &locked["locked"]), (0, &Value::Bool(true)), "{locked}");
         let (_, shown) = ctl(&cluster, &tls, &["show"]);
         assert_eq!((&shown["locked"], &shown["sessions"]), (&Value::Bool(true), &Value::from(2)), "{shown}");
-        assert!(
-            matches!(verdict().await, ValidationResult::NoVerdict(_)),
-            "a locked account's sessions are suspended, not ended"
-        );
+        assert!(matches!(verdict().await, ValidationResult::NoVerdict(_)), "suspended, not ended");
         assert_eq!(refusal_reason(all.set_limit(&phone, 5, users.request_id()).await), Some(Reason::EpochChanged));
         assert_eq!(ctl(&cluster, &tls, &["unlock"]).0, 0);
         assert_eq!(verdict().await, ValidationResult::Valid);
@@ -88,7 +72,6 @@ async fn only_operators_can_lock_and_unlink() {
     .await;
 }
 
-/// A gateway that attempts operator-only calls.
 struct GatewayCaller<'a> {
     cluster: &'a Cluster,
     account: &'a AccountId,
@@ -98,7 +81,7 @@ struct GatewayCaller<'a> {
 
 impl GatewayCaller<'_> {
     async fn assert_refused(&self) {
-        let client = client(self.cluster, "gateway");
+        let client = client_as(self.cluster, "gateway");
         let operator = || Operator { client: &client, account: self.account, request: self.users.request_id() };
         let reasons = [
             refusal_reason(operator().lock().await),
@@ -111,12 +94,10 @@ impl GatewayCaller<'_> {
             refusal_reason(operator().delete_account().await),
         ];
         assert_eq!(reasons, [Some(Reason::CallerNotAllowed); 8]);
-        // The same through the CLI, with the gateway's certificate under the operator's file names.
+        // The same through the CLI.
         let dir = self.cluster.root().join("disguised");
         std::fs::create_dir(&dir).unwrap();
-        for (from, to) in [("gateway.pem", "operator.pem"), ("gateway.key", "operator.key"), ("ca.pem", "ca.pem")] {
-            std::fs::copy(self.cluster.tls_dir().join(from), dir.join(to)).unwrap();
-        }
+        disguise_gateway(self.cluster, &dir);
         let (code, error) = ctl(self.cluster, &dir, &["lock"]);
         assert_eq!(code, 3, "{error}");
         assert!(error.to_string().contains("CALLER_NOT_ALLOWED"), "{error}");

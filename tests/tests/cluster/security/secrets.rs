@@ -6,7 +6,9 @@ use std::process::{Command, Stdio};
 use kindred_cli::launcher::free_ports;
 use kindred_core::id::hex;
 use kindred_tests::http::get;
-use kindred_tests::{WAIT_TIMEOUT, eventually, kindred, run_test};
+use kindred_tests::{kindred, run_test};
+
+use crate::support::{temp_dir, wait_ready};
 
 const KEK: [u8; 32] = [0xB9; 32];
 
@@ -15,8 +17,7 @@ fn succeed(command: &mut Command) {
     assert!(output.status.success(), "{output:?}");
 }
 
-/// Sets up a node with known keys. Returns its configuration path, the secrets to search for and its operations
-/// address.
+/// Sets up a node with known keys. Returns its configuration path, its secrets and its operations address.
 fn prepare(dir: &Path) -> (PathBuf, Vec<String>, String) {
     let in_dir = |name: &str| dir.join(name);
     // The bootstrap window ends in 2242, so it is open.
@@ -49,7 +50,6 @@ fn prepare(dir: &Path) -> (PathBuf, Vec<String>, String) {
     (in_dir("kindred.toml"), secrets, format!("127.0.0.1:{}", ports[2]))
 }
 
-/// Whether any file under this directory contains the key.
 fn is_stored(dir: &Path) -> bool {
     std::fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).any(|path| match path.is_dir() {
         true => is_stored(&path),
@@ -60,7 +60,7 @@ fn is_stored(dir: &Path) -> bool {
 #[tokio::test]
 async fn trace_logging_leaks_no_key() {
     run_test(async {
-        let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
+        let dir = temp_dir();
         let (config, secrets, port) = prepare(dir.path());
         let log = dir.path().join("log");
         let out = std::fs::File::create(&log).unwrap();
@@ -68,11 +68,7 @@ async fn trace_logging_leaks_no_key() {
         node.arg("serve").arg("--config").arg(&config).arg("--lifeline").stdin(Stdio::piped());
         let mut node = node.stdout(out.try_clone().unwrap()).stderr(out).spawn().unwrap();
         // The only node leads every shard, so it loads all keys.
-        let ready = eventually("the node to be ready", WAIT_TIMEOUT, async || match get(&port, "/readyz").await? {
-            (200, _) => Ok(()),
-            (code, body) => Err(format!("{code} {body}")),
-        })
-        .await;
+        let ready = wait_ready(&port).await;
         let (_, metrics) = get(&port, "/metrics").await.unwrap_or_default();
         node.kill().unwrap();
         node.wait().unwrap();

@@ -1,12 +1,11 @@
 //! Mutual TLS: authorization by role, and certificate rotation without a restart.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use kindred_cli::launcher::Signal;
-use kindred_tests::cluster::{files, make_certificates};
+use kindred_tests::cluster::make_certificates;
 use kindred_tests::http::{get, metric};
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, eventually, run_test};
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, WAIT_TIMEOUT, run_test};
 use kindred_wire::net::{Net, Tcp, channel};
 use kindred_wire::pb::account::v1::GetClusterRequest;
 use kindred_wire::pb::account::v1::account_client::AccountClient;
@@ -14,15 +13,11 @@ use kindred_wire::pb::session::v1::WatchAccountRequest;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::reason::Reason;
-use kindred_wire::tls::Tls;
 use tonic::Status;
 use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_client::HealthClient;
 
-/// Returns a connector that presents this holder's certificate.
-fn net(dir: &Path, holder: &str) -> Arc<dyn Net> {
-    Arc::new(Tls::new(Arc::new(Tcp), files(dir, holder)).unwrap())
-}
+use crate::support::{net, start, wait_for};
 
 /// Calls GetCluster on a new connection.
 async fn cluster_id(net: &Arc<dyn Net>, address: &str) -> Result<(), Status> {
@@ -38,7 +33,7 @@ async fn health(net: &Arc<dyn Net>, address: &str) -> Result<(), Status> {
 #[tokio::test]
 async fn certificate_grants_only_its_role() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         let (dir, gateway) = (cluster.tls_dir(), &cluster.nodes[0].gateway);
         for holder in ["gateway", "operator"] {
             cluster_id(&net(&dir, holder), gateway).await.unwrap();
@@ -77,7 +72,7 @@ async fn plaintext_mode_works_when_configured() {
 #[tokio::test]
 async fn ca_rotation_does_not_interrupt_a_watch() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         let dir = cluster.tls_dir();
         let old = net(&dir, "gateway");
         let client = cluster.client(&[0, 1, 2]).unwrap();
@@ -105,20 +100,17 @@ async fn ca_rotation_does_not_interrupt_a_watch() {
         let new = net(&next, "gateway");
         for node in &cluster.nodes {
             let what = format!("{} to present its new certificate", node.name);
-            eventually(&what, WAIT_TIMEOUT, async || health(&new, &node.gateway).await.map_err(|s| s.to_string()))
-                .await
-                .unwrap();
+            wait_for(&what, async || health(&new, &node.gateway).await.map_err(|s| s.to_string())).await;
         }
         // Finally, trust only the new CA. The old client still presents the certificate that it loaded at the start.
         std::fs::write(dir.join("ca.pem"), &second).unwrap();
         for node in &cluster.nodes {
             let what = format!("{} to reject the old CA", node.name);
-            eventually(&what, WAIT_TIMEOUT, async || match cluster_id(&old, &node.gateway).await {
+            wait_for(&what, async || match cluster_id(&old, &node.gateway).await {
                 Err(status) if Reason::of(&status).is_none() => Ok(()),
                 result => Err(format!("{result:?}")),
             })
-            .await
-            .unwrap();
+            .await;
         }
 
         // A restarted node reconnects to its peers, and the original watch has missed nothing.
@@ -130,10 +122,8 @@ async fn ca_rotation_does_not_interrupt_a_watch() {
         let client = cluster.client(&[0, 1, 2]).unwrap();
         users.link(&mut phone, &client, &client).await.unwrap();
         loop {
-            let message = tokio::time::timeout(WAIT_TIMEOUT, watch.message())
-                .await
-                .expect("timed out waiting for the watch")
-                .unwrap();
+            let message =
+                tokio::time::timeout(WAIT_TIMEOUT, watch.message()).await.expect("the watch timed out").unwrap();
             if let Some(Event::Change(change)) = message.expect("the watch has ended").event
                 && change.version == 2
             {
@@ -147,19 +137,18 @@ async fn ca_rotation_does_not_interrupt_a_watch() {
 #[tokio::test]
 async fn sighup_reload_rejects_a_mismatched_key() {
     run_test(async {
-        let cluster = Cluster::start(Options::default()).await.unwrap();
+        let cluster = start().await;
         let (dir, node) = (cluster.tls_dir(), &cluster.nodes[0]);
         let key = dir.join(format!("{}.key", node.name));
         let good = std::fs::read(&key).unwrap();
         std::fs::copy(dir.join("gateway.key"), &key).unwrap();
         node.signal(Signal::HUP).unwrap();
         let refused = || reload_count(&node.operations, "refused");
-        eventually("the refusal", WAIT_TIMEOUT, async || match refused().await? {
+        wait_for("the refusal", async || match refused().await? {
             Some(count) if count >= 1.0 => Ok(()),
             count => Err(format!("{count:?}")),
         })
-        .await
-        .unwrap();
+        .await;
         cluster_id(&cluster.net, &node.gateway).await.unwrap();
         assert_eq!(reload_count(&node.operations, "taken").await.unwrap(), None);
         std::fs::write(&key, good).unwrap();
@@ -173,16 +162,14 @@ async fn reload_count(operations: &str, outcome: &str) -> Result<Option<f64>, St
     Ok(metric(&text, "kindred_wire_tls_reloads_total", &format!("outcome=\"{outcome}\"")))
 }
 
-/// Waits until every node has accepted at least this many reloads.
 async fn wait_reloaded(cluster: &Cluster, times: u32) {
     for node in &cluster.nodes {
-        eventually(&format!("{} to reload its TLS files", node.name), WAIT_TIMEOUT, async || {
+        wait_for(&format!("{} to reload its TLS files", node.name), async || {
             match reload_count(&node.operations, "taken").await? {
                 Some(count) if count >= f64::from(times) => Ok(()),
                 count => Err(format!("{count:?}")),
             }
         })
-        .await
-        .unwrap();
+        .await;
     }
 }

@@ -14,13 +14,18 @@ fn bench(arguments: &[&str], path: Option<&str>) -> Output {
     command.output().unwrap()
 }
 
+/// Returns the JSON report and standard error.
+fn parse(output: &Output) -> (Value, String) {
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+    (serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {stderr}")), stderr)
+}
+
 #[test]
 fn bench_runs_every_operation_on_all_replicas() {
-    let arguments = "--links 200 --round 200 --seconds 1 --in-flight 4 --watchers 6 --watched 2 --changes 10 --gateways 20 \
-         --output json";
+    let arguments = "--links 200 --round 200 --seconds 1 --in-flight 4 --watchers 6 --watched 2 --changes 10 \
+                     --gateways 20 --output json";
     let output = bench(&arguments.split(' ').collect::<Vec<_>>(), None);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {stderr}"));
+    let (report, stderr) = parse(&output);
     let operations: Vec<_> = report["operations"].as_array().unwrap().iter().collect();
     let names: Vec<_> = operations.iter().map(|operation| operation["name"].as_str().unwrap()).collect();
     let all = [
@@ -56,8 +61,7 @@ fn outage_bench_reports_no_wrong_verdict() {
         &["outage", "--example", example.to_str().unwrap(), "--sessions", "300", "--unlinked", "6", "--output", "json"],
         None,
     );
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {stderr}"));
+    let (report, stderr) = parse(&output);
     assert_eq!((output.status.code(), &report["wrong"]), (Some(0), &Value::from(0)), "{report} {stderr}");
     let passes = report["passes"].as_array().unwrap();
     let at =
@@ -69,8 +73,7 @@ fn outage_bench_reports_no_wrong_verdict() {
 #[test]
 fn idle_bench_reports_groups_and_resource_use() {
     let output = bench(&["idle", "--shards", "2", "--seconds", "5", "--output", "json"], None);
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("no JSON report: {stderr}"));
+    let (report, stderr) = parse(&output);
     let idle = &report["clusters"][0];
     assert_eq!((output.status.code(), &idle["groups"]), (Some(0), &Value::from(7)), "{report} {stderr}");
     let nonzero_count =

@@ -4,12 +4,14 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::support::temp_dir;
+
 /// Covers startup, three kills and a power failure on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[tokio::test]
 async fn demo_passes_and_its_history_is_clean() {
-    let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
+    let dir = temp_dir();
     let history = dir.path().join("history.jsonl");
     let (_, summary) = super::run(&["demo", "--history", history.to_str().unwrap()], dir.path(), TIMEOUT).await;
     for counter in ["siblings_lost", "duplicate_sessions", "signed_out_without_tombstone"] {

@@ -4,7 +4,9 @@
 use std::time::Duration;
 
 use kindred_check::{Answer, Body, Event, Level, Operation, Outcome, Report, Verdict, check_history};
-use serde_json::Value;
+use serde_json::json;
+
+use crate::support::temp_dir;
 
 /// Covers startup, about 30 s of faults and a final restart on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(400);
@@ -27,15 +29,11 @@ const FAULTS: [&str; 13] = [
 
 #[tokio::test]
 async fn kill_loop_loses_nothing_and_checkers_detect_tampering() {
-    let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
+    let dir = temp_dir();
     let history = dir.path().join("history.jsonl");
     let arguments = ["chaos", "--kills", "30", "--accounts", "4", "--history", history.to_str().unwrap()];
     let (_, summary) = super::run(&arguments, dir.path(), TIMEOUT).await;
-    assert_eq!(
-        (&summary["ok"], &summary["violations"]),
-        (&Value::from(true), &Value::from(Vec::<Value>::new())),
-        "{summary}"
-    );
+    assert_eq!((&summary["ok"], &summary["violations"]), (&json!(true), &json!([])), "{summary}");
     assert!(summary["kills"].as_u64().unwrap() >= 30, "{summary}");
     let faults = summary["faults"].as_array().unwrap();
     let injection_count =
@@ -72,7 +70,6 @@ fn alter_history(events: &[Event], change: fn(&Body, &mut Answer) -> bool) -> Ve
     panic!("the history has no reply that can be altered");
 }
 
-/// Removes the newest session from a list of several.
 fn drop_newest_session(call: &Body, reply: &mut Answer) -> bool {
     match (call, &mut reply.sessions) {
         (Body::Call(Operation::List { level: Level::Linearizable, .. }), Some(sessions)) if sessions.len() > 1 => {
@@ -84,7 +81,6 @@ fn drop_newest_session(call: &Body, reply: &mut Answer) -> bool {
     }
 }
 
-/// Turns a VALID verdict into SIGNED_OUT.
 fn fake_sign_out(_: &Body, reply: &mut Answer) -> bool {
     let is_valid = reply.verdict == Some(Verdict::Valid);
     if is_valid {

@@ -2,7 +2,9 @@
 
 use std::time::Duration;
 
-use serde_json::Value;
+use serde_json::json;
+
+use crate::support::temp_dir;
 
 /// Covers startup, two region outages and the final checks on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -10,13 +12,9 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 /// Needs root and network namespaces. Without them the test fails instead of being skipped.
 #[tokio::test]
 async fn region_outage_spares_other_regions_and_ends_no_session() {
-    let dir = tempfile::Builder::new().prefix("kindred-test-").tempdir().unwrap();
+    let dir = temp_dir();
     let (pid, summary) = super::run(&["chaos", "regions", "--losses", "2"], dir.path(), TIMEOUT).await;
-    assert_eq!(
-        (&summary["ok"], &summary["violations"]),
-        (&Value::from(true), &Value::from(Vec::<Value>::new())),
-        "{summary}"
-    );
+    assert_eq!((&summary["ok"], &summary["violations"]), (&json!(true), &json!([])), "{summary}");
     let losses = summary["losses"].as_array().unwrap().iter();
     let losses: Vec<_> = losses.map(|loss| (loss["region"].as_str().unwrap(), loss["how"].as_str().unwrap())).collect();
     assert_eq!(losses, [("amsterdam", "killed"), ("boston", "cut_off")]);

@@ -3,10 +3,10 @@
 use kindred_client::LinkedDevice;
 use kindred_core::id::SessionId;
 use kindred_tests::users::wait_verdict;
-use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, run_test};
+use kindred_tests::{Cluster, REGIONS, TestUsers, ValidationResult, run_test};
 use serde_json::Value;
 
-use crate::ctl;
+use crate::support::{ctl, restart_all, start};
 
 const ACCOUNTS: usize = 16;
 /// Maximum links per account during one migration. Twice this fits within the companion limit.
@@ -34,7 +34,7 @@ async fn link_during(
 #[tokio::test]
 async fn split_and_merge_under_load_survive_restart() {
     run_test(async {
-        let mut cluster = Cluster::start(Options::default()).await.unwrap();
+        let mut cluster = start().await;
         let client = cluster.client(&[0, 1, 2]).unwrap();
         let (users, mut all) = (TestUsers::new(&client).await.unwrap(), Vec::new());
         for number in 0..ACCOUNTS {
@@ -48,19 +48,14 @@ async fn split_and_merge_under_load_survive_restart() {
             let shards = link_during(&cluster, (&users, &mut all), args).await;
             assert_eq!(shards, [(100.into(), (1_024 - slots).into()), (10_000.into(), slots.into())]);
             cluster.kill_all();
-            cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
-            cluster.wait_serving().await.unwrap();
+            restart_all(&mut cluster).await;
             for (phone, session) in
                 all.iter().flat_map(|(phone, sessions)| sessions.iter().map(move |one| (phone, one)))
             {
                 assert_eq!(wait_verdict(&client, &phone.account, session).await.unwrap(), ValidationResult::Valid);
             }
             let swept = ctl(&cluster, &["idle"]).await.unwrap().unwrap();
-            assert_eq!(
-                (&swept["accounts"], &swept["done"]),
-                (&ACCOUNTS.into(), &Value::Null),
-                "each account is in exactly one shard"
-            );
+            assert_eq!((&swept["accounts"], &swept["done"]), (&ACCOUNTS.into(), &Value::Null), "each is in one shard");
         }
         let refused = ctl(&cluster, &["shard", "merge", "100", "--into", "200"]).await.unwrap().unwrap_err();
         assert!(refused.contains("another shard of the same region"), "{refused}");

@@ -11,14 +11,12 @@ use tokio::time::{Instant, sleep};
 
 use super::world::World;
 
-/// The interval between token checks.
 const CHECK_INTERVAL_MS: std::ops::Range<u64> = 40..120;
 /// Checks pick from this many of the newest tokens, whose sessions are likely to end soon.
 const RECENT_TOKENS: usize = 80;
 /// How long the gateway has to reject an ended session: slightly more than the checkers allow.
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(32);
 
-/// Checks recent tokens until the fault phase ends.
 pub(super) async fn check_tokens(world: &World, seed: u64) {
     let mut rng = StdRng::seed_from_u64(!seed);
     while !world.is_over() {
@@ -44,7 +42,6 @@ pub(super) fn follower(world: &World) -> FeedFollower<'_> {
     FeedFollower::new(&world.recorder, "follower", &world.any_node)
 }
 
-/// Polls the follower until `work` completes.
 pub(super) async fn while_following<T>(follower: &mut FeedFollower<'_>, work: impl Future<Output = T>) -> T {
     let mut work = std::pin::pin!(work);
     loop {

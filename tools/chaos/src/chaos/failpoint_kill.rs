@@ -13,66 +13,58 @@ use super::injector::{HEAL_TIMEOUT, Injection, Injector};
 use super::plan::{Failpoint, Fault};
 use super::world::link_via;
 
-/// An account is replaced after this many companions.
 const COMPANIONS_PER_ACCOUNT: u64 = 12;
 const ARM_TIMEOUT: Duration = Duration::from_secs(5);
 /// A link that has not reached the failpoint after this time is assumed to have bypassed it.
 const REACH_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Injector<'_, '_> {
-    /// Starts a link and kills the node that reaches `point`.
     pub(super) async fn kill_at(&mut self, point: Failpoint) -> anyhow::Result<Injection> {
         let home = self.rng.random_range(0..self.world.node_count());
         let opened_at = self.other_than(home);
-        let Some(test_account) = self.account_with_room(home).await else { return Ok(Injection::Missed) };
-        let injection = self.kill_during_link(&test_account, point, opened_at).await;
-        self.accounts.insert(home, test_account);
+        let Some(account) = self.account_with_room(home).await else { return Ok(Injection::Missed) };
+        let injection = self.kill_during_link(&account, point, opened_at).await;
+        self.accounts.insert(home, account);
         injection
     }
 
-    /// Returns an account in this home region that has room for another companion.
     async fn account_with_room(&mut self, home: usize) -> Option<TestAccount> {
-        let old = self
-            .accounts
-            .remove(&home)
-            .filter(|test_account| test_account.companions_created() < COMPANIONS_PER_ACCOUNT);
-        let test_account = match old {
-            Some(test_account) => test_account,
+        let old = self.accounts.remove(&home).filter(|account| account.companions_created() < COMPANIONS_PER_ACCOUNT);
+        let account = match old {
+            Some(account) => account,
             None => {
                 self.accounts_created += 1;
                 let name = format!("{}.held.{}", self.world.map.regions[home].name, self.accounts_created);
                 self.world.register(&name, home).await?
             }
         };
-        let companions = test_account.companions();
+        let companions = account.companions();
         if let (Some(oldest), true) = (companions.first(), companions.len() >= 3) {
-            test_account
-                .unlink(&test_account.actor("phone"), &test_account.primary(), oldest.session, Route::write(home))
-                .await;
+            account.unlink(&account.actor("phone"), &account.primary(), oldest.session, Route::write(home)).await;
         }
-        Some(test_account)
+        Some(account)
     }
 
     async fn kill_during_link(
         &mut self,
-        test_account: &TestAccount,
+        account: &TestAccount,
         point: Failpoint,
         opened_at: usize,
     ) -> anyhow::Result<Injection> {
-        let actor = test_account.actor("phone");
-        let Some(displayed) = test_account.open(opened_at).await else { return Ok(Injection::Missed) };
-        let shards = self.shards(test_account, &displayed)?;
+        let actor = account.actor("phone");
+        let Some(displayed) = account.open(opened_at).await else { return Ok(Injection::Missed) };
+        let shards = self.shards(account, &displayed)?;
         let replaces = match self.rng.random_bool(0.3) {
-            true => test_account.companions().first().map(|companion| companion.session),
+            true => account.companions().first().map(|companion| companion.session),
             false => None,
         };
         let options = link_via(opened_at, opened_at, replaces);
-        let Some(signed) = test_account.sign(&actor, displayed, &options).await else { return Ok(Injection::Missed) };
-        let (victim, options) = self.choose_victim(point, shards).await?;
-        let armed = self.failpoints.arm(victim, point.name(), &test_account.account, ARM_TIMEOUT).await;
+        let Some(signed) = account.sign(&actor, displayed, &options).await else { return Ok(Injection::Missed) };
+        let (victim, options) = self.choose_victim(point, shards.0).await?;
+        let armed = self.failpoints.arm(victim, point.name(), &account.account, ARM_TIMEOUT).await;
         // The node may still be down or paused.
         let Ok(mut failpoint) = armed else { return Ok(Injection::Missed) };
-        let linking = test_account.finish(&actor, &signed, &options);
+        let linking = account.finish(&actor, &signed, &options);
         let killing = async {
             let reached = tokio::time::timeout(REACH_TIMEOUT, failpoint.reached()).await;
             let injection = match reached {
@@ -95,22 +87,20 @@ impl Injector<'_, '_> {
     }
 
     /// Returns the account's shard and the ticket's shard.
-    fn shards(&self, test_account: &TestAccount, displayed: &DisplayedTicket) -> anyhow::Result<(ShardId, ShardId)> {
-        let account = self
-            .world
-            .account_shard(test_account.home, &test_account.account)
-            .context("the account belongs to no shard")?;
-        Ok((account, self.world.map.ticket(&displayed.ticket).context("the ticket belongs to no shard")?))
+    fn shards(&self, account: &TestAccount, displayed: &DisplayedTicket) -> anyhow::Result<(ShardId, ShardId)> {
+        let shard = self.world.account_shard(account.home, &account.account);
+        let shard = shard.context("the account belongs to no shard")?;
+        Ok((shard, self.world.map.ticket(&displayed.ticket).context("the ticket belongs to no shard")?))
     }
 
     /// Chooses the node to kill, and routes both devices so that this node reaches the failpoint.
     async fn choose_victim(
         &mut self,
         point: Failpoint,
-        (account, _): (ShardId, ShardId),
+        account_shard: ShardId,
     ) -> anyhow::Result<(usize, LinkOptions)> {
         let any_node = self.rng.random_range(0..self.world.node_count());
-        let leader = self.failpoints.leader(account, HEAL_TIMEOUT).await?;
+        let leader = self.failpoints.leader(account_shard, HEAL_TIMEOUT).await?;
         let victim = match point {
             // These failpoints are in the frontend that the primary or the companion is connected to.
             Failpoint::Approved | Failpoint::Committed | Failpoint::Settled => any_node,

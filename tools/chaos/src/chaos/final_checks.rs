@@ -30,17 +30,12 @@ pub(super) async fn verify_after_power_loss(injector: &mut Injector<'_, '_>) -> 
 
 /// Waits for the replicas to converge, then reads every account and session. Every read must be answered.
 pub(super) async fn verify_all(world: &World, failpoints: &FailpointClients) -> anyhow::Result<()> {
-    await_convergence(failpoints).await?;
+    failpoints.wait_converged(HEAL_TIMEOUT).await?;
     world.recorder.note("chaos", Note::Step { name: SERVE.into(), ms: 0 });
     let (accounts, known) = (world.accounts.borrow().clone(), world.sessions());
     let lanes = (0..CONCURRENCY).map(|lane| audit(world, lane, &accounts, &known));
     futures::future::try_join_all(lanes).await?;
     Ok(())
-}
-
-/// Waits until all replicas have applied the same entries.
-async fn await_convergence(failpoints: &FailpointClients) -> anyhow::Result<()> {
-    failpoints.wait_converged(HEAL_TIMEOUT).await.map(drop)
 }
 
 async fn audit(world: &World, lane: usize, accounts: &[AccountId], known: &[KnownSession]) -> anyhow::Result<()> {

@@ -1,7 +1,7 @@
 //! Injects the planned faults and restarts the nodes after each one.
 
 use std::collections::BTreeMap;
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
@@ -18,6 +18,7 @@ use tokio::time::Instant;
 use super::plan::{Fault, Plan};
 use super::progress::Progress;
 use super::world::World;
+use crate::harness::ExitHook;
 
 /// How long the cluster has to recover from a fault.
 pub(super) const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
@@ -46,7 +47,6 @@ pub(super) struct Injector<'w, 'c> {
     pub(super) accounts_created: u64,
 }
 
-/// Counts for one kind of fault.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Tally {
     pub(super) injected: u64,
@@ -58,7 +58,6 @@ pub(super) struct Tally {
 pub(super) enum Injection {
     /// The number of processes killed, which is 0 for a freeze.
     Hit(u64),
-    /// The condition for the fault did not arise in time.
     Missed,
 }
 
@@ -129,14 +128,12 @@ impl<'w, 'c> Injector<'w, 'c> {
         }
     }
 
-    /// Returns a random shard and its leader.
     async fn random_leader(&mut self) -> anyhow::Result<(ShardId, usize)> {
         let shards = self.world.map.shards();
         let (shard, _) = *shards.choose(&mut self.rng).context("the shard map is empty")?;
         Ok((shard, self.failpoints.leader(shard, HEAL_TIMEOUT).await?))
     }
 
-    /// Returns a random node other than `node`.
     pub(super) fn other_than(&mut self, node: usize) -> usize {
         let count = self.world.node_count();
         (node + self.rng.random_range(1..count)) % count
@@ -173,7 +170,6 @@ impl<'w, 'c> Injector<'w, 'c> {
         Ok(Injection::Hit(1))
     }
 
-    /// Records the kill in the history and sends SIGKILL.
     pub(super) fn kill(&mut self, node: usize, fault: Fault, shard: Option<ShardId>, log_index: Option<u64>) {
         self.note_kill(node, fault, shard, log_index);
         self.cluster.nodes[node].kill();
@@ -220,16 +216,16 @@ impl<'w, 'c> Injector<'w, 'c> {
         let node = if self.rng.random_bool(0.8) { leader } else { self.other_than(leader) };
         let process = &self.cluster.nodes[node];
         let (name, pid) = (process.name.clone(), process.pid().context("the node is not running")?);
-        let thaw_guard = ThawGuard::spawn(pid)?;
+        let thaw = ExitHook::spawn(Command::new("sh").args(["-c", "read -r _; kill -CONT \"$0\"", &pid.to_string()]));
+        let thaw = thaw.context("start the shell that resumes the frozen node")?;
         self.world.recorder.note("chaos", Note::Freeze { node: name.clone() });
         self.cluster.nodes[node].freeze();
         self.sleep_random(FROZEN_MS).await;
-        drop(thaw_guard);
+        drop(thaw);
         self.world.recorder.note("chaos", Note::Thaw { node: name });
         Ok(Injection::Hit(0))
     }
 
-    /// Waits until every node is ready.
     pub(super) async fn heal(&mut self) -> anyhow::Result<()> {
         self.cluster.wait_ready(HEAL_TIMEOUT).await?;
         for node in 0..self.world.node_count() {
@@ -240,24 +236,5 @@ impl<'w, 'c> Injector<'w, 'c> {
 
     async fn sleep_random(&mut self, between_ms: std::ops::Range<u64>) {
         tokio::time::sleep(Duration::from_millis(self.rng.random_range(between_ms))).await;
-    }
-}
-
-/// A child process that sends SIGCONT when its stdin closes: on drop, or when this process dies.
-struct ThawGuard(Child);
-
-impl ThawGuard {
-    fn spawn(pid: u32) -> anyhow::Result<Self> {
-        let mut command = Command::new("sh");
-        command.args(["-c", "read -r _; kill -CONT \"$0\"", &pid.to_string()]);
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        Ok(Self(child.context("start the shell that resumes the frozen node")?))
-    }
-}
-
-impl Drop for ThawGuard {
-    fn drop(&mut self) {
-        drop(self.0.stdin.take());
-        let _ = self.0.wait();
     }
 }

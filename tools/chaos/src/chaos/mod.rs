@@ -21,18 +21,18 @@ mod world;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kindred_cli::cluster::{Cluster, Topology};
+use kindred_cli::cluster::Topology;
 use kindred_cli::failpoints::FailpointClients;
 use kindred_cli::output::{self, Output};
 use kindred_recorder::driver::Timing;
 
-use self::injector::{Injector, Tally};
-use self::outcome::{Outcome, RunRecord};
-use self::plan::{Fault, KILLS_PER_DECK, Plan};
+use self::injector::Injector;
+use self::outcome::{Outcome, RunRecord, RunStats};
+use self::plan::{KILLS_PER_DECK, Plan};
 use self::progress::Progress;
-use self::report::Report;
+use self::report::{longest_stall_ms, panics};
 use self::world::World;
-use crate::harness::{Run, RunArgs, supervise};
+use crate::harness::{Run, RunArgs, millis, supervise};
 
 /// Low enough that snapshots and log purges overlap with the faults.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
@@ -41,9 +41,6 @@ const COOLDOWN: Duration = Duration::from_secs(2);
 /// A run times out after this much time per kill, plus [`BASE_TIMEOUT`].
 const TIMEOUT_PER_KILL: Duration = Duration::from_secs(12);
 const BASE_TIMEOUT: Duration = Duration::from_secs(240);
-
-/// How many panic lines are reported.
-const PANICS_MAX: usize = 20;
 
 /// Kill the nodes of a local cluster repeatedly under load, then check the client history.
 #[derive(Debug, clap::Parser)]
@@ -77,23 +74,10 @@ enum Mode {
     Regions(regions::Args),
 }
 
-/// What a run has measured so far. It is reported even if the run aborts.
-#[derive(Default)]
-struct RunStats {
-    tallies: BTreeMap<Fault, Tally>,
-    fault_phase_ms: u64,
-    gaps: Vec<String>,
-    report: Report,
-    terms: u64,
-    accounts: u64,
-}
-
-/// Entry point of `kindred-chaos`.
 pub fn main() -> std::process::ExitCode {
     kindred_cli::process::run_tool(run(clap::Parser::parse()))
 }
 
-/// Injects the faults and checks the history. Fails on any violation, or if the run covered too little.
 async fn run(args: Args) -> anyhow::Result<()> {
     if let Some(Mode::Regions(regions)) = &args.what {
         return regions::run(regions).await;
@@ -115,7 +99,6 @@ async fn run(args: Args) -> anyhow::Result<()> {
     outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
 }
 
-/// Starts the cluster, injects faults while the workload runs, then runs the final checks.
 async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut RunStats) -> anyhow::Result<()> {
     progress.print("starting three nodes in three regions");
     let (mut cluster, failpoints, harness) =
@@ -136,7 +119,7 @@ async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut
     let mut follower = edge::follower(&world);
     let (injected, (), stall_ms) = edge::while_following(&mut follower, fault_phase).await;
     stats.report.stood_still_ms = stall_ms;
-    stats.fault_phase_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    stats.fault_phase_ms = millis(started.elapsed());
     let verified = match injected {
         Ok(()) => {
             progress.print(&format!("fault phase finished; verifying {} sessions", world.session_count()));
@@ -153,18 +136,6 @@ async fn run_faults(args: &Args, run: &Run<'_>, progress: &Progress, stats: &mut
     verified
 }
 
-/// Measures the longest stall of this process in ms, as caused by a busy machine or a slow disk under the history file.
-/// It is a lower bound for any delay measured in the cluster.
-async fn longest_stall_ms(world: &World) -> u64 {
-    let (interval, mut longest) = (Duration::from_millis(50), Duration::ZERO);
-    while !world.is_over() {
-        let slept = tokio::time::Instant::now();
-        tokio::time::sleep(interval).await;
-        longest = longest.max(slept.elapsed().saturating_sub(interval));
-    }
-    u64::try_from(longest.as_millis()).unwrap_or(u64::MAX)
-}
-
 /// The sum of every shard's highest Raft term. Each leader change increases it.
 async fn terms(failpoints: &FailpointClients) -> u64 {
     let mut highest: BTreeMap<u32, u64> = BTreeMap::new();
@@ -173,15 +144,4 @@ async fn terms(failpoints: &FailpointClients) -> u64 {
         *term = (*term).max(shard.term);
     }
     highest.values().sum()
-}
-
-/// Returns the lines of the node logs that report a panic or a broken invariant.
-fn panics(cluster: &Cluster) -> Vec<String> {
-    let texts = cluster.nodes.iter().filter_map(|node| std::fs::read(node.dir.join("node.log")).ok());
-    let lines = texts.flat_map(|text| {
-        let text = String::from_utf8_lossy(&text);
-        let found = text.lines().filter(|line| line.contains("panicked at") || line.contains("invariant was broken"));
-        found.map(str::to_owned).collect::<Vec<_>>()
-    });
-    lines.take(PANICS_MAX).collect()
 }

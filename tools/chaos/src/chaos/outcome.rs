@@ -1,16 +1,15 @@
 //! The result of a chaos run: faults by kind, operations by outcome, the checkers' findings and any gaps in coverage.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_check::{Body, Event, Level, Operation, Outcome as CallOutcome, Verdict};
 use kindred_cli::output::{fields, table};
 use serde::Serialize;
 
-use super::RunStats;
+use super::injector::Tally;
 use super::plan::Fault;
 use super::report::Report;
 
-/// Operations that must succeed at least once.
 const REQUIRED_OPERATIONS: [&str; 14] = [
     "register",
     "approve",
@@ -55,7 +54,6 @@ pub(super) struct Outcome {
     vacuous: Vec<String>,
     storm_ms: u64,
     kills_per_min: u64,
-    /// Why the run aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
     #[serde(flatten)]
@@ -78,9 +76,19 @@ struct OperationCounts {
     refused: u64,
     unknown: u64,
     undetermined: u64,
-    /// Refusals by reason.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     reasons: BTreeMap<String, u64>,
+}
+
+/// What a run has measured so far. It is reported even if the run aborts.
+#[derive(Default)]
+pub(super) struct RunStats {
+    pub(super) tallies: BTreeMap<Fault, Tally>,
+    pub(super) fault_phase_ms: u64,
+    pub(super) gaps: Vec<String>,
+    pub(super) report: Report,
+    pub(super) terms: u64,
+    pub(super) accounts: u64,
 }
 
 pub(super) struct RunRecord<'a> {
@@ -91,7 +99,6 @@ pub(super) struct RunRecord<'a> {
 }
 
 impl Outcome {
-    /// Checks the history and combines the findings with the run's statistics.
     pub(super) fn new(record: RunRecord<'_>, events: &[Event]) -> Self {
         let report = kindred_check::check_history(events);
         let (stats, operations) = (record.stats, count_operations(events));
@@ -101,7 +108,7 @@ impl Outcome {
                 FaultCounts { fault: fault.name(), strikes: tally.injected, kills: tally.kills, missed: tally.missed }
             })
             .collect();
-        let kills = faults.iter().map(|fault_counts| fault_counts.kills).sum();
+        let kills = faults.iter().map(|counts| counts.kills).sum();
         let mut outcome = Self {
             ok: false,
             seed: record.seed,
@@ -129,7 +136,6 @@ impl Outcome {
         outcome
     }
 
-    /// Lists the coverage requirements that the run did not meet.
     fn coverage_gaps(&self, kills_wanted: u64) -> Vec<String> {
         let mut missing: Vec<String> = Vec::new();
         missing.extend(self.faults.iter().filter(|f| f.strikes == 0).map(|f| format!("no {}", f.fault)));
@@ -153,7 +159,6 @@ impl Outcome {
         missing
     }
 
-    /// Returns why the run failed, if it did.
     pub(super) fn failure(&self) -> Option<String> {
         if let Some(error) = &self.error {
             return Some(error.clone());
@@ -172,9 +177,9 @@ impl Outcome {
 
     pub(super) fn table(&self) -> String {
         let mut faults = table(&["fault", "injected", "killed", "missed"]);
-        for fault_counts in &self.faults {
-            let numbers = [fault_counts.strikes, fault_counts.kills, fault_counts.missed].map(|n| n.to_string());
-            faults.add_row([fault_counts.fault.to_owned()].into_iter().chain(numbers));
+        for counts in &self.faults {
+            let numbers = [counts.strikes, counts.kills, counts.missed].map(|n| n.to_string());
+            faults.add_row([counts.fault.to_owned()].into_iter().chain(numbers));
         }
         let mut operations = table(&["operation", "answered", "refused", "unknown", "undetermined"]);
         for counts in &self.operations {
@@ -258,28 +263,26 @@ fn label(op: &Operation) -> &'static str {
 fn answered_per_mille(operations: &[OperationCounts]) -> u64 {
     // Gateways' local operations do not depend on the nodes, so they are left out.
     let at_nodes = operations.iter().filter(|counts| !Operation::GATEWAY_LOCAL.contains(&counts.op.as_str()));
-    let (result, all) = at_nodes.fold((0, 0), |(result, all), counts| {
+    let (total, all) = at_nodes.fold((0, 0), |(total, all), counts| {
         let answered = counts.answered + counts.refused;
-        (result + answered, all + answered + counts.unknown + counts.undetermined)
+        (total + answered, all + answered + counts.unknown + counts.undetermined)
     });
-    (1000 * result).checked_div(all).unwrap_or_default()
+    (1000 * total).checked_div(all).unwrap_or_default()
 }
 
 fn sessions(events: &[Event]) -> u64 {
-    let result = events.iter().filter_map(|event| match &event.body {
+    let ids = events.iter().filter_map(|event| match &event.body {
         Body::Return { outcome: CallOutcome::Ok(answer), .. } => answer.session.as_deref(),
         _ => None,
     });
-    result.collect::<std::collections::BTreeSet<_>>().len() as u64
+    ids.collect::<BTreeSet<_>>().len() as u64
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use kindred_check::{Answer, Recorder};
 
     use super::*;
-    use crate::chaos::injector::Tally;
 
     /// The outcome of a run with these faults, one answered list and one unanswered list.
     fn outcome(tallies: impl IntoIterator<Item = (Fault, Tally)>) -> Outcome {

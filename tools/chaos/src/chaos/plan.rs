@@ -78,7 +78,6 @@ impl Fault {
         at_random.into_iter().chain(Failpoint::ALL.map(Self::At))
     }
 
-    /// The name in the history.
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Follower => "follower",

@@ -38,7 +38,6 @@ impl Progress {
         }
     }
 
-    /// Updates the total number of kills.
     pub(super) fn set_kills(&self, killed: u64, world: &World) {
         if let Some(bar) = &self.bar {
             bar.set_position(killed);

@@ -1,10 +1,16 @@
 //! The part of the result that `chaos` and `chaos regions` have in common.
 
+use std::time::Duration;
+
 use kindred_check::Violation;
+use kindred_cli::cluster::Cluster;
 use serde::Serialize;
 
-/// How many violations the table prints in full.
+use super::world::World;
+use crate::harness::{Run, millis};
+
 const VIOLATIONS_SHOWN: usize = 12;
+const PANICS_MAX: usize = 20;
 
 #[derive(Clone, Debug, Default, Serialize)]
 pub(super) struct Report {
@@ -25,13 +31,11 @@ pub(super) struct Report {
 }
 
 impl Report {
-    /// Records the duration and the history's path at the end of a run.
-    pub(super) fn close(&mut self, run: &crate::harness::Run<'_>, has_error: bool) {
-        self.duration_ms = u64::try_from(run.started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    pub(super) fn close(&mut self, run: &Run<'_>, has_error: bool) {
+        self.duration_ms = millis(run.started.elapsed());
         self.history = run.kept_history(has_error).map(|path| path.display().to_string());
     }
 
-    /// Adds the results of the history checkers.
     pub(super) fn with_checks(self, checks: kindred_check::Report) -> Self {
         Self {
             links_attempted: checks.links_attempted,
@@ -44,9 +48,29 @@ impl Report {
         }
     }
 
-    /// The first violations, one per line.
     pub(super) fn violation_lines(&self) -> String {
         let line = |found: &Violation| format!("{}: {} (events {:?})\n", found.checker, found.text, found.events);
         self.violations.iter().take(VIOLATIONS_SHOWN).map(line).collect()
     }
+}
+
+/// Measures the longest stall of this process, as caused by a busy machine or a slow disk under the history file.
+pub(super) async fn longest_stall_ms(world: &World) -> u64 {
+    let (interval, mut longest) = (Duration::from_millis(50), Duration::ZERO);
+    while !world.is_over() {
+        let slept = tokio::time::Instant::now();
+        tokio::time::sleep(interval).await;
+        longest = longest.max(slept.elapsed().saturating_sub(interval));
+    }
+    millis(longest)
+}
+
+pub(super) fn panics(cluster: &Cluster) -> Vec<String> {
+    let texts = cluster.nodes.iter().filter_map(|node| std::fs::read(node.dir.join("node.log")).ok());
+    let lines = texts.flat_map(|text| {
+        let text = String::from_utf8_lossy(&text);
+        let found = text.lines().filter(|line| line.contains("panicked at") || line.contains("invariant was broken"));
+        found.map(str::to_owned).collect::<Vec<_>>()
+    });
+    lines.take(PANICS_MAX).collect()
 }

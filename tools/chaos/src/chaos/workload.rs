@@ -19,12 +19,10 @@ const COMPANIONS_PER_ACCOUNT: u64 = 30;
 const COMPANIONS_MAX: usize = 4;
 /// The delay between two operations of a primary.
 const THINK_TIME_MS: std::ops::Range<u64> = 100..450;
-/// The interval between a gateway's validations.
 const VALIDATE_INTERVAL_MS: std::ops::Range<u64> = 40..120;
 /// Most validations pick from this many of the newest sessions, which change most often.
 const RECENT_SESSIONS: usize = 80;
 
-/// Runs all clients, with `accounts` active accounts, until the fault phase ends.
 pub(super) async fn run(world: &World, accounts: usize, seed: u64) {
     let account_tasks = futures::future::join_all((0..accounts).map(|slot| run_accounts(world, slot, seed)));
     let gateways = futures::future::join_all((0..world.node_count()).map(|node| run_gateway(world, node, seed)));
@@ -62,7 +60,6 @@ async fn run_primary(world: &World, account: &TestAccount, role: &str, mut rng: 
     }
 }
 
-/// Runs one random operation.
 async fn random_operation(world: &World, account: &TestAccount, actor: &Actor, rng: &mut StdRng) {
     let nodes = world.node_count();
     let (first, at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
@@ -113,7 +110,6 @@ async fn run_gateway(world: &World, node: usize, seed: u64) {
     }
 }
 
-/// Watches the account and records the events.
 async fn watch(world: &World, account: &TestAccount) {
     let actor = format!("{}/watch", account.name);
     let mut version = 0;

@@ -14,9 +14,7 @@ use crate::harness::Harness;
 
 pub(super) struct World {
     harness: Harness,
-    /// A gateway that verifies tokens locally.
     pub(super) edge: RecordingGateway,
-    /// Every acknowledged account.
     pub(super) accounts: RefCell<Vec<AccountId>>,
     /// The changes that account watches skipped.
     pub(super) gaps: RefCell<Vec<String>>,
@@ -54,7 +52,6 @@ impl World {
         }
     }
 
-    /// All tokens of a session.
     pub(super) fn tokens(&self, session: SessionId) -> Vec<Token> {
         let tokens = self.tokens.borrow();
         tokens.iter().filter(|(known, _)| known.session == session).map(|(_, token)| token.clone()).collect()

@@ -27,14 +27,12 @@ pub(super) struct Companion {
     info: DeviceInfo,
 }
 
-/// An open ticket and its QR code.
 pub(super) struct DisplayedTicket {
     pub(super) ticket: TicketId,
     pub(super) qr: Qr,
 }
 
 impl DemoHarness {
-    /// Registers an account in the home region with this index.
     pub(super) async fn register(&self, account: &str, home: usize) -> anyhow::Result<Phone> {
         let device = self.device();
         let id = AccountId::new(account.as_bytes()).context("account id")?;
@@ -48,18 +46,16 @@ impl DemoHarness {
                 client.register(&device, &id, (&info, &region), request).await
             })
             .await?;
-        self.track_session(self.demo_session(&member, format!("{account}'s phone")));
+        self.track_session(member.account.clone(), member.session, format!("{account}'s phone"));
         Ok(Phone { account: account.to_owned(), member, home })
     }
 
-    /// Creates a device that is not linked yet.
     pub(super) fn companion(&self, phone: &Phone, what: &str) -> Companion {
         let name = format!("{}'s {what}", phone.account);
         let device = self.device();
         Companion { info: device_info("web", &name), device, name }
     }
 
-    /// Opens a ticket through this node and parses its QR payload.
     pub(super) async fn open(&self, companion: &Companion, node: usize) -> anyhow::Result<DisplayedTicket> {
         let request = request_id(&self.env);
         let requester = Requester { device: companion.info.clone(), location: "demo".into() };
@@ -125,16 +121,10 @@ impl DemoHarness {
                     .await
             })
             .await?;
-        self.track_session(DemoSession {
-            account,
-            session: receipt.session,
-            name: companion.name.clone(),
-            is_unlinked: false,
-        });
+        self.track_session(account, receipt.session, companion.name.clone());
         Ok(receipt)
     }
 
-    /// Reads the session set linearizably.
     pub(super) async fn list(
         &self,
         account: &AccountId,
@@ -179,9 +169,5 @@ impl DemoHarness {
             client.why_signed_out(&tracked.account, tracked.session).await
         })
         .await
-    }
-
-    fn demo_session(&self, member: &LinkedDevice, name: String) -> DemoSession {
-        DemoSession { account: member.account.clone(), session: member.session, name, is_unlinked: false }
     }
 }

@@ -11,9 +11,10 @@ use kindred_core::model::Receipt;
 use tokio::time::Instant;
 
 use super::devices::Phone;
-use super::narrator::{Kill, format_ms, millis};
+use super::narrator::{Kill, format_ms};
 use super::placement::KillPlan;
 use super::steps::Demo;
+use crate::harness::millis;
 
 /// The timeout for arming a failpoint, agreeing on a leader or converging.
 pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -21,7 +22,6 @@ const REACH_TIMEOUT: Duration = Duration::from_secs(20);
 /// A frozen leader keeps its role at least this long: its followers first wait for the lease and an election timeout.
 const FAILOVER_TIME_MIN: Duration = Duration::from_millis(700);
 
-/// Where the pairing saga is paused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Failpoint {
     /// The ticket is approved, but the session does not exist yet.
@@ -75,7 +75,6 @@ struct KilledNode {
     log_index: u64,
 }
 
-/// The armed failpoints.
 struct ArmedFailpoints {
     /// The failpoint that triggers the kill.
     at_victim: ArmedFailpoint,
@@ -105,39 +104,39 @@ impl Demo<'_> {
         let actor = format!("{account}/phone");
         let member = harness.scan(&phone, &displayed, &actor).await?;
         let ticket_shard = harness.map.ticket(&displayed.ticket).context("the ticket belongs to no shard")?;
-        let kill_plan = self.plan_kill(point, &regions, ticket_shard, &phone).await?;
-        let armed = self.arm(point, &kill_plan, &phone).await?;
+        let plan = self.plan_kill(point, &regions, ticket_shard, &phone).await?;
+        let armed = self.arm(point, &plan, &phone).await?;
         // If a follower still lagged, the link's commit would need the node that is about to be frozen.
         self.failpoints.wait_converged(CONTROL_TIMEOUT).await?;
 
         let received = Cell::new(0);
-        let approving = timed(&received, harness.approve(&member, &displayed, &actor, kill_plan.phone_at));
-        let watching = timed(&received, harness.await_linked(&browser, &displayed, kill_plan.victim));
+        let approving = timed(&received, harness.approve(&member, &displayed, &actor, plan.victim));
+        let watching = timed(&received, harness.await_linked(&browser, &displayed, plan.victim));
         self.narrator.wait(&format!("the link to reach {}", point.name()));
-        let killing = self.kill_when_reached(point, &kill_plan, armed, &phone, &received);
+        let killing = self.kill_when_reached(point, &plan, armed, &phone, &received);
         let (approved, watched, killed) = tokio::try_join!(approving, watching, killing)?;
         check_receipts(account, &approved.0, &watched.0)?;
-        self.report_kill(point, kill_plan.shard, &killed, [approved.1, watched.1]);
+        self.report_kill(point, plan.shard, &killed, [approved.1, watched.1]);
         self.validate_all(account, Some(killed.node)).await?;
         self.restart(killed.node).await?;
         self.narrator.end(&harness.recorder);
         Ok(())
     }
 
-    async fn arm(&self, point: Failpoint, kill_plan: &KillPlan, phone: &Phone) -> anyhow::Result<ArmedFailpoints> {
+    async fn arm(&self, point: Failpoint, plan: &KillPlan, phone: &Phone) -> anyhow::Result<ArmedFailpoints> {
         let account = &phone.member.account;
-        let at_victim = self.failpoints.arm(kill_plan.victim, point.name(), account, CONTROL_TIMEOUT).await?;
-        let before = match kill_plan.freeze {
+        let at_victim = self.failpoints.arm(plan.victim, point.name(), account, CONTROL_TIMEOUT).await?;
+        let before = match plan.freeze {
             Some(_) => {
-                Some(self.failpoints.arm(kill_plan.victim, Failpoint::Approved.name(), account, CONTROL_TIMEOUT).await?)
+                Some(self.failpoints.arm(plan.victim, Failpoint::Approved.name(), account, CONTROL_TIMEOUT).await?)
             }
             None => None,
         };
         let mut others = Vec::new();
-        for node in (0..self.harness.node_count()).filter(|node| *node != kill_plan.victim) {
+        for node in (0..self.harness.node_count()).filter(|node| *node != plan.victim) {
             others.push(self.failpoints.arm(node, point.name(), account, CONTROL_TIMEOUT).await?);
         }
-        if let Some(node) = kill_plan.phone_paused_at {
+        if let Some(node) = plan.phone_paused_at {
             others.push(self.failpoints.arm(node, Failpoint::Linked.name(), account, CONTROL_TIMEOUT).await?);
         }
         Ok(ArmedFailpoints { at_victim, before, _others: others })
@@ -147,24 +146,24 @@ impl Demo<'_> {
     async fn kill_when_reached(
         &mut self,
         point: Failpoint,
-        kill_plan: &KillPlan,
+        plan: &KillPlan,
         mut armed: ArmedFailpoints,
         phone: &Phone,
         received: &Cell<u8>,
     ) -> anyhow::Result<KilledNode> {
         let mut frozen = None;
-        if let (Some(mut before), Some(node)) = (armed.before.take(), kill_plan.freeze) {
+        if let (Some(mut before), Some(node)) = (armed.before.take(), plan.freeze) {
             self.await_reached(&mut before, Failpoint::Approved, phone).await?;
             self.cluster.nodes[node].freeze();
             frozen = Some((node, Instant::now()));
         }
         let log_index = self.await_reached(&mut armed.at_victim, point, phone).await?;
-        self.check_session_count(point, kill_plan.victim, phone).await?;
+        self.check_session_count(point, plan.victim, phone).await?;
         ensure!(received.get() == 0, "{}: a device received the result before the kill", point.name());
-        let node = if self.failpoints.led_by(kill_plan.victim).await.contains(&kill_plan.shard) {
-            kill_plan.victim
+        let node = if self.failpoints.led_by(plan.victim).await.contains(&plan.shard) {
+            plan.victim
         } else {
-            self.failpoints.leader(kill_plan.shard, CONTROL_TIMEOUT).await?
+            self.failpoints.leader(plan.shard, CONTROL_TIMEOUT).await?
         };
         if let Some((ticket_leader, since)) = frozen
             && since.elapsed() > FAILOVER_TIME_MIN
@@ -175,7 +174,7 @@ impl Demo<'_> {
                 format_ms(millis(since.elapsed()))
             ));
         }
-        let at = self.kill(node, point, kill_plan.shard, log_index);
+        let at = self.kill(node, point, plan.shard, log_index);
         drop(armed);
         if let Some((node, _)) = frozen {
             self.cluster.nodes[node].thaw();
@@ -218,15 +217,9 @@ impl Demo<'_> {
     fn kill(&mut self, node: usize, point: Failpoint, shard: ShardId, log_index: u64) -> Instant {
         let name = self.cluster.nodes[node].name.clone();
         let pid = self.cluster.nodes[node].pid().unwrap_or_default();
-        self.harness.recorder.note(
-            "demo",
-            Note::Kill {
-                node: name.clone(),
-                shard: Some(shard.0),
-                point: point.name().to_owned(),
-                log_index: Some(log_index),
-            },
-        );
+        let point = point.name().to_owned();
+        let note = Note::Kill { node: name.clone(), shard: Some(shard.0), point, log_index: Some(log_index) };
+        self.harness.recorder.note("demo", note);
         self.harness.set_up(node, false);
         let at = Instant::now();
         self.cluster.nodes[node].kill();

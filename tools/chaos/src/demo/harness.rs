@@ -32,14 +32,12 @@ impl Deref for DemoHarness {
     }
 }
 
-/// An acknowledged session.
 #[derive(Clone, Debug)]
 pub(super) struct DemoSession {
     pub(super) account: AccountId,
     pub(super) session: SessionId,
     /// The device's name in the narration.
     pub(super) name: String,
-    /// Whether an unlink of the session was acknowledged.
     pub(super) is_unlinked: bool,
 }
 
@@ -49,20 +47,19 @@ impl DemoHarness {
     }
 
     /// Adds a session to those that are validated continuously.
-    pub(super) fn track_session(&self, tracked: DemoSession) {
+    pub(super) fn track_session(&self, account: AccountId, session: SessionId, name: String) {
         let mut all = self.demo_sessions.borrow_mut();
-        if all.iter().all(|k| k.session != tracked.session) {
-            all.push(tracked);
+        if all.iter().all(|known| known.session != session) {
+            all.push(DemoSession { account, session, name, is_unlinked: false });
         }
     }
 
     pub(super) fn mark_unlinked(&self, session: &SessionId) {
-        for tracked in self.demo_sessions.borrow_mut().iter_mut().filter(|k| k.session == *session) {
+        for tracked in self.demo_sessions.borrow_mut().iter_mut().filter(|known| known.session == *session) {
             tracked.is_unlinked = true;
         }
     }
 
-    /// Every acknowledged session, oldest first.
     pub(super) fn demo_sessions(&self) -> Vec<DemoSession> {
         self.demo_sessions.borrow().clone()
     }

@@ -17,7 +17,7 @@ mod validators;
 
 use std::time::Duration;
 
-use kindred_cli::cluster::{REGIONS, Topology};
+use kindred_cli::cluster::Topology;
 use kindred_cli::output::{self, Output};
 
 use self::harness::{DemoHarness, TIMING};
@@ -35,12 +35,10 @@ pub struct Args {
     run: RunArgs,
 }
 
-/// Entry point of `kindred-demo`.
 pub fn main() -> std::process::ExitCode {
     kindred_cli::process::run_tool(run(clap::Parser::parse()))
 }
 
-/// Runs the demo and checks its history.
 async fn run(args: Args) -> anyhow::Result<()> {
     let run = Run::new(&args.run, "kindred-demo-")?;
     let mut narrator = Narrator::new(args.run.output, STEPS);
@@ -54,7 +52,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     let steps = narrator.close();
     let error = error?;
     let history = run.kept_history(error.is_some());
-    let record = RunRecord { nodes: REGIONS.len(), regions: REGIONS.len(), steps, history, error };
+    let record = RunRecord { steps, history, error };
     let outcome = Outcome::new(record, &kindred_check::read_file(&run.history)?);
     match args.run.output {
         Output::Json => output::json(&outcome)?,
@@ -72,7 +70,6 @@ async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts the cluster, runs the steps while the validators run, and stops the cluster.
 async fn run_steps(run: &Run<'_>, narrator: &mut Narrator) -> anyhow::Result<()> {
     narrator.begin(
         "start",

@@ -9,19 +9,18 @@ use kindred_cli::output::Output;
 use serde::Serialize;
 use tokio::time::Instant;
 
-/// A step in the JSON result.
+use crate::harness::millis;
+
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Step {
     pub(super) name: String,
     /// The start time, relative to the start of the demo.
     pub(super) at_ms: u64,
-    /// The duration.
     pub(super) ms: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub(super) kills: Vec<Kill>,
 }
 
-/// A kill in the JSON result.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct Kill {
     pub(super) node: String,
@@ -94,26 +93,22 @@ impl Narrator {
         self.current = Some((step, Instant::now()));
     }
 
-    /// Shows what the demo is waiting for.
     pub(super) fn wait(&self, what: &str) {
         if let Mode::Terminal(bar) = &self.mode {
             bar.set_message(format!("waiting for {what}"));
         }
     }
 
-    /// Prints a line under the current step.
     pub(super) fn say(&self, line: &str) {
         self.print(&format!("      {line}"));
     }
 
-    /// Adds a kill to the current step.
     pub(super) fn record_kill(&mut self, kill: Kill) {
         if let Some((step, _)) = &mut self.current {
             step.kills.push(kill);
         }
     }
 
-    /// Ends the current step and records it in the history.
     pub(super) fn end(&mut self, recorder: &Recorder) {
         let Some((mut step, started)) = self.current.take() else { return };
         step.ms = millis(started.elapsed());
@@ -157,10 +152,6 @@ fn bar(total: usize) -> ProgressBar {
     }
     bar.enable_steady_tick(Duration::from_millis(120));
     bar
-}
-
-pub(super) fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Formats a duration as `812 ms` or `2.4 s`.

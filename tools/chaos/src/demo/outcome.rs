@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use kindred_check::{Body, Event, Outcome as CallOutcome, Report, Verdict, Violation};
+use kindred_cli::cluster::REGIONS;
 use kindred_cli::output::fields;
 use serde::Serialize;
 
@@ -30,12 +31,10 @@ pub(super) struct Outcome {
     /// The history's path, if the file is kept.
     #[serde(skip_serializing_if = "Option::is_none")]
     history: Option<String>,
-    /// Why the demo aborted.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
 }
 
-/// Counts by verdict.
 #[derive(Debug, Default, Serialize)]
 struct Validations {
     valid: u64,
@@ -45,24 +44,20 @@ struct Validations {
 }
 
 pub(super) struct RunRecord<'a> {
-    pub(super) nodes: usize,
-    pub(super) regions: usize,
     pub(super) steps: Vec<Step>,
-    /// The history's path, if the file is kept.
     pub(super) history: Option<&'a Path>,
     pub(super) error: Option<String>,
 }
 
 impl Outcome {
-    /// Checks the history and combines the findings with the demo's steps.
     pub(super) fn new(record: RunRecord<'_>, events: &[Event]) -> Self {
         let report: Report = kindred_check::check_history(events);
         let durable = report.durable_after_power_loss == Some(true);
         let complete = report.links_attempted > 0 && report.links_completed == report.links_attempted;
         Self {
             ok: record.error.is_none() && report.is_clean() && durable && complete && report.failover_ms.is_some(),
-            nodes: record.nodes,
-            regions: record.regions,
+            nodes: REGIONS.len(),
+            regions: REGIONS.len(),
             links_attempted: report.links_attempted,
             links_completed: report.links_completed,
             duplicate_sessions: report.duplicate_sessions,
@@ -106,7 +101,6 @@ impl Outcome {
         text
     }
 
-    /// Returns why the demo failed, if it did.
     pub(super) fn failure(&self) -> Option<String> {
         if self.ok {
             return None;
@@ -151,7 +145,7 @@ mod tests {
     use super::*;
 
     fn record(error: Option<String>) -> RunRecord<'static> {
-        RunRecord { nodes: 3, regions: 3, steps: Vec::new(), history: Some(Path::new("h.jsonl")), error }
+        RunRecord { steps: Vec::new(), history: Some(Path::new("h.jsonl")), error }
     }
 
     #[test]

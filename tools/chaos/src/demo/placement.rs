@@ -1,4 +1,4 @@
-//! Chooses the regions of an account and its ticket, the node to kill, and the nodes that the devices connect to.
+//! Chooses the regions of an account and its ticket, and the node to kill.
 
 use std::time::Duration;
 
@@ -20,12 +20,11 @@ pub(super) struct Placement {
     pub(super) opened_in: usize,
 }
 
-/// The node to kill and the node that the phone uses. The companion watches its ticket through the victim.
+/// The node to kill. Both devices connect to it.
 pub(super) struct KillPlan {
     /// The shard whose leader is killed.
     pub(super) shard: ShardId,
     pub(super) victim: usize,
-    pub(super) phone_at: usize,
     /// A node that also pauses the phone's call at `link.committed`, so that the phone gets no reply.
     pub(super) phone_paused_at: Option<usize>,
     /// The leader of the ticket's shard, if it must be frozen to keep the ticket from being settled.
@@ -63,7 +62,6 @@ impl Demo<'_> {
         }
     }
 
-    /// The leader of each region's shard.
     async fn leaders(&self) -> anyhow::Result<Vec<usize>> {
         let mut leaders = Vec::new();
         for region in &self.harness.map.regions {
@@ -73,7 +71,6 @@ impl Demo<'_> {
         Ok(leaders)
     }
 
-    /// Plans the kill from the current leaders.
     pub(super) async fn plan_kill(
         &self,
         point: Failpoint,
@@ -86,28 +83,12 @@ impl Demo<'_> {
         let account_shard = account_shard.context("the account belongs to no shard")?;
         let ticket_leader = self.failpoints.leader(ticket_shard, CONTROL_TIMEOUT).await?;
         let account_leader = self.failpoints.leader(account_shard, CONTROL_TIMEOUT).await?;
-        Ok(match point {
-            Failpoint::Approved => KillPlan {
-                shard: ticket_shard,
-                victim: ticket_leader,
-                phone_at: ticket_leader,
-                phone_paused_at: None,
-                freeze: None,
-            },
-            Failpoint::Linked => KillPlan {
-                shard: account_shard,
-                victim: account_leader,
-                phone_at: account_leader,
-                phone_paused_at: None,
-                freeze: Some(ticket_leader).filter(|leader| *leader != account_leader),
-            },
-            Failpoint::Settled => KillPlan {
-                shard: ticket_shard,
-                victim: ticket_leader,
-                phone_at: ticket_leader,
-                phone_paused_at: Some(ticket_leader),
-                freeze: None,
-            },
-        })
+        let (shard, victim) = match point {
+            Failpoint::Linked => (account_shard, account_leader),
+            Failpoint::Approved | Failpoint::Settled => (ticket_shard, ticket_leader),
+        };
+        let phone_paused_at = (point == Failpoint::Settled).then_some(victim);
+        let freeze = (victim != ticket_leader).then_some(ticket_leader);
+        Ok(KillPlan { shard, victim, phone_paused_at, freeze })
     }
 }

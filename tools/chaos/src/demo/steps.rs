@@ -16,7 +16,8 @@ use tokio::time::Instant;
 use super::devices::Phone;
 use super::failpoint_kill::Failpoint;
 use super::harness::{DemoHarness, DemoSession, REQUEST_DEADLINE};
-use super::narrator::{Kill, Narrator};
+use super::narrator::{Kill, Narrator, format_ms};
+use crate::harness::millis;
 
 /// The number of steps, including the start of the cluster.
 pub(super) const STEPS: usize = 7;
@@ -32,7 +33,6 @@ pub(super) struct Demo<'a> {
 }
 
 impl Demo<'_> {
-    /// Runs every step after the start of the cluster.
     pub(super) async fn run(&mut self) -> anyhow::Result<()> {
         let alice = self.link_three_at_once().await?;
         self.kill_at(Failpoint::Approved, "bob").await?;
@@ -71,7 +71,6 @@ impl Demo<'_> {
         Ok(phone)
     }
 
-    /// Links a companion without any fault.
     pub(super) async fn link(&mut self, phone: &Phone, device_name: &str, at: usize) -> anyhow::Result<Receipt> {
         link(self.harness, phone, device_name, at, &format!("{}/phone", phone.account)).await
     }
@@ -115,14 +114,8 @@ impl Demo<'_> {
             let (shard, log_index) =
                 status.get(index).and_then(|shards| busiest_shard(shards.as_deref()?, &node)).unzip();
             harness.recorder.note("demo", Note::Kill { node: node.clone(), shard, point: point.clone(), log_index });
-            self.narrator.record_kill(Kill {
-                node,
-                shard,
-                point,
-                log_index,
-                phone_told_ms: None,
-                companion_told_ms: None,
-            });
+            let kill = Kill { node, shard, point, log_index, phone_told_ms: None, companion_told_ms: None };
+            self.narrator.record_kill(kill);
         }
         self.cluster.kill_all();
         let killed_at = Instant::now();
@@ -134,10 +127,7 @@ impl Demo<'_> {
         for index in 0..self.cluster.nodes.len() {
             harness.set_up(index, true);
         }
-        self.narrator.say(&format!(
-            "all three nodes are ready again after {}",
-            super::narrator::format_ms(super::narrator::millis(killed_at.elapsed()))
-        ));
+        self.narrator.say(&format!("all three nodes are ready again after {}", format_ms(millis(killed_at.elapsed()))));
         for account in ["alice", "bob", "carol", "dave"] {
             self.validate_all(account, None).await?;
         }
@@ -152,7 +142,6 @@ impl Demo<'_> {
         Ok(())
     }
 
-    /// Restarts a killed node and waits until it is ready.
     pub(super) async fn restart(&mut self, node: usize) -> anyhow::Result<()> {
         self.narrator.wait(&format!("{} to restart", self.cluster.nodes[node].name));
         self.start(node)?;
@@ -172,18 +161,16 @@ impl Demo<'_> {
     /// live ones are listed.
     pub(super) async fn validate_all(&self, account: &str, down: Option<usize>) -> anyhow::Result<()> {
         let harness = self.harness;
-        let all: Vec<_> = harness
-            .demo_sessions()
-            .into_iter()
-            .filter(|tracked| tracked.account.as_bytes() == account.as_bytes())
-            .collect();
+        let mut all = harness.demo_sessions();
+        all.retain(|tracked| tracked.account.as_bytes() == account.as_bytes());
         let nodes: Vec<_> = (0..harness.node_count()).filter(|node| Some(*node) != down).collect();
         self.narrator.wait(&format!("validation of {account}'s sessions"));
         for tracked in &all {
             futures::future::try_join_all(nodes.iter().map(|node| await_verdict(harness, tracked, *node))).await?;
         }
         let id = &all.first().context("the account has no acknowledged session")?.account;
-        let live: Vec<_> = all.iter().filter(|k| !k.is_unlinked).map(|k| k.session.to_string()).collect();
+        let live: Vec<_> =
+            all.iter().filter(|known| !known.is_unlinked).map(|known| known.session.to_string()).collect();
         for &node in &nodes {
             let listed = harness.list(id, "auditor", node).await?;
             let received: Vec<_> = listed.sessions.iter().map(|s| hex(&s.session)).collect();
@@ -205,29 +192,23 @@ async fn link(
     actor: &str,
 ) -> anyhow::Result<Receipt> {
     let companion = harness.companion(phone, device_name);
-    let shown = harness.open(&companion, at).await?;
+    let displayed = harness.open(&companion, at).await?;
     let approving = async {
-        let member = harness.scan(phone, &shown, actor).await?;
-        harness.approve(&member, &shown, actor, at).await
+        let member = harness.scan(phone, &displayed, actor).await?;
+        harness.approve(&member, &displayed, actor, at).await
     };
-    let (receipt, received) = tokio::try_join!(approving, harness.await_linked(&companion, &shown, at))?;
-    ensure!(
-        receipt.session == received.session,
-        "the phone and the companion received different sessions for one link"
-    );
+    let (receipt, received) = tokio::try_join!(approving, harness.await_linked(&companion, &displayed, at))?;
+    ensure!(receipt.session == received.session, "the phone and the companion received different sessions");
     Ok(receipt)
 }
 
-/// Validates until the verdict is definite. It must be VALID for a live session, and SIGNED_OUT with a tombstone for an
-/// unlinked one.
+/// Validates until the verdict is definite: VALID if the session is live, else SIGNED_OUT with a tombstone.
 async fn await_verdict(harness: &DemoHarness, tracked: &DemoSession, node: usize) -> anyhow::Result<()> {
     let deadline = Instant::now() + REQUEST_DEADLINE;
     let actor = format!("auditor {}", node + 1);
     loop {
-        let verdict = match harness.validate(tracked, &actor, node, Level::Linearizable).await {
-            Ok(reply) => reply.verdict,
-            Err(_) => None,
-        };
+        let reply = harness.validate(tracked, &actor, node, Level::Linearizable).await;
+        let verdict = reply.ok().and_then(|reply| reply.verdict);
         match (verdict, tracked.is_unlinked) {
             (Some(Verdict::Valid(_)), false) => return Ok(()),
             (Some(Verdict::SignedOut(out)), true) if out.tombstone.is_some() => return Ok(()),

@@ -1,5 +1,4 @@
-//! Background gateways. Each validates every acknowledged session in a loop at one node while nodes are killed and
-//! restarted.
+//! Background gateways. Each validates every acknowledged session in a loop at one node.
 
 use std::time::Duration;
 
@@ -7,11 +6,9 @@ use kindred_check::Level;
 
 use super::harness::DemoHarness;
 
-/// The three gateways make about 50 requests per second in total: enough to hit every failover, with little load on the
-/// machine.
+/// About 50 requests per second over all gateways: enough to hit every failover, with little load.
 const VALIDATE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Runs until the demo ends.
 pub(super) async fn run(harness: &DemoHarness) {
     futures::future::join_all((0..harness.node_count()).map(|node| run_gateway(harness, node))).await;
 }

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::Outcome;
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "answered_twice";
@@ -56,13 +56,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Refusal, Verdict};
-    use crate::tests::history_builder::HistoryBuilder;
-
-    fn refused(reason: &str) -> Outcome {
-        Outcome::Refused(Refusal { reason: reason.into(), tombstone: None })
-    }
+    use crate::checkers::testing::*;
+    use crate::history::Verdict;
 
     #[test]
     fn valid_history_passes() {
@@ -72,16 +67,10 @@ mod tests {
     #[test]
     fn retry_of_successful_request_is_not_refused() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::unlink_others("s1", "r9", None),
-            HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]),
-        );
-        let again = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
-        history.ret(again, refused("NONCE_STALE"));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
-        let again = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
-        history.ret(again, refused("EPOCH_CHANGED"));
+        history.end_others();
+        history.refuse("phone", HistoryBuilder::unlink_others("s1", "r9", None), "NONCE_STALE");
+        assert_passes(check, &history);
+        history.refuse("phone", HistoryBuilder::unlink_others("s1", "r9", None), "EPOCH_CHANGED");
         assert_eq!(findings(check, &history), ["answered_twice r9"]);
     }
 
@@ -89,9 +78,8 @@ mod tests {
     fn tombstone_cannot_cite_a_request_refused_on_retry() {
         let mut history = HistoryBuilder::base();
         history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
-        let again = history.call("phone", HistoryBuilder::unlink_others("s1", "r9", None));
-        history.ret(again, refused("EPOCH_CHANGED"));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.refuse("phone", HistoryBuilder::unlink_others("s1", "r9", None), "EPOCH_CHANGED");
+        assert_passes(check, &history);
         history.validate("s2", Verdict::SignedOut, 4, Some("r9"));
         assert_eq!(findings(check, &history), ["answered_twice r9"]);
     }
@@ -99,8 +87,7 @@ mod tests {
     #[test]
     fn retry_of_successful_link_is_not_refused() {
         let mut history = HistoryBuilder::base();
-        let again = history.call("phone", HistoryBuilder::approve("t3", "k3"));
-        history.ret(again, refused("DEVICE_KEY_ALREADY_LINKED"));
+        history.refuse("phone", HistoryBuilder::approve("t3", "k3"), "DEVICE_KEY_ALREADY_LINKED");
         assert_eq!(findings(check, &history), ["answered_twice approve-t3"]);
     }
 }

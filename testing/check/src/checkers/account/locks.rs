@@ -1,12 +1,11 @@
 //! Sessions are suspended while their account is locked, and only then.
 //!
-//! SUSPENDED requires a lock that was called before the reply and may still be in force. A lock is certainly lifted
-//! only if a later unlock was acknowledged before the read began. From the acknowledgement of a lock until the first
-//! call of an unlock, no linearizable read returns VALID. [`crate::checkers::suspensions`] checks suspensions caused by
-//! an unlink.
+//! SUSPENDED requires a lock that was called before the reply and may still be in force: no later unlock was
+//! acknowledged before the read began. From a lock's acknowledgement until the first call of an unlock, no linearizable
+//! read returns VALID. [`super::suspensions`] checks suspensions caused by an unlink.
 
+use crate::Violation;
 use crate::history::{Operation, Verdict};
-use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "suspended_without_lock";
@@ -73,9 +72,8 @@ fn locked_for_certain<'t, 'a>(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Answer, Outcome};
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
+    use crate::history::Answer;
 
     fn lock(history: &mut HistoryBuilder) {
         history.ok("operator", Operation::Lock { account: "a".into(), request: "r8".into() }, Answer::default());
@@ -104,7 +102,7 @@ mod tests {
         history.validate("s2", Verdict::Suspended, 3, None);
         history.ok("operator", unlock(), Answer::default());
         history.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.validate("s3", Verdict::Suspended, 3, None);
         assert_eq!(findings(check, &history), ["suspended_without_lock s3"]);
     }
@@ -121,10 +119,9 @@ mod tests {
     fn unanswered_unlock_allows_both_verdicts() {
         let mut history = HistoryBuilder::base();
         lock(&mut history);
-        let id = history.call("operator", unlock());
-        history.ret(id, Outcome::Unknown);
+        history.unanswered("operator", unlock());
         history.validate("s2", Verdict::Valid, 3, None);
         history.validate("s3", Verdict::Suspended, 3, None);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 }

@@ -5,8 +5,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Violation;
 use crate::history::{Operation, Outcome};
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "refused_with_effect";
@@ -50,7 +50,7 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
     let mut refused: BTreeMap<&str, u64> = BTreeMap::new();
     let mut may_link: BTreeSet<&str> = BTreeSet::new();
     for op in &timeline.operations {
-        let (Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. }) = op.op else { continue };
+        let Some(ticket) = op.op.link_ticket() else { continue };
         let is_approval = matches!(op.op, Operation::Approve { .. });
         match op.outcome {
             Outcome::Refused(refusal) => {
@@ -67,10 +67,10 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
         }
     }
     for op in &timeline.operations {
-        let (Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. }) = op.op else { continue };
+        let Some(ticket) = op.op.link_ticket() else { continue };
         let Some(session) = op.answer().and_then(|answer| answer.session.as_deref()) else { continue };
-        let refusal = terminal.get(ticket.as_str());
-        let refusal = refusal.or_else(|| refused.get(ticket.as_str()).filter(|_| !may_link.contains(ticket.as_str())));
+        let refusal = terminal.get(ticket);
+        let refusal = refusal.or_else(|| refused.get(ticket).filter(|_| !may_link.contains(ticket)));
         if let Some(refusal) = refusal {
             let text = format!("ticket {ticket} was refused, but created session {session}");
             found.push(Violation::new(NAME, session, text, [*refusal, op.id]));
@@ -92,13 +92,8 @@ fn wrong_codes_are_refused(timeline: &Timeline<'_>, found: &mut Vec<Violation>) 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Answer, Refusal, Verdict};
-    use crate::tests::history_builder::HistoryBuilder;
-
-    fn refused(reason: &str) -> Outcome {
-        Outcome::Refused(Refusal { reason: reason.into(), tombstone: None })
-    }
+    use crate::checkers::testing::*;
+    use crate::history::{Answer, Verdict};
 
     fn watch(ticket: &str, key: &str) -> Operation {
         Operation::WatchLinked { ticket: ticket.into(), device_key: key.into() }
@@ -112,8 +107,7 @@ mod tests {
     #[test]
     fn refused_unlink_ends_no_session() {
         let mut history = HistoryBuilder::base();
-        let unlink = history.call("web2", HistoryBuilder::unlink("s3", "r3"));
-        history.ret(unlink, refused("QUARANTINED_ACTOR"));
+        history.refuse("web2", HistoryBuilder::unlink("s3", "r3"), "QUARANTINED_ACTOR");
         history.validate("s3", Verdict::SignedOut, 4, Some("r3"));
         assert_eq!(findings(check, &history), ["refused_with_effect s3"]);
     }
@@ -121,30 +115,23 @@ mod tests {
     #[test]
     fn refused_retry_of_answered_command_passes() {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s3", "r3"), HistoryBuilder::ended(&[("s3", "r3", 4)]));
-        let again = history.call("phone", HistoryBuilder::unlink("s3", "r3"));
-        history.ret(again, refused("REQUEST_ID_REUSED"));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.end("s3", "r3", 4);
+        history.refuse("phone", HistoryBuilder::unlink("s3", "r3"), "REQUEST_ID_REUSED");
+        assert_passes(check, &history);
     }
 
     #[test]
     fn failed_ticket_cannot_link() {
         let mut history = HistoryBuilder::base();
-        let watch_it = history.call("web4", watch("t4", "k4"));
-        history.ret(watch_it, refused("TICKET_CANCELLED"));
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.refuse("web4", watch("t4", "k4"), "TICKET_CANCELLED");
+        history.link_s4("k4");
         assert_eq!(findings(check, &history), ["refused_with_effect s4"]);
     }
 
     #[test]
     fn refused_approvals_create_no_session() {
         let mut history = HistoryBuilder::base();
-        let approve = history.call("phone", HistoryBuilder::approve("t4", "k4"));
-        history.ret(approve, refused("APPROVAL_INVALID"));
+        history.refuse("phone", HistoryBuilder::approve("t4", "k4"), "APPROVAL_INVALID");
         history.ok("web4", watch("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
         assert_eq!(findings(check, &history), ["refused_with_effect s4"]);
     }
@@ -153,18 +140,16 @@ mod tests {
     fn unanswered_approval_may_have_linked() {
         let mut history = HistoryBuilder::base();
         history.call("phone", HistoryBuilder::approve("t4", "k4"));
-        let again = history.call("phone", HistoryBuilder::approve("t4", "k4"));
-        history.ret(again, refused("NONCE_STALE"));
+        history.refuse("phone", HistoryBuilder::approve("t4", "k4"), "NONCE_STALE");
         history.ok("web4", watch("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 
     #[test]
     fn accepted_wrong_code_is_detected() {
         let mut history = HistoryBuilder::base();
-        let scan = history.call("phone", Operation::ScanCode { account: "a".into(), wrong: true });
-        history.ret(scan, refused("CODE_MISMATCH"));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.refuse("phone", Operation::ScanCode { account: "a".into(), wrong: true }, "CODE_MISMATCH");
+        assert_passes(check, &history);
         history.ok("phone", Operation::ScanCode { account: "a".into(), wrong: true }, Answer::default());
         assert_eq!(findings(check, &history), ["refused_with_effect a"]);
     }

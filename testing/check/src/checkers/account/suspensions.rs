@@ -4,17 +4,14 @@
 //! must also take effect: some time into a fault-free period the session is no longer valid, unless a command that
 //! invalidates earlier signatures may have made the home region refuse it.
 
+use crate::Violation;
 use crate::history::{Operation, Verdict};
-use crate::report::Violation;
 use crate::timeline::healthy_periods::{HealthyPeriod, healthy_periods};
 use crate::timeline::{Op, Position, Timeline, ids};
 
-/// A session is suspended without an unlink.
 pub const NAME: &str = "suspended_without_unlink";
-/// A held unlink never took effect.
 pub const LOST: &str = "suspension_lost";
 
-/// The home region must decide within this time.
 const DECIDED_WITHIN_US: u64 = 20_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
@@ -83,9 +80,8 @@ fn may_be_refused(timeline: &Timeline<'_>, account: &str, seen: &Op<'_>) -> bool
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::Answer;
-    use crate::tests::history_builder::HistoryBuilder;
 
     fn held() -> Answer {
         Answer { verdict: Some(Verdict::Suspended), held: true, ..Answer::default() }
@@ -96,7 +92,6 @@ mod tests {
         Operation::Validate { account, session: session.into(), level, token: None }
     }
 
-    /// A history in which the unlink of s2 is held.
     fn with_held_unlink() -> HistoryBuilder {
         let mut history = HistoryBuilder::base();
         history.ok("phone", HistoryBuilder::unlink("s2", "r2"), held());
@@ -112,7 +107,7 @@ mod tests {
     fn suspension_requires_an_unlink() {
         let mut history = with_held_unlink();
         history.ok("gateway", validate("s2"), held());
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.ok("gateway", validate("s3"), held());
         assert_eq!(findings(check, &history), ["suspended_without_unlink s3"]);
         let check_token = Operation::Check { account: "a".into(), session: "s1".into(), token: "t".into() };
@@ -126,11 +121,11 @@ mod tests {
         history.list(3, &["s1", "s2", "s3"]);
         history.serve();
         history.list(3, &["s1", "s2", "s3"]);
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "the home region still has time to decide");
+        assert_eq!(findings(check, &history), NONE, "the home region still has time to decide");
         history.advance(DECIDED_WITHIN_US);
         let mut ended = HistoryBuilder { events: history.events.clone() };
         ended.list(4, &["s1", "s3"]);
-        assert_eq!(findings(check, &ended), Vec::<String>::new());
+        assert_passes(check, &ended);
         history.validate("s2", Verdict::Valid, 3, None);
         assert_eq!(findings(check, &history), ["suspension_lost s2"]);
     }
@@ -143,7 +138,7 @@ mod tests {
         history.serve();
         history.advance(DECIDED_WITHIN_US);
         history.validate("s2", Verdict::Valid, 3, None);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 
     #[test]
@@ -152,7 +147,7 @@ mod tests {
         history.validate("s2", Verdict::Valid, 3, None);
         history.list(3, &["s1", "s2", "s3"]);
         for other in crate::checkers::ALL {
-            assert_eq!(findings(other, &history), Vec::<String>::new());
+            assert_passes(other, &history);
         }
     }
 }

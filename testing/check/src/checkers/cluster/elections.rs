@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::Note;
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "two_leaders";
@@ -25,8 +25,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
 
     fn leader(history: &mut HistoryBuilder, node: &str, shard: u32, term: u64) {
         history.note(Note::Leader { shard, node: node.into(), term });
@@ -44,7 +43,7 @@ mod tests {
         leader(&mut history, "n2", 200, 1);
         leader(&mut history, "n2", 100, 2);
         leader(&mut history, "n2", 100, 2);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         leader(&mut history, "n3", 100, 2);
         assert_eq!(findings(check, &history), ["two_leaders shard 100"]);
     }

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::{Operation, Outcome, Verdict};
-use crate::report::Violation;
 use crate::timeline::healthy_periods::healthy_periods;
 use crate::timeline::{Position, Timeline};
 
@@ -18,7 +18,6 @@ pub const NAME: &str = "not_served";
 /// Start of the fault-free period, client, operation name and the full operation.
 type RequestKey<'t> = (Position, &'t str, &'t str, String);
 
-/// The attempts of one request.
 #[derive(Default)]
 struct Attempts {
     count: u64,
@@ -59,7 +58,6 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         .collect()
 }
 
-/// Whether the history has a fault-free period.
 pub fn is_applicable(timeline: &Timeline<'_>) -> bool {
     !healthy_periods(timeline).is_empty()
 }
@@ -67,13 +65,8 @@ pub fn is_applicable(timeline: &Timeline<'_>) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Level, Note};
-    use crate::tests::history_builder::HistoryBuilder;
-
-    fn list() -> Operation {
-        Operation::List { account: "a".into(), level: Level::Linearizable }
-    }
+    use crate::checkers::testing::*;
+    use crate::history::Note;
 
     #[test]
     fn valid_history_passes() {
@@ -83,16 +76,14 @@ mod tests {
     #[test]
     fn retries_must_be_answered_after_healing() {
         let mut history = HistoryBuilder::base();
-        history.call("reader", list());
+        history.call("reader", HistoryBuilder::list_op());
         history.serve();
-        let lost = history.call("reader", list());
-        history.ret(lost, Outcome::Unknown);
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "one failed attempt is allowed");
-        let lost = history.call("reader~1", list());
-        history.ret(lost, Outcome::Unknown);
+        history.unanswered("reader", HistoryBuilder::list_op());
+        assert_eq!(findings(check, &history), NONE, "one failed attempt is allowed");
+        history.unanswered("reader~1", HistoryBuilder::list_op());
         assert_eq!(findings(check, &history), ["not_served reader"]);
-        history.ok("reader~2", list(), HistoryBuilder::linked("s3", 3, &["s1", "s2", "s3"]));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.ok("reader~2", HistoryBuilder::list_op(), HistoryBuilder::linked("s3", 3, &["s1", "s2", "s3"]));
+        assert_passes(check, &history);
     }
 
     #[test]
@@ -108,9 +99,9 @@ mod tests {
     fn next_fault_ends_the_requirement() {
         let mut history = HistoryBuilder::base();
         history.serve();
-        history.call("reader", list());
+        history.call("reader", HistoryBuilder::list_op());
         history.note(Note::Kill { node: "n1".into(), shard: None, point: "leader".into(), log_index: None });
-        history.call("reader", list());
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.call("reader", HistoryBuilder::list_op());
+        assert_passes(check, &history);
     }
 }

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Note, Operation, Verdict};
-use crate::report::Violation;
+use crate::Violation;
+use crate::history::{Operation, Verdict};
 use crate::timeline::healthy_periods::{HealthyPeriod, healthy_periods};
 use crate::timeline::{Op, Position, Timeline};
 
@@ -23,7 +23,6 @@ struct Tokens<'t, 'a> {
     issued: BTreeMap<&'a str, &'t Op<'a>>,
     /// Earliest call that retires each key.
     retired: BTreeMap<&'a str, Position>,
-    /// A clock fault was injected. The history does not show which clock was wrong when.
     has_clock_fault: bool,
 }
 
@@ -76,9 +75,7 @@ impl<'t, 'a> Tokens<'t, 'a> {
                 _ => {}
             }
         }
-        let is_clock = |note: &Note| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_"));
-        let has_clock_fault = timeline.notes.iter().any(|(.., note)| is_clock(note));
-        Self { issued, retired, has_clock_fault }
+        Self { issued, retired, has_clock_fault: timeline.has_clock_fault() }
     }
 
     /// Whether the gateway may reject this token. True for a token that was never issued.
@@ -94,9 +91,7 @@ impl<'t, 'a> Tokens<'t, 'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::Answer;
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
 
     fn accepted_history() -> HistoryBuilder {
         let mut history = HistoryBuilder::base();
@@ -114,7 +109,7 @@ mod tests {
     #[test]
     fn one_rejection_after_acceptance_is_a_violation() {
         let mut history = accepted_history();
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "the first verdict may be UNDETERMINED");
+        assert_eq!(findings(check, &history), NONE, "the first verdict may be UNDETERMINED");
         history.advance(3_600_000_000);
         history.check("s2", Verdict::Undetermined, "");
         history.check("s2", Verdict::Valid, "");
@@ -127,17 +122,17 @@ mod tests {
     #[test]
     fn key_retirement_expiry_and_clock_faults_allow_rejection() {
         let mut history = accepted_history();
-        history.ok("operator", Operation::TurnKey { key: "k".into(), retires: true }, Answer::default());
+        history.rotate_region_key("k", true);
         history.check("s2", Verdict::Stale, "TOKEN_KEY");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         let mut history = accepted_history();
         history.advance(FAILSTATIC_US);
         history.check("s2", Verdict::Undetermined, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         let mut history = accepted_history();
-        history.note(Note::Fault { fault: "clock_jump".into(), node: None, peer: None, detail: None });
+        history.fault("clock_jump");
         history.check("s2", Verdict::Stale, "TOKEN_EXPIRED");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.check("s2", Verdict::Undetermined, "");
         assert_eq!(findings(check, &history), ["turned_away s2"]);
     }
@@ -149,10 +144,10 @@ mod tests {
         history.serve();
         history.check("s2", Verdict::Undetermined, "");
         history.check("s3", Verdict::Undetermined, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.advance(READY_WITHIN_US);
         history.check("s3", Verdict::Undetermined, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "that token was never issued");
+        assert_eq!(findings(check, &history), NONE, "that token was never issued");
         history.check("s2", Verdict::Undetermined, "");
         assert_eq!(findings(check, &history), ["turned_away s2"]);
     }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use crate::Violation;
 use crate::history::{Operation, Verdict};
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "forged_token_taken";
@@ -29,8 +29,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
 
     #[test]
     fn valid_history_passes() {
@@ -43,7 +42,7 @@ mod tests {
         history.renew("s2");
         history.check("s2", Verdict::Valid, "");
         history.check("s3", Verdict::Malformed, "TOKEN_SIGNATURE");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.check("s3", Verdict::Valid, "");
         assert_eq!(findings(check, &history), ["forged_token_taken s3"]);
     }

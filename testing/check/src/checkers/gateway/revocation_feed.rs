@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::Operation;
-use crate::report::Violation;
 use crate::timeline::healthy_periods::healthy_periods;
 use crate::timeline::{Op, Timeline};
 
@@ -14,7 +14,6 @@ pub const NAME: &str = "revocations";
 
 const DELIVERED_WITHIN_US: u64 = 10_000_000;
 
-/// A gateway that follows the feed.
 #[derive(Default)]
 struct Subscriber<'t> {
     /// When it received each session's revocation, in µs.
@@ -91,15 +90,14 @@ impl<'t> Subscriber<'t> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::{Answer, Body, Outcome};
-    use crate::tests::history_builder::HistoryBuilder;
 
     /// s2 and s3 have ended, at 104 and 105.
     fn ended() -> HistoryBuilder {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
-        history.ok("phone", HistoryBuilder::unlink("s3", "r3"), HistoryBuilder::ended(&[("s3", "r3", 5)]));
+        history.end("s2", "r2", 4);
+        history.end("s3", "r3", 5);
         history
     }
 
@@ -112,7 +110,7 @@ mod tests {
     fn revocations_arrive_once_and_in_order() {
         let mut history = ended();
         history.revoke(&[("s2", 104), ("s3", 105)]);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.revoke(&[("s3", 105)]);
         assert_eq!(findings(check, &history), ["revocations s3"]);
         let mut history = ended();
@@ -128,7 +126,7 @@ mod tests {
         let last = history.events.iter_mut().next_back().map(|event| &mut event.body);
         let Some(Body::Return { outcome: Outcome::Ok(answer), .. }) = last else { panic!("expected a reply") };
         **answer = Answer { snapshot: true, ..(**answer).clone() };
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 
     #[test]
@@ -138,7 +136,7 @@ mod tests {
         history.serve();
         history.call("feed", Operation::Revocations);
         history.advance(DELIVERED_WITHIN_US - 20);
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "the deadline has not passed");
+        assert_eq!(findings(check, &history), NONE, "the deadline has not passed");
         history.list(5, &["s1"]);
         assert_eq!(findings(check, &history), ["revocations s3"]);
     }
@@ -149,6 +147,6 @@ mod tests {
         history.revoke(&[("s2", 104)]);
         history.serve();
         history.advance(2 * DELIVERED_WITHIN_US);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 }

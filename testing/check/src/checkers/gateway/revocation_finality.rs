@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::{Operation, Verdict};
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "let_in_again";
@@ -33,9 +33,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::Answer;
-    use crate::tests::history_builder::HistoryBuilder;
 
     #[test]
     fn valid_history_passes() {
@@ -49,10 +48,10 @@ mod tests {
         history.check("s2", Verdict::SignedOut, "");
         history.check("s2", Verdict::Undetermined, "");
         history.check("s3", Verdict::Valid, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         let another = Operation::Check { account: "a".into(), session: "s2".into(), token: "t".into() };
         history.ok("edge~1", another, Answer { verdict: Some(Verdict::Valid), ..Answer::default() });
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "another gateway may not have the revocation yet");
+        assert_eq!(findings(check, &history), NONE, "another gateway may not have the revocation yet");
         history.check("s2", Verdict::Valid, "");
         assert_eq!(findings(check, &history), ["let_in_again s2"]);
     }

@@ -2,8 +2,8 @@
 //!
 //! The bound applies in fault-free periods only: no gateway accepts a session 30 s after any client saw its tombstone.
 
+use crate::Violation;
 use crate::history::{Operation, Verdict};
-use crate::report::Violation;
 use crate::timeline::Timeline;
 use crate::timeline::healthy_periods::{HealthyPeriod, healthy_periods};
 
@@ -35,13 +35,11 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::Note;
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
 
     fn ended() -> HistoryBuilder {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.end("s2", "r2", 4);
         history
     }
 
@@ -55,13 +53,13 @@ mod tests {
         let mut history = ended();
         history.advance(REFUSED_WITHIN_US);
         history.check("s2", Verdict::Valid, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "there is no fault-free period");
+        assert_eq!(findings(check, &history), NONE, "there is no fault-free period");
         history.serve();
         history.check("s2", Verdict::Valid, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "the fault-free period has just begun");
+        assert_eq!(findings(check, &history), NONE, "the fault-free period has just begun");
         history.advance(REFUSED_WITHIN_US);
         history.check("s3", Verdict::Valid, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.check("s2", Verdict::Valid, "");
         assert_eq!(findings(check, &history), ["still_let_in s2"]);
     }
@@ -70,9 +68,9 @@ mod tests {
     fn revocation_may_be_late_during_a_fault() {
         let mut history = ended();
         history.serve();
-        history.note(Note::Fault { fault: "partition".into(), node: None, peer: None, detail: None });
+        history.fault("partition");
         history.advance(REFUSED_WITHIN_US);
         history.check("s2", Verdict::Valid, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 }

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{Note, Operation, Verdict};
-use crate::report::Violation;
+use crate::Violation;
+use crate::history::{Operation, Verdict};
 use crate::timeline::{Op, Timeline};
 
 pub const NAME: &str = "token_not_taken";
@@ -55,9 +55,7 @@ fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, presented): (&Op<
     };
     let before = |op: &&Op<'_>| !op.is_refused() && presented.done.is_some_and(|done| op.call < done);
     if problem == "TOKEN_EXPIRED" {
-        let is_clock = |note: &Note| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_"));
-        return presented.called_us >= renewal.done_us + TOKEN_TTL_MIN_US
-            || timeline.notes.iter().any(|(.., note)| is_clock(note));
+        return presented.called_us >= renewal.done_us + TOKEN_TTL_MIN_US || timeline.has_clock_fault();
     }
     timeline.operations.iter().filter(before).any(|op| is_cause(op.op))
 }
@@ -65,9 +63,8 @@ fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, presented): (&Op<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::{Answer, Level};
-    use crate::tests::history_builder::HistoryBuilder;
 
     /// Issues `token` to s2, signed by key `k`.
     fn renew(history: &mut HistoryBuilder, token: &str) {
@@ -82,10 +79,6 @@ mod tests {
         history.ok("gateway", op, Answer { verdict: Some(verdict), problem, ..Answer::default() });
     }
 
-    fn rotate_key(history: &mut HistoryBuilder, key: &str, retires: bool) {
-        history.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
-    }
-
     #[test]
     fn valid_history_passes() {
         assert_valid_history_passes(check);
@@ -96,10 +89,10 @@ mod tests {
         let mut history = HistoryBuilder::base();
         renew(&mut history, "t1");
         renew(&mut history, "t2");
-        rotate_key(&mut history, "k", false);
-        rotate_key(&mut history, "other", true);
+        history.rotate_region_key("k", false);
+        history.rotate_region_key("other", true);
         present(&mut history, "t1", Verdict::Valid, "");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         present(&mut history, "t1", Verdict::Stale, "TOKEN_KEY");
         assert_eq!(findings(check, &history), ["token_not_taken s2"]);
     }
@@ -108,13 +101,13 @@ mod tests {
     fn key_retirement_and_new_device_key_invalidate_token() {
         let mut history = HistoryBuilder::base();
         renew(&mut history, "t1");
-        rotate_key(&mut history, "k", true);
+        history.rotate_region_key("k", true);
         present(&mut history, "t1", Verdict::Stale, "TOKEN_KEY");
         let (account, session, device_key) = ("a".into(), "s2".into(), "k9".into());
         let rotate = Operation::RotateKey { account, session, device_key, request: "r9".into() };
         history.ok("web2", rotate, Answer::default());
         present(&mut history, "t1", Verdict::Stale, "TOKEN_ROTATED");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 
     #[test]
@@ -126,10 +119,9 @@ mod tests {
         assert_eq!(findings(check, &history), ["token_not_taken s2"]);
         let mut later = HistoryBuilder { events: history.events.clone() };
         later.events[before..].iter_mut().for_each(|event| event.at_us += TOKEN_TTL_MIN_US);
-        assert_eq!(findings(check, &later), Vec::<String>::new());
-        let fault = Note::Fault { fault: "clock_jump".into(), node: None, peer: None, detail: None };
-        history.note(fault);
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "a clock fault excuses any expiry");
+        assert_passes(check, &later);
+        history.fault("clock_jump");
+        assert_eq!(findings(check, &history), NONE, "a clock fault excuses any expiry");
     }
 
     #[test]
@@ -137,7 +129,7 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.renew("s2");
         history.check("s2", Verdict::Stale, "TOKEN_KEY");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.check("s2", Verdict::Malformed, "TOKEN_SIGNATURE");
         assert_eq!(findings(check, &history), ["token_not_taken s2"]);
     }
@@ -147,7 +139,7 @@ mod tests {
         let mut history = HistoryBuilder::base();
         renew(&mut history, "t1");
         present(&mut history, "never given", Verdict::Malformed, "TOKEN_SIGNATURE");
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         present(&mut history, "t1", Verdict::Malformed, "TOKEN_SIGNATURE");
         assert_eq!(findings(check, &history), ["token_not_taken s2"]);
     }

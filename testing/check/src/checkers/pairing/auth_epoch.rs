@@ -5,13 +5,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Violation;
 use crate::history::Operation;
-use crate::report::Violation;
 use crate::timeline::{Position, Timeline};
 
 pub const NAME: &str = "door_left_open";
 
-/// A command that raises `auth_epoch`.
 struct EpochChange<'a> {
     account: &'a str,
     /// First call of any of its attempts.
@@ -26,8 +25,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let scanned = last_scans(timeline);
     let mut found = Vec::new();
     for op in &timeline.operations {
-        let (Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. }) = op.op else { continue };
-        let (Some(answer), Some(scanned)) = (op.answer(), scanned.get(ticket.as_str())) else { continue };
+        let Some(ticket) = op.op.link_ticket() else { continue };
+        let (Some(answer), Some(scanned)) = (op.answer(), scanned.get(ticket)) else { continue };
         let (Some(session), Some(version)) = (answer.session.as_deref(), answer.set_version) else { continue };
         let late = |change: &&EpochChange<'_>| {
             Some(change.account) == op.account && *scanned < change.called && change.version < version
@@ -81,17 +80,11 @@ fn last_scans<'a>(timeline: &'a Timeline<'_>) -> BTreeMap<&'a str, Position> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::Answer;
-    use crate::tests::history_builder::HistoryBuilder;
 
     fn scan(ticket: &str) -> Operation {
         Operation::Scan { account: "a".into(), ticket: ticket.into() }
-    }
-
-    fn unlink_others(history: &mut HistoryBuilder) {
-        let ended = HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]);
-        history.ok("phone", HistoryBuilder::unlink_others("s1", "r9", None), ended);
     }
 
     #[test]
@@ -103,29 +96,25 @@ mod tests {
     fn scan_before_unlink_others_cannot_link_after_it() {
         let mut history = HistoryBuilder::base();
         history.ok("phone", scan("t4"), Answer::default());
-        unlink_others(&mut history);
-        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 5, &["s1", "s4"]));
+        history.end_others();
+        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
         assert_eq!(findings(check, &history), ["door_left_open s4"]);
     }
 
     #[test]
     fn later_scan_or_earlier_link_passes() {
         let mut history = HistoryBuilder::base();
-        unlink_others(&mut history);
+        history.end_others();
         history.ok("phone", scan("t4"), Answer::default());
-        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 5, &["s1", "s4"]));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
+        assert_passes(check, &history);
 
         let mut history = HistoryBuilder::base();
         history.ok("phone", scan("t4"), Answer::default());
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.link_s4("k4");
         let ended = HistoryBuilder::ended(&[("s2", "r9", 5), ("s3", "r9", 5), ("s4", "r9", 5)]);
         history.ok("phone", HistoryBuilder::unlink_others("s1", "r9", None), ended);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 
     #[test]
@@ -133,8 +122,8 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.ok("phone", scan("t4"), Answer::default());
         history.call("phone", scan("t4"));
-        unlink_others(&mut history);
-        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 5, &["s1", "s4"]));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.end_others();
+        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
+        assert_passes(check, &history);
     }
 }

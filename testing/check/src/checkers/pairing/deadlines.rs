@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::{Operation, Outcome};
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "expired_early";
@@ -49,19 +49,14 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Answer, Refusal};
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
 
     fn expires_after(after_us: u64) -> Vec<String> {
         let mut history = HistoryBuilder::base();
-        let answer = Answer { ticket: Some("t4".into()), ..Answer::default() };
-        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        history.open("web4", "t4", "k4");
         let opened_us = history.events.last().map_or(0, |event| event.at_us);
         let watch = Operation::WatchLinked { ticket: "t4".into(), device_key: "k4".into() };
-        let watch = history.call("web4", watch);
-        let expired = Refusal { reason: "TICKET_EXPIRED".into(), tombstone: None };
-        history.ret(watch, Outcome::Refused(expired));
+        history.refuse("web4", watch, "TICKET_EXPIRED");
         if let Some(last) = history.events.last_mut() {
             last.at_us = opened_us + after_us;
         }
@@ -75,7 +70,7 @@ mod tests {
 
     #[test]
     fn early_expiry_is_detected() {
-        assert_eq!(expires_after(TICKET_TTL_MIN_US), Vec::<String>::new());
+        assert_eq!(expires_after(TICKET_TTL_MIN_US), NONE);
         assert_eq!(expires_after(TICKET_TTL_MIN_US - 1), ["expired_early t4"]);
     }
 }

@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::Operation;
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "wrong_key_linked";
@@ -38,9 +38,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::Answer;
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
 
     #[test]
     fn valid_history_passes() {
@@ -50,19 +48,10 @@ mod tests {
     #[test]
     fn approval_links_only_the_approved_key() {
         let mut history = HistoryBuilder::base();
-        let opened = Answer { ticket: Some("t4".into()), ..Answer::default() };
-        history.ok("web4", Operation::Open { device_key: "k4".into() }, opened);
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
-        assert_eq!(findings(check, &history), Vec::<String>::new());
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k9"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.open("web4", "t4", "k4");
+        history.link_s4("k4");
+        assert_passes(check, &history);
+        history.link_s4("k9");
         assert_eq!(findings(check, &history), ["wrong_key_linked s4"]);
     }
 }

@@ -7,8 +7,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::{Operation, Outcome};
-use crate::report::Violation;
 use crate::timeline::{Op, Timeline};
 
 pub const NAME: &str = "ticket_forgotten";
@@ -62,23 +62,15 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Answer, Refusal};
-    use crate::tests::history_builder::HistoryBuilder;
-
-    fn rotate_key(history: &mut HistoryBuilder, key: &str, retires: bool) {
-        history.ok("operator", Operation::TurnKey { key: key.into(), retires }, Answer::default());
-    }
+    use crate::checkers::testing::*;
 
     /// Opens a ticket, runs `between`, and refuses a scan with `reason` `after_us` later.
     fn refuse_scan(reason: &str, after_us: u64, between: impl Fn(&mut HistoryBuilder)) -> Vec<String> {
         let mut history = HistoryBuilder::base();
-        let answer = Answer { ticket: Some("t4".into()), ..Answer::default() };
-        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        history.open("web4", "t4", "k4");
         let opened_us = history.events.last().map_or(0, |event| event.at_us);
         between(&mut history);
-        let scan = history.call("phone", Operation::Scan { account: "a".into(), ticket: "t4".into() });
-        history.ret(scan, Outcome::Refused(Refusal { reason: reason.into(), tombstone: None }));
+        history.refuse("phone", Operation::Scan { account: "a".into(), ticket: "t4".into() }, reason);
         if let Some(last) = history.events.last_mut() {
             last.at_us = opened_us + after_us;
         }
@@ -93,23 +85,19 @@ mod tests {
     #[test]
     fn displayed_ticket_survives_key_rotation() {
         let rotations = |history: &mut HistoryBuilder| {
-            rotate_key(history, "eu.ticket.x", false);
-            rotate_key(history, "eu.x", true);
+            history.rotate_region_key("eu.ticket.x", false);
+            history.rotate_region_key("eu.x", true);
         };
         assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, rotations), ["ticket_forgotten t4"]);
         assert_eq!(refuse_scan("NEW_TICKET", 2 * FIRST_REF_US, rotations), ["ticket_forgotten t4"]);
-        assert_eq!(
-            refuse_scan("TICKET_NOT_FOUND", 2 * FIRST_REF_US, rotations),
-            Vec::<String>::new(),
-            "the ref may have expired"
-        );
-        assert_eq!(refuse_scan("TICKET_ALREADY_USED", 1_000_000, rotations), Vec::<String>::new());
+        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 2 * FIRST_REF_US, rotations), NONE, "the ref may be old");
+        assert_eq!(refuse_scan("TICKET_ALREADY_USED", 1_000_000, rotations), NONE);
     }
 
     #[test]
     fn key_retirement_may_drop_open_tickets() {
-        let retires = |history: &mut HistoryBuilder| rotate_key(history, "eu.ticket.x", true);
-        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, retires), Vec::<String>::new());
-        assert_eq!(refuse_scan("NEW_TICKET", 1_000_000, retires), Vec::<String>::new());
+        let retires = |history: &mut HistoryBuilder| history.rotate_region_key("eu.ticket.x", true);
+        assert_eq!(refuse_scan("TICKET_NOT_FOUND", 1_000_000, retires), NONE);
+        assert_eq!(refuse_scan("NEW_TICKET", 1_000_000, retires), NONE);
     }
 }

@@ -7,8 +7,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Violation;
 use crate::history::{Note, Operation, StoredTicket, TicketState};
-use crate::report::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "tickets_lost";
@@ -65,7 +65,6 @@ fn stored_tickets<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Ve
     Some(stored)
 }
 
-/// Tickets lost in a recovery.
 fn lost<'t>(timeline: &'t Timeline<'_>) -> BTreeSet<&'t str> {
     let lost = timeline.notes.iter().filter_map(|(_, _, note)| match note {
         Note::Recovered { tickets, .. } => Some(tickets),
@@ -113,9 +112,8 @@ fn states_match(timeline: &Timeline<'_>, stored: &BTreeMap<&str, Vec<&StoredTick
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::Answer;
-    use crate::tests::history_builder::HistoryBuilder;
 
     fn stored(ticket: &str, state: TicketState, session: Option<&str>) -> StoredTicket {
         StoredTicket { ticket: ticket.into(), state, session: session.map(str::to_owned) }
@@ -123,8 +121,7 @@ mod tests {
 
     fn opened(ticket: &str) -> HistoryBuilder {
         let mut history = HistoryBuilder::base();
-        let answer = Answer { ticket: Some(ticket.into()), ..Answer::default() };
-        history.ok("web4", Operation::Open { device_key: "k4".into() }, answer);
+        history.open("web4", ticket, "k4");
         history
     }
 
@@ -141,7 +138,7 @@ mod tests {
     fn opened_ticket_must_be_stored() {
         let mut history = opened("t4");
         listing(&mut history, vec![stored("t4", TicketState::Expired, None)]);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         listing(&mut history, Vec::new());
         assert_eq!(findings(check, &history), ["tickets_lost t4"]);
     }
@@ -149,8 +146,7 @@ mod tests {
     #[test]
     fn only_tickets_lost_in_recovery_may_be_missing() {
         let mut history = opened("t4");
-        let answer = Answer { ticket: Some("t5".into()), ..Answer::default() };
-        history.ok("web5", Operation::Open { device_key: "k5".into() }, answer);
+        history.open("web5", "t5", "k5");
         let (node, tickets) = ("n1".to_owned(), vec!["t5".to_owned()]);
         history.note(Note::Recovered { shard: 200, node, log_index: 12, accounts: Vec::new(), tickets });
         listing(&mut history, Vec::new());
@@ -164,23 +160,19 @@ mod tests {
         listing(&mut history, tickets.to_vec());
         assert_eq!(findings(check, &history), ["tickets_lost t5"]);
         history.call("web5", Operation::Open { device_key: "k5".into() });
-        assert_eq!(findings(check, &history), Vec::<String>::new(), "the Open reply may have been lost");
+        assert_eq!(findings(check, &history), NONE, "the Open reply may have been lost");
     }
 
     #[test]
     fn linked_ticket_keeps_its_session() {
         let linked = |state, session| {
             let mut history = opened("t4");
-            history.ok(
-                "phone",
-                HistoryBuilder::approve("t4", "k4"),
-                HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-            );
+            history.link_s4("k4");
             listing(&mut history, vec![stored("t4", state, session)]);
             findings(check, &history)
         };
-        assert_eq!(linked(TicketState::Linked, Some("s4")), Vec::<String>::new());
-        assert_eq!(linked(TicketState::Approved, None), Vec::<String>::new());
+        assert_eq!(linked(TicketState::Linked, Some("s4")), NONE);
+        assert_eq!(linked(TicketState::Approved, None), NONE);
         assert_eq!(linked(TicketState::Linked, Some("s9")), ["tickets_lost t4"]);
         assert_eq!(linked(TicketState::Cancelled, None), ["tickets_lost t4"]);
     }
@@ -195,9 +187,9 @@ mod tests {
         };
         let cancel = || Operation::Cancel { ticket: "t4".into() };
         let deny = || Operation::Deny { account: "a".into(), ticket: "t4".into() };
-        assert_eq!(cancelled(cancel(), TicketState::Cancelled), Vec::<String>::new());
+        assert_eq!(cancelled(cancel(), TicketState::Cancelled), NONE);
         assert_eq!(cancelled(cancel(), TicketState::Scanned), ["tickets_lost t4"]);
-        assert_eq!(cancelled(deny(), TicketState::Denied), Vec::<String>::new());
+        assert_eq!(cancelled(deny(), TicketState::Denied), NONE);
         assert_eq!(cancelled(deny(), TicketState::Linked), ["tickets_lost t4"]);
     }
 }

@@ -6,8 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::Violation;
 use crate::history::Operation;
-use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "duplicate_sessions";
@@ -30,7 +30,7 @@ fn one_session_per_ticket<'t>(
     let mut by_ticket: BTreeMap<&str, (&str, u64)> = BTreeMap::new();
     let mut by_session: BTreeMap<&str, (&str, u64)> = BTreeMap::new();
     for op in &timeline.operations {
-        let (Operation::Approve { ticket, .. } | Operation::WatchLinked { ticket, .. }) = op.op else { continue };
+        let Some(ticket) = op.op.link_ticket() else { continue };
         let Some(session) = op.answer().and_then(|answer| answer.session.as_deref()) else { continue };
         let (first, reported_by) = *by_ticket.entry(ticket).or_insert((session, op.id));
         if first != session {
@@ -55,8 +55,7 @@ fn one_live_session_per_key(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
         sessions.sort_by_key(|session| timeline.origins[session].acknowledged);
         for pair in sessions.windows(2) {
             let (old, new) = (&timeline.origins[pair[0]], &timeline.origins[pair[1]]);
-            // The key is free only if a call that ends the old session or rotates its key precedes the new
-            // acknowledgement.
+            // The key is free only if a call that ends the old session or rotates its key came first.
             let freed_from = timeline.named_from(account, pair[0]).min(rotated_from(timeline, account, pair[0]));
             if freed_from > new.acknowledged {
                 let text = format!("device key {key} has two live sessions, {} and {}", pair[0], pair[1]);
@@ -120,9 +119,8 @@ fn no_unexplained_sessions(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::Answer;
-    use crate::tests::history_builder::HistoryBuilder;
 
     #[test]
     fn valid_history_passes() {
@@ -140,20 +138,16 @@ mod tests {
     #[test]
     fn device_key_has_one_live_session() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k3"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.link_s4("k3");
         assert_eq!(findings(check, &history), ["duplicate_sessions s4"]);
     }
 
     #[test]
     fn key_may_relink_after_unlink() {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s3", "r3"), HistoryBuilder::ended(&[("s3", "r3", 4)]));
-        history.ok("phone", HistoryBuilder::approve("t4", "k3"), HistoryBuilder::linked("s4", 5, &["s1", "s2", "s4"]));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.end("s3", "r3", 4);
+        history.link(("t4", "k3"), "s4", 5, &["s1", "s2", "s4"]);
+        assert_passes(check, &history);
     }
 
     #[test]
@@ -162,24 +156,18 @@ mod tests {
         let (account, session, request) = ("a".into(), "s3".into(), "r8".into());
         let op = Operation::RotateKey { account, session, device_key: "k9".into(), request };
         history.ok("web3", op, Answer::default());
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k3"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.link_s4("k3");
+        assert_passes(check, &history);
     }
 
     #[test]
     fn unanswered_replace_primary_explains_one_session() {
         let mut history = HistoryBuilder::base();
         let (account, device_key, request) = ("a".into(), "k9".into(), "r9".into());
-        history.call(
-            "operator",
-            Operation::ReplacePrimary { account, device_key, keep_companions: true, request, ends: None },
-        );
+        let op = Operation::ReplacePrimary { account, device_key, keep_companions: true, request, ends: None };
+        history.call("operator", op);
         history.list(4, &["s2", "s3", "s4"]);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.list(5, &["s2", "s3", "s4", "s5"]);
         assert_eq!(findings(check, &history), ["duplicate_sessions s5"]);
     }
@@ -197,18 +185,11 @@ mod tests {
     #[test]
     fn replacing_link_creates_one_session() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::replace("t4", "k4", "s2"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s3", "s4"]),
-        );
+        history.replace_s2();
         history.list(4, &["s1", "s3", "s4"]);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
-        history.ok(
-            "phone",
-            HistoryBuilder::replace("t4", "k4", "s2"),
-            HistoryBuilder::linked("s5", 5, &["s1", "s3", "s4", "s5"]),
-        );
+        assert_passes(check, &history);
+        let second = HistoryBuilder::linked("s5", 5, &["s1", "s3", "s4", "s5"]);
+        history.ok("phone", HistoryBuilder::replace("t4", "k4", "s2"), second);
         assert_eq!(findings(check, &history), ["duplicate_sessions s5"]);
     }
 

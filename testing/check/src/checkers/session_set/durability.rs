@@ -4,8 +4,8 @@
 //! present unless a command named it, an unlinked session stays absent, and a registered account still exists. Only a
 //! disaster recovery may lose links (`timeline::recovery`).
 
+use crate::Violation;
 use crate::history::{Operation, Outcome, Verdict};
-use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline, ids};
 
 pub const NAME: &str = "durability_lost";
@@ -73,9 +73,7 @@ fn accounts_persist(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Level, Refusal};
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
 
     #[test]
     fn valid_history_passes() {
@@ -92,20 +90,16 @@ mod tests {
     #[test]
     fn concurrent_list_may_miss_a_link() {
         let mut history = HistoryBuilder::base();
-        let list = history.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        let list = history.call("reader", HistoryBuilder::list_op());
+        history.link_s4("k4");
         history.ret(list, Outcome::Ok(Box::new(HistoryBuilder::linked("s3", 3, &["s1", "s2", "s3"]))));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 
     #[test]
     fn lost_unlink_is_detected() {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.end("s2", "r2", 4);
         history.list(3, &["s1", "s2", "s3"]);
         assert_eq!(findings(check, &history), ["durability_lost s2"]);
     }
@@ -113,11 +107,7 @@ mod tests {
     #[test]
     fn replaced_session_stays_ended() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::replace("t4", "k4", "s2"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s3", "s4"]),
-        );
+        history.replace_s2();
         history.validate("s2", Verdict::Valid, 4, None);
         assert_eq!(findings(check, &history), ["durability_lost s2"]);
     }
@@ -125,11 +115,7 @@ mod tests {
     #[test]
     fn sessions_ended_by_unlink_others_stay_ended() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::unlink_others("s1", "r9", None),
-            HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]),
-        );
+        history.end_others();
         history.list(4, &["s1", "s3"]);
         assert_eq!(findings(check, &history), ["durability_lost s3"]);
     }
@@ -137,8 +123,7 @@ mod tests {
     #[test]
     fn lost_account_is_detected() {
         let mut history = HistoryBuilder::base();
-        let list = history.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
-        history.ret(list, Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None }));
+        history.refuse("reader", HistoryBuilder::list_op(), "ACCOUNT_NOT_FOUND");
         assert_eq!(findings(check, &history), ["durability_lost a"]);
     }
 
@@ -146,8 +131,7 @@ mod tests {
     fn deleted_account_may_be_missing() {
         let mut history = HistoryBuilder::base();
         history.call("operator", Operation::Delete { account: "a".into(), request: "r9".into() });
-        let list = history.call("reader", Operation::List { account: "a".into(), level: Level::Linearizable });
-        history.ret(list, Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None }));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.refuse("reader", HistoryBuilder::list_op(), "ACCOUNT_NOT_FOUND");
+        assert_passes(check, &history);
     }
 }

@@ -1,14 +1,14 @@
 //! The mutations and reads of each account are linearizable (I19).
 //!
-//! Every reply carries `set_version`, so this checker sorts the mutations by version and sweeps them once, in O(n log
-//! n), instead of searching for an order. A retried mutation counts once, from its earliest call to its earliest reply.
-//! Versions must follow real time and each must come from one mutation. A read must see everything acknowledged before
-//! its call and nothing called after its return.
+//! Every reply carries `set_version`, so this checker sorts the mutations by version and sweeps them once instead of
+//! searching for an order. A retried mutation counts once, from its earliest call to its earliest reply. Versions must
+//! follow real time and each must come from one mutation. A read must see everything acknowledged before its call and
+//! nothing called after its return.
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::Operation;
-use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "not_linearizable";
@@ -21,7 +21,6 @@ struct Mutation {
     /// Earliest acknowledgement.
     done: Option<Position>,
     version: Option<u64>,
-    /// The operation that acknowledged it first.
     reported_by: u64,
 }
 
@@ -67,7 +66,7 @@ fn mutations<'t>(timeline: &'t Timeline<'_>, account: &str, found: &mut Vec<Viol
                 "{key:?} in account {account} created both version {:?} and version {version}",
                 mutation.version
             );
-            found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [mutation.reported_by, op.id]));
+            found.push(violation(account, version, text, [mutation.reported_by, op.id]));
         }
         if mutation.done.is_none_or(|known| done < known) {
             (mutation.done, mutation.reported_by) = (Some(done), op.id);
@@ -110,12 +109,7 @@ fn one_mutation_per_version(account: &str, ordered: &[(u64, &Mutation)], found: 
     for pair in ordered.windows(2).filter(|pair| pair[0].0 == pair[1].0) {
         let version = pair[0].0;
         let text = format!("two mutations of account {account} created version {version}");
-        found.push(Violation::new(
-            NAME,
-            &format!("{account}@{version}"),
-            text,
-            [pair[0].1.reported_by, pair[1].1.reported_by],
-        ));
+        found.push(violation(account, version, text, [pair[0].1.reported_by, pair[1].1.reported_by]));
     }
 }
 
@@ -129,12 +123,7 @@ fn versions_follow_time(account: &str, ordered: &[(u64, &Mutation)], found: &mut
         {
             let text =
                 format!("account {account}: version {version} was requested after version {higher} was acknowledged");
-            found.push(Violation::new(
-                NAME,
-                &format!("{account}@{version}"),
-                text,
-                [reported_by, mutation.reported_by],
-            ));
+            found.push(violation(account, *version, text, [reported_by, mutation.reported_by]));
         }
         if let Some(done) = mutation.done
             && earliest.is_none_or(|(known, ..)| done < known)
@@ -150,12 +139,12 @@ fn read_follows_time(account: &str, op: &Op<'_>, ordered: &[(u64, &Mutation)], f
     if let Some((made, missed)) = ordered[seen..].iter().find(|(_, m)| m.done.is_some_and(|done| done < op.call)) {
         let text =
             format!("a read of account {account} saw version {version}, but version {made} was already acknowledged");
-        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [missed.reported_by, op.id]));
+        found.push(violation(account, version, text, [missed.reported_by, op.id]));
     }
     if let Some((made, early)) = ordered[..seen].iter().find(|(_, m)| m.call.is_some_and(|call| call > done)) {
         let text =
             format!("a read of account {account} saw version {version}, but version {made} was not yet requested");
-        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [op.id, early.reported_by]));
+        found.push(violation(account, version, text, [op.id, early.reported_by]));
     }
 }
 
@@ -181,16 +170,19 @@ fn read_is_possible(
             "a read of account {account} saw version {version}, but only {possible} mutations were requested after \
              version {first}"
         );
-        found.push(Violation::new(NAME, &format!("{account}@{version}"), text, [op.id]));
+        found.push(violation(account, version, text, [op.id]));
     }
+}
+
+fn violation<const N: usize>(account: &str, version: u64, text: String, events: [u64; N]) -> Violation {
+    Violation::new(NAME, &format!("{account}@{version}"), text, events)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::{Answer, Outcome, Verdict};
-    use crate::tests::history_builder::HistoryBuilder;
 
     #[test]
     fn valid_history_passes() {
@@ -208,27 +200,15 @@ mod tests {
     fn read_does_not_see_later_writes() {
         let mut history = HistoryBuilder::base();
         history.list(4, &["s1", "s2", "s3"]);
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.link_s4("k4");
         assert_eq!(findings(check, &history), ["not_linearizable a@4"]);
     }
 
     #[test]
     fn versions_follow_real_time() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t5", "k5"),
-            HistoryBuilder::linked("s5", 5, &["s1", "s2", "s3", "s5"]),
-        );
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
+        history.link(("t5", "k5"), "s5", 5, &["s1", "s2", "s3", "s5"]);
+        history.link_s4("k4");
         assert_eq!(findings(check, &history), ["not_linearizable a@4"]);
     }
 
@@ -236,7 +216,7 @@ mod tests {
     fn version_comes_from_one_mutation() {
         let mut history = HistoryBuilder::base();
         let late = history.call("other", HistoryBuilder::unlink("s2", "r2"));
-        history.ok("phone", HistoryBuilder::unlink("s3", "r3"), HistoryBuilder::ended(&[("s3", "r3", 4)]));
+        history.end("s3", "r3", 4);
         history.ret(late, Outcome::Ok(Box::new(HistoryBuilder::ended(&[("s2", "r2", 4)]))));
         assert_eq!(findings(check, &history), ["not_linearizable a@4"]);
     }
@@ -244,27 +224,19 @@ mod tests {
     #[test]
     fn retry_is_the_same_mutation() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::approve("t4", "k4"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s2", "s3", "s4"]),
-        );
-        history.ok("phone", HistoryBuilder::approve("t3", "k3"), HistoryBuilder::linked("s3", 3, &["s1", "s2", "s3"]));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
-        history.ok("phone", HistoryBuilder::approve("t3", "k3"), HistoryBuilder::linked("s3", 5, &["s1", "s2", "s3"]));
+        history.link_s4("k4");
+        history.link(("t3", "k3"), "s3", 3, &["s1", "s2", "s3"]);
+        assert_passes(check, &history);
+        history.link(("t3", "k3"), "s3", 5, &["s1", "s2", "s3"]);
         assert_eq!(findings(check, &history), ["not_linearizable a@5"]);
     }
 
     #[test]
     fn replacing_link_creates_one_version() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::replace("t4", "k4", "s2"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s3", "s4"]),
-        );
+        history.replace_s2();
         history.list(4, &["s1", "s3", "s4"]);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.list(5, &["s1", "s3", "s4"]);
         assert_eq!(findings(check, &history), ["not_linearizable a@5"]);
     }
@@ -274,6 +246,6 @@ mod tests {
         let mut history = HistoryBuilder::base();
         let answer = Answer { set_version: Some(3), ..Answer::default() };
         history.ok("phone", HistoryBuilder::unlink_others("s1", "r1", Some(1)), answer);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 }

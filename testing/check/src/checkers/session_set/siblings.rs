@@ -7,18 +7,18 @@
 
 use std::collections::BTreeMap;
 
-use crate::report::Violation;
+use crate::Violation;
 use crate::timeline::{Position, SessionOrigin, Timeline, ids};
 
 pub const NAME: &str = "siblings_lost";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
-    let said_over = reported_ends(timeline);
+    let ends = reported_ends(timeline);
     for (session, origin) in &timeline.origins {
         let named_from = timeline.named_from(origin.account, session);
         missing_from_sets(timeline, session, origin, named_from, &mut found);
-        for (done, id) in said_over.get(session).into_iter().flatten() {
+        for (done, id) in ends.get(session).into_iter().flatten() {
             if origin.acknowledged < *done && *done < named_from {
                 let account = origin.account;
                 let text = format!(
@@ -100,9 +100,8 @@ fn missing_from_sets(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Answer, Operation, Outcome, Refusal, Verdict, WatchEvent};
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
+    use crate::history::{Answer, Operation, Verdict, WatchEvent};
 
     #[test]
     fn valid_history_passes() {
@@ -119,7 +118,7 @@ mod tests {
     #[test]
     fn sibling_missing_from_receipt_is_lost() {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 4, &["s1", "s4"]));
+        history.link(("t4", "k4"), "s4", 4, &["s1", "s4"]);
         assert_eq!(findings(check, &history), ["siblings_lost s2", "siblings_lost s3"]);
     }
 
@@ -143,12 +142,8 @@ mod tests {
     #[test]
     fn replacing_link_ends_only_its_target() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::replace("t4", "k4", "s2"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s3", "s4"]),
-        );
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        history.replace_s2();
+        assert_passes(check, &history);
         history.ok("phone", HistoryBuilder::replace("t5", "k5", "s4"), HistoryBuilder::linked("s5", 5, &["s1", "s5"]));
         assert_eq!(findings(check, &history), ["siblings_lost s3"]);
     }
@@ -156,8 +151,7 @@ mod tests {
     #[test]
     fn refused_replacement_excuses_no_loss() {
         let mut history = HistoryBuilder::base();
-        let replace = history.call("phone", HistoryBuilder::replace("t4", "k4", "s2"));
-        history.ret(replace, Outcome::Refused(Refusal { reason: "EPOCH_CHANGED".into(), tombstone: None }));
+        history.refuse("phone", HistoryBuilder::replace("t4", "k4", "s2"), "EPOCH_CHANGED");
         history.list(4, &["s1", "s3"]);
         assert_eq!(findings(check, &history), ["siblings_lost s2"]);
     }
@@ -165,12 +159,8 @@ mod tests {
     #[test]
     fn unlink_others_does_not_cover_later_links() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::unlink_others("s1", "r9", None),
-            HistoryBuilder::ended(&[("s2", "r9", 4), ("s3", "r9", 4)]),
-        );
-        history.ok("phone", HistoryBuilder::approve("t4", "k4"), HistoryBuilder::linked("s4", 5, &["s1", "s4"]));
+        history.end_others();
+        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
         history.list(6, &["s1"]);
         assert_eq!(findings(check, &history), ["siblings_lost s4"]);
     }
@@ -178,8 +168,7 @@ mod tests {
     #[test]
     fn unanswered_unlink_covers_only_its_target() {
         let mut history = HistoryBuilder::base();
-        let unlink = history.call("phone", HistoryBuilder::unlink("s2", "r2"));
-        history.ret(unlink, Outcome::Unknown);
+        history.unanswered("phone", HistoryBuilder::unlink("s2", "r2"));
         history.list(4, &["s1"]);
         assert_eq!(findings(check, &history), ["siblings_lost s3"]);
     }
@@ -196,11 +185,8 @@ mod tests {
     #[test]
     fn sibling_dropped_by_watch_is_lost() {
         let mut history = HistoryBuilder::base();
-        let told = vec![WatchEvent::Change {
-            set_version: 4,
-            added: Vec::new(),
-            ended: vec![HistoryBuilder::tombstone("s2", "r2", 4)],
-        }];
+        let ended = vec![HistoryBuilder::tombstone("s2", "r2", 4)];
+        let told = vec![WatchEvent::Change { set_version: 4, added: Vec::new(), ended }];
         let answer = Answer { told, ..Answer::default() };
         history.ok("web3", Operation::Watch { account: "a".into(), from: 3 }, answer);
         assert_eq!(findings(check, &history), ["siblings_lost s2"]);
@@ -211,8 +197,7 @@ mod tests {
         let mut history = HistoryBuilder::base();
         let (account, device_key, request) = ("a".into(), "k9".into(), "r9".into());
         let op = Operation::ReplacePrimary { account, device_key, keep_companions: true, request, ends: None };
-        let id = history.call("operator", op);
-        history.ret(id, Outcome::Unknown);
+        history.unanswered("operator", op);
         history.list(4, &["s3", "s4"]);
         assert_eq!(findings(check, &history), ["siblings_lost s2"]);
     }

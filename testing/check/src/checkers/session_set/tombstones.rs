@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::{Operation, Tombstone, Verdict};
-use crate::report::Violation;
 use crate::timeline::{Op, Position, Timeline, ids};
 
 /// A sign-out without a valid tombstone.
@@ -64,7 +64,6 @@ fn is_cited(timeline: &Timeline<'_>, shown_by: &Op<'_>, done: Position, tombston
     }
 }
 
-/// Whether this kind of operation ends sessions with this reason.
 fn reason_matches(op: &Operation, reason: &str) -> bool {
     match op {
         Operation::Approve { .. } => reason == "REPLACED_BY_LINK",
@@ -143,9 +142,8 @@ fn stays_ended(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
-    use crate::history::{Answer, Outcome, Refusal};
-    use crate::tests::history_builder::HistoryBuilder;
+    use crate::checkers::testing::*;
+    use crate::history::Answer;
 
     #[test]
     fn valid_history_passes() {
@@ -156,15 +154,14 @@ mod tests {
     fn sign_out_needs_a_tombstone() {
         let mut history = HistoryBuilder::base();
         history.validate("s2", Verdict::SignedOut, 3, None);
-        let list = history.call("web3", HistoryBuilder::unlink("s3", "r1"));
-        history.ret(list, Outcome::Refused(Refusal { reason: "SIGNED_OUT".into(), tombstone: None }));
+        history.refuse("web3", HistoryBuilder::unlink("s3", "r1"), "SIGNED_OUT");
         assert_eq!(findings(check, &history), ["signed_out_without_tombstone s2", "signed_out_without_tombstone web3"]);
     }
 
     #[test]
     fn cited_command_must_name_the_session() {
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.end("s2", "r2", 4);
         history.validate("s3", Verdict::SignedOut, 4, Some("r2"));
         assert_eq!(findings(check, &history), ["signed_out_without_tombstone s3"]);
     }
@@ -172,8 +169,7 @@ mod tests {
     #[test]
     fn refused_command_cannot_be_cited() {
         let mut history = HistoryBuilder::base();
-        let unlink = history.call("phone", HistoryBuilder::unlink("s2", "r2"));
-        history.ret(unlink, Outcome::Refused(Refusal { reason: "QUARANTINED_ACTOR".into(), tombstone: None }));
+        history.refuse("phone", HistoryBuilder::unlink("s2", "r2"), "QUARANTINED_ACTOR");
         history.validate("s2", Verdict::SignedOut, 4, Some("r2"));
         assert_eq!(findings(check, &history), ["signed_out_without_tombstone s2"]);
     }
@@ -181,11 +177,7 @@ mod tests {
     #[test]
     fn replaced_by_link_needs_a_matching_approval() {
         let mut history = HistoryBuilder::base();
-        history.ok(
-            "phone",
-            HistoryBuilder::replace("t4", "k4", "s2"),
-            HistoryBuilder::linked("s4", 4, &["s1", "s3", "s4"]),
-        );
+        history.replace_s2();
         let why = |session: &str| Operation::Why { account: "a".into(), session: session.into() };
         let replaced = |session: &str, version| {
             let tombstone = HistoryBuilder::tombstone(session, "t4", version);
@@ -193,7 +185,7 @@ mod tests {
             Answer { tombstones: vec![tombstone], ..Answer::default() }
         };
         history.ok("web2", why("s2"), replaced("s2", 4));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.ok("web3", why("s3"), replaced("s3", 5));
         assert_eq!(findings(check, &history), ["signed_out_without_tombstone s3"]);
     }
@@ -202,11 +194,7 @@ mod tests {
     fn reason_must_match_the_cited_command() {
         let mut history = HistoryBuilder::base();
         history.ok("phone", HistoryBuilder::unlink_others("s1", "r9", None), HistoryBuilder::ended(&[("s2", "r9", 4)]));
-        assert_eq!(
-            findings(check, &history),
-            ["the tombstone's reason is that of a single unlink"],
-            "unlinked, says the tombstone"
-        );
+        assert_eq!(findings(check, &history), ["signed_out_without_tombstone s2"], "the reason is a single unlink's");
     }
 
     #[test]
@@ -220,7 +208,7 @@ mod tests {
         let stub = Tombstone { command: String::new(), set_version: 0, ..full };
         let (op, answer) = why(stub.clone());
         history.ok("web2", op, answer);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         let (op, answer) = why(Tombstone { reason: "SELF_LOGOUT".into(), ..stub });
         history.ok("web2", op, answer);
         assert_eq!(findings(check, &history), ["tombstones s2"]);
@@ -232,9 +220,9 @@ mod tests {
         history.check("s2", Verdict::SignedOut, "");
         assert_eq!(findings(check, &history), ["signed_out_without_tombstone s2"]);
         let mut history = HistoryBuilder::base();
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.end("s2", "r2", 4);
         history.revoke(&[("s2", 104)]);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.revoke(&[("s3", 105)]);
         assert_eq!(findings(check, &history), ["signed_out_without_tombstone s3"]);
     }
@@ -247,7 +235,7 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.call("phone", HistoryBuilder::unlink("s9", "r9"));
         history.revoke(&[("s9", 104)]);
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 
     #[test]

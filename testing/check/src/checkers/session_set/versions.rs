@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use crate::Violation;
 use crate::history::{Operation, SetMember, Verdict};
-use crate::report::Violation;
 use crate::timeline::{Op, Timeline, ids};
 
 pub const NAME: &str = "version_conflicts";
@@ -51,7 +51,6 @@ fn one_set_per_version(timeline: &Timeline<'_>, account: &str, found: &mut Vec<V
     }
 }
 
-/// Verdicts and sets at the same version must agree on whether a session is live.
 fn verdicts_match_sets(timeline: &Timeline<'_>, account: &str, found: &mut Vec<Violation>) {
     let sets: BTreeMap<u64, (&[SetMember], u64)> =
         timeline.sets(account).filter_map(|set| Some((set.version?, (set.sessions, set.op.id)))).collect();
@@ -60,8 +59,7 @@ fn verdicts_match_sets(timeline: &Timeline<'_>, account: &str, found: &mut Vec<V
         let (Operation::Validate { session, .. }, Some(answer)) = (op.op, op.answer()) else { continue };
         let Some(version) = answer.set_version else { continue };
         let is_live = match answer.verdict {
-            // This verdict came from the shard that holds the unlink. The home replica that was read may predate the
-            // session.
+            // The shard that holds the unlink gave this verdict. The home replica may predate the session.
             _ if answer.held => continue,
             Some(Verdict::Valid | Verdict::Suspended) => true,
             Some(Verdict::SignedOut) => false,
@@ -70,7 +68,7 @@ fn verdicts_match_sets(timeline: &Timeline<'_>, account: &str, found: &mut Vec<V
         let by_set = sets.get(&version).map(|(members, id)| (members.iter().any(|m| m.id == *session), *id));
         let (known, reported_by) = by_set.unwrap_or(*reported.entry((version, session)).or_insert((is_live, op.id)));
         if known != is_live {
-            let word = |is_live| if is_live { "live" } else { "over" };
+            let word = |is_live| if is_live { "live" } else { "ended" };
             let text = format!(
                 "session {session} of account {account} is both {} and {} at version {version}",
                 word(known),
@@ -112,9 +110,8 @@ fn versions_never_decrease(timeline: &Timeline<'_>, account: &str, found: &mut V
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::{Answer, Level};
-    use crate::tests::history_builder::HistoryBuilder;
 
     #[test]
     fn valid_history_passes() {
@@ -145,7 +142,7 @@ mod tests {
         let op = Operation::Validate { account: "a".into(), session: "s4".into(), level: Level::Local, token: None };
         let held = Answer { verdict: Some(Verdict::Suspended), set_version: Some(3), ..Answer::default() };
         history.ok("gateway", op.clone(), Answer { held: true, ..held.clone() });
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
         history.ok("gateway", op, held);
         assert_eq!(findings(check, &history), ["version_conflicts a@3"]);
     }
@@ -174,6 +171,6 @@ mod tests {
         let mut history = HistoryBuilder::base();
         let op = Operation::List { account: "a".into(), level: Level::Local };
         history.ok("reader", op, HistoryBuilder::linked("s2", 2, &["s1", "s2"]));
-        assert_eq!(findings(check, &history), Vec::<String>::new());
+        assert_passes(check, &history);
     }
 }

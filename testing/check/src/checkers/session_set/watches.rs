@@ -4,7 +4,7 @@
 //! repeats the last version, and nothing follows a deletion. The other checkers compare the sets derived from a watch
 //! with all other sets.
 
-use crate::report::Violation;
+use crate::Violation;
 use crate::timeline::Timeline;
 
 pub const NAME: &str = "watch_gaps";
@@ -23,9 +23,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 mod tests {
     use super::*;
     use crate::checkers::session_set::{siblings, tombstones, versions};
-    use crate::checkers::testing::{assert_valid_history_passes, findings};
+    use crate::checkers::testing::*;
     use crate::history::{Answer, Operation, SetMember, WatchEvent};
-    use crate::tests::history_builder::HistoryBuilder;
 
     fn member(id: &str) -> SetMember {
         SetMember { id: id.into(), seq: id[1..].parse().ok() }
@@ -56,11 +55,11 @@ mod tests {
         let mut history = HistoryBuilder::base();
         deliver(&mut history, 0, vec![change(1, &["s1"], &[]), change(2, &["s2"], &[])]);
         deliver(&mut history, 2, vec![change(3, &["s3"], &[]), WatchEvent::Same { set_version: 3 }]);
-        history.ok("phone", HistoryBuilder::unlink("s2", "r2"), HistoryBuilder::ended(&[("s2", "r2", 4)]));
+        history.end("s2", "r2", 4);
         deliver(&mut history, 3, vec![change(4, &[], &[("s2", "r2")])]);
         deliver(&mut history, 0, vec![snapshot(4, &["s1", "s3"])]);
         for check in [check, siblings::check, tombstones::check, versions::check] {
-            assert_eq!(findings(check, &history), Vec::<String>::new());
+            assert_passes(check, &history);
         }
     }
 
@@ -82,7 +81,6 @@ mod tests {
                 deliver(&mut history, 0, vec![snapshot(3, &["s1", "s2", "s3"])]);
             }
             deliver(&mut history, from, told);
-            // Some cases depend on the set that the first watch delivered.
             assert_eq!(findings(check, &history), ["watch_gaps a"], "case {number}");
         }
     }

@@ -10,11 +10,17 @@ use crate::history::{
 };
 use crate::timeline::{Op, Timeline, ids};
 
-/// One kind of corruption: which operations it applies to, and how it changes their outcome.
+type Applies = fn(&Timeline<'_>, &Op<'_>) -> bool;
+type Corrupt = fn(&Timeline<'_>, &Op<'_>, &mut Outcome);
+
 pub(super) struct Corruption {
     pub(super) name: &'static str,
-    applies: fn(&Timeline<'_>, &Op<'_>) -> bool,
-    corrupt: fn(&Timeline<'_>, &Op<'_>, &mut Outcome),
+    applies: Applies,
+    corrupt: Corrupt,
+}
+
+const fn corruption(name: &'static str, applies: Applies, corrupt: Corrupt) -> Corruption {
+    Corruption { name, applies, corrupt }
 }
 
 impl Corruption {
@@ -32,71 +38,39 @@ impl Corruption {
 }
 
 pub(super) const ALL: &[Corruption] = &[
-    Corruption { name: "a list drops a sibling", applies: |t, op| sibling(t, op).is_some(), corrupt: drop_sibling },
-    Corruption {
-        name: "a receipt drops a sibling",
-        applies: |t, op| in_receipt(t, op).is_some(),
-        corrupt: drop_in_receipt,
-    },
-    Corruption {
-        name: "a list shows an unlinked session",
-        applies: |t, op| ended_session(t, op).is_some(),
-        corrupt: resurrect,
-    },
-    Corruption {
-        name: "a list shows a session that was never linked",
-        applies: all_explained,
-        corrupt: add_unlinked_session,
-    },
-    Corruption { name: "a list changes a session's seq", applies: has_comparable_seq, corrupt: renumber },
-    Corruption {
-        name: "a read goes back by one version",
-        applies: reads_reported_version,
-        corrupt: |_, _, o| shift(o, -1),
-    },
-    Corruption { name: "a read is far ahead", applies: reads_reported_version, corrupt: |_, _, o| shift(o, 50) },
-    Corruption { name: "VALID becomes SIGNED_OUT, forged", applies: valid, corrupt: forge },
-    Corruption {
-        name: "SIGNED_OUT without a tombstone",
-        applies: signed_out,
-        corrupt: |_, _, o| answer(o).tombstones.clear(),
-    },
-    Corruption { name: "a tombstone cites an unrelated command", applies: signed_out, corrupt: cite_unrelated },
-    Corruption { name: "a tombstone changes its reason", applies: shown_twice, corrupt: other_reason },
-    Corruption { name: "SIGNED_OUT becomes VALID", applies: is_known_ended, corrupt: revive },
-    Corruption { name: "VALID becomes SUSPENDED without a lock", applies: never_locked, corrupt: suspend },
-    Corruption { name: "SUSPENDED becomes VALID under a lock", applies: locked, corrupt: revive },
-    Corruption { name: "a ticket reports a second session", applies: is_reported_twice, corrupt: second_session },
-    Corruption { name: "two links swap their versions", applies: linked_late, corrupt: |_, _, o| shift(o, -1) },
-    Corruption { name: "a refused unlink takes effect", applies: unlink_shown, corrupt: refuse },
-    Corruption {
-        name: "a watch skips a change",
-        applies: has_several_events,
-        corrupt: |_, _, o| drop(answer(o).told.remove(0)),
-    },
-    Corruption { name: "a watch repeats a change", applies: starts_with_change, corrupt: repeat_event },
-    Corruption { name: "a watch ends a sibling", applies: has_watched_sibling, corrupt: end_watched_sibling },
-    Corruption {
-        name: "a gateway rejects a token it accepted",
-        applies: |t, op| repeats_verdict(t, op, Verdict::Valid),
-        corrupt: make_undetermined,
-    },
-    Corruption {
-        name: "a gateway accepts a signed-out session",
-        applies: |t, op| repeats_verdict(t, op, Verdict::SignedOut),
-        corrupt: revive,
-    },
-    Corruption {
-        name: "a gateway receives a revocation twice",
-        applies: |_, op| matches!(op.op, Operation::Revocations) && op.answer().is_some(),
-        corrupt: |_, _, o| answer(o).tombstones.extend_from_within(..1),
-    },
-    Corruption { name: "an account is lost", applies: registered, corrupt: lose_account },
-    Corruption {
-        name: "a request is never answered after healing",
-        applies: is_final_list,
-        corrupt: |_, _, o| *o = Outcome::Unknown,
-    },
+    corruption("a list drops a sibling", |t, op| sibling(t, op).is_some(), drop_sibling),
+    corruption("a receipt drops a sibling", |t, op| in_receipt(t, op).is_some(), drop_in_receipt),
+    corruption("a list shows an unlinked session", |t, op| ended_session(t, op).is_some(), resurrect),
+    corruption("a list shows a session that was never linked", all_explained, add_unlinked_session),
+    corruption("a list changes a session's seq", has_comparable_seq, renumber),
+    corruption("a read goes back by one version", reads_reported_version, |_, _, o| shift(o, -1)),
+    corruption("a read is far ahead", reads_reported_version, |_, _, o| shift(o, 50)),
+    corruption("VALID becomes SIGNED_OUT, forged", valid, forge),
+    corruption("SIGNED_OUT without a tombstone", signed_out, |_, _, o| answer(o).tombstones.clear()),
+    corruption("a tombstone cites an unrelated command", signed_out, cite_unrelated),
+    corruption("a tombstone changes its reason", shown_twice, other_reason),
+    corruption("SIGNED_OUT becomes VALID", is_known_ended, revive),
+    corruption("VALID becomes SUSPENDED without a lock", never_locked, suspend),
+    corruption("SUSPENDED becomes VALID under a lock", locked, revive),
+    corruption("a ticket reports a second session", is_reported_twice, second_session),
+    corruption("two links swap their versions", linked_late, |_, _, o| shift(o, -1)),
+    corruption("a refused unlink takes effect", unlink_shown, refuse),
+    corruption("a watch skips a change", has_several_events, |_, _, o| drop(answer(o).told.remove(0))),
+    corruption("a watch repeats a change", starts_with_change, repeat_event),
+    corruption("a watch ends a sibling", has_watched_sibling, end_watched_sibling),
+    corruption(
+        "a gateway rejects a token it accepted",
+        |t, op| repeats_verdict(t, op, Verdict::Valid),
+        make_undetermined,
+    ),
+    corruption("a gateway accepts a signed-out session", |t, op| repeats_verdict(t, op, Verdict::SignedOut), revive),
+    corruption(
+        "a gateway receives a revocation twice",
+        |_, op| matches!(op.op, Operation::Revocations) && op.answer().is_some(),
+        |_, _, o| answer(o).tombstones.extend_from_within(..1),
+    ),
+    corruption("an account is lost", registered, lose_account),
+    corruption("a request is never answered after healing", is_final_list, |_, _, o| *o = Outcome::Unknown),
 ];
 
 /// Corrupts a note: 0 drops a ticket, 1 adds tickets that were never opened, 2 adds a second leader.
@@ -108,7 +82,8 @@ pub(super) fn corrupt_notes(events: &[Event], which: usize) -> Option<Vec<Event>
     });
     let opened = |ticket: &StoredTicket| {
         events.iter().any(|event| {
-            matches!(&event.body, Body::Return { outcome: Outcome::Ok(answer), .. } if answer.ticket.as_ref() == Some(&ticket.ticket))
+            let Body::Return { outcome: Outcome::Ok(answer), .. } = &event.body else { return false };
+            answer.ticket.as_ref() == Some(&ticket.ticket)
         })
     };
     for note in notes {
@@ -140,7 +115,7 @@ pub(super) fn corrupt_notes(events: &[Event], which: usize) -> Option<Vec<Event>
 }
 
 fn answer(outcome: &mut Outcome) -> &mut Answer {
-    let Outcome::Ok(answer) = outcome else { panic!("answered") };
+    let Outcome::Ok(answer) = outcome else { panic!("expected a reply") };
     answer
 }
 
@@ -205,10 +180,7 @@ fn all_explained(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let makes = |other: &&Op<'_>| matches!(other.op, Operation::Approve { .. } | Operation::ReplacePrimary { .. });
     let account = op.account.unwrap_or_default();
     let reported = |ticket: &str| {
-        timeline.operations.iter().any(|other| {
-            matches!(other.op, Operation::Approve { ticket: of, .. } | Operation::WatchLinked { ticket: of, .. } if of == ticket)
-                && other.answer().is_some()
-        })
+        timeline.operations.iter().any(|other| other.op.link_ticket() == Some(ticket) && other.answer().is_some())
     };
     is_list(op)
         && timeline.of_account(account).filter(makes).all(|other| match other.op {
@@ -274,7 +246,7 @@ fn cite_unrelated(timeline: &Timeline<'_>, op: &Op<'_>, outcome: &mut Outcome) {
     let names = |other: &Op<'_>| timeline.names(other, &tombstone.session);
     let unrelated =
         timeline.of_account(op.account.unwrap()).filter(|other| !names(other)).find_map(|other| other.op.request());
-    tombstone.command = unrelated.unwrap_or("nobody's").to_owned();
+    tombstone.command = unrelated.unwrap_or("unrelated").to_owned();
     tombstone.reason = "SELF_LOGOUT".into();
 }
 
@@ -345,7 +317,7 @@ fn linked_late(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
     let Operation::Approve { ticket, .. } = op.op else { return false };
     let Some(version) = op.answer().and_then(|answer| answer.set_version) else { return false };
     let before = |other: &Op<'_>| {
-        let is_same = matches!(other.op, Operation::Approve { ticket: of, .. } | Operation::WatchLinked { ticket: of, .. } if of == ticket);
+        let is_same = other.op.link_ticket() == Some(ticket.as_str());
         let is_change = !other.op.is_read() && !is_same;
         is_change && other.done < Some(op.call) && other.answer().is_some_and(|a| a.set_version == Some(version - 1))
     };
@@ -373,8 +345,8 @@ fn has_several_events(_: &Timeline<'_>, op: &Op<'_>) -> bool {
 }
 
 fn repeat_event(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
-    let reported = &mut answer(outcome).told;
-    reported.insert(0, reported[0].clone());
+    let events = &mut answer(outcome).told;
+    events.insert(0, events[0].clone());
 }
 
 fn has_watched_sibling(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {

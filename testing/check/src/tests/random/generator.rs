@@ -1,6 +1,8 @@
 //! Generates valid histories by running random clients against the model. Each operation takes effect at one instant
 //! between its call and its reply. Replies get lost, lost requests take effect late or never, and clients retry.
 
+use std::collections::BTreeMap;
+
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
@@ -8,7 +10,6 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::model::Model;
 use crate::history::{Answer, Body, Event, Level, Note, Operation, Outcome, TicketState, Tombstone, Verdict};
 
-/// An operation in flight.
 struct InFlight {
     id: u64,
     client: String,
@@ -23,9 +24,8 @@ struct Generator {
     pending: Vec<InFlight>,
     /// Requests that timed out before being applied and may still arrive.
     delayed: Vec<Operation>,
-    /// Requests to retry, with their clients.
     retries: Vec<(String, Operation)>,
-    watched: std::collections::BTreeMap<String, u64>,
+    watched: BTreeMap<String, u64>,
     last_id: u64,
 }
 
@@ -38,7 +38,7 @@ pub(super) fn history(seed: u64, actions: usize, accounts: &[&str]) -> Vec<Event
         pending: Vec::new(),
         delayed: Vec::new(),
         retries: Vec::new(),
-        watched: std::collections::BTreeMap::new(),
+        watched: BTreeMap::new(),
         last_id: 0,
     };
     for account in accounts {
@@ -85,7 +85,6 @@ impl Generator {
         self.note(Note::Leader { shard: 200, node, term });
     }
 
-    /// Starts a retry or a new request.
     fn start_request(&mut self, accounts: &[&str]) {
         if self.rng.random_bool(0.6)
             && let Some(index) = (0..self.retries.len()).choose(&mut self.rng)
@@ -195,7 +194,6 @@ impl Generator {
         })
     }
 
-    /// Applies one pending request to the model.
     fn serve(&mut self) {
         let age = self.rng.random_range(0..3);
         let waiting: Vec<usize> = (0..self.pending.len()).filter(|i| self.pending[*i].outcome.is_none()).collect();
@@ -236,7 +234,6 @@ impl Generator {
         self.push(pending.id, &pending.client, Body::Return { op, outcome });
     }
 
-    /// Applies a delayed request.
     fn apply_delayed(&mut self) {
         if let Some(index) = (0..self.delayed.len()).choose(&mut self.rng) {
             let op = self.delayed.swap_remove(index);
@@ -283,9 +280,6 @@ impl Generator {
         let tickets = self.model.stored_tickets();
         self.note(Note::Tickets { shard: 200, node: "n1".into(), tickets });
     }
-}
-
-impl Generator {
     /// One gateway receives all revocations. Another checks a token of every session twice.
     fn run_gateways(&mut self, accounts: &[&str]) {
         let mut ended = Vec::new();
@@ -315,7 +309,6 @@ impl Generator {
         }
     }
 
-    /// Records a call and its immediate reply.
     fn record_ok(&mut self, client: &str, op: Operation, answer: Answer) {
         self.call(client, op);
         if let Some(pending) = self.pending.pop() {
@@ -333,8 +326,8 @@ pub(super) fn without_versions(events: &[Event]) -> Vec<Event> {
     let mut events = events.to_vec();
     for event in &mut events {
         if let Body::Return { outcome: Outcome::Ok(answer), .. } = &mut event.body {
-            let Answer { set_version, told: reply, tombstones, .. } = answer.as_mut();
-            (*set_version, *reply) = (None, Vec::new());
+            let Answer { set_version, told, tombstones, .. } = answer.as_mut();
+            (*set_version, *told) = (None, Vec::new());
             tombstones.iter_mut().for_each(|tombstone| tombstone.set_version = 0);
         }
     }

@@ -99,8 +99,7 @@ fn version_sweep_and_search_agree() {
             if found == SearchResult::Undecided {
                 continue;
             }
-            // The search ignores sessions whose link no reply reported; the sweep learns of them from sets and
-            // tombstones.
+            // The search ignores sessions whose link no reply reported; the sweep sees them in sets and tombstones.
             let may_miss = !swept.is_empty() && has_unreported_link(&timeline);
             if (found == SearchResult::Linearizable) != swept.is_empty()
                 && !(found == SearchResult::Linearizable && may_miss)

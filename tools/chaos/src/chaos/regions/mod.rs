@@ -25,8 +25,8 @@ use self::outage::{Outage, OutageInjector};
 use self::outcome::{Outcome, RunRecord};
 use self::workload::Workload;
 use super::final_checks::verify_all;
+use super::report::{longest_stall_ms, panics};
 use super::world::World;
-use super::{longest_stall_ms, panics};
 use crate::harness::{Run, RunArgs, supervise};
 
 /// A run times out after this much time per outage, plus [`BASE_TIMEOUT`].
@@ -47,7 +47,6 @@ pub(super) struct Args {
     run: RunArgs,
 }
 
-/// Runs the outages and checks the history. Fails on any violation, failed validation or excessive link delay.
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let &[first, second, third] = args.delays.as_slice() else {
         return Err(Exit::error(exit::USAGE, "--delays takes exactly three values, such as 40,120,80"));
@@ -70,7 +69,6 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     outcome.failure().map_or(Ok(()), |reason| Err(run.fail(&reason)))
 }
 
-/// Starts a node in each region, injects outages while the workload runs, then runs the final checks.
 async fn run_scenario(
     args: &Args,
     run: &Run<'_>,

@@ -13,7 +13,7 @@ use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::os::fd::AsFd as _;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -22,6 +22,7 @@ use kindred_cli::output::{Exit, exit};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::wan::{Wan, WanPath};
+use crate::harness::ExitHook;
 
 /// Where `ip netns` stores namespaces.
 const NAMESPACES: &str = "/var/run/netns";
@@ -34,7 +35,7 @@ const FIRST_PORT: u16 = 4_000;
 pub(super) struct Namespaces {
     pub(super) networks: Vec<NodeNetwork>,
     pub(super) wan: Wan,
-    _cleanup: CleanupProcess,
+    _cleanup: ExitHook,
 }
 
 impl Namespaces {
@@ -42,10 +43,7 @@ impl Namespaces {
     /// live. `delays` are the one-way delays between regions 1 and 2, 2 and 3, and 3 and 1.
     pub(super) fn create(delays: [Duration; 3]) -> anyhow::Result<Self> {
         if !rustix::process::geteuid().is_root() {
-            return Err(Exit::error(
-                exit::USAGE,
-                "creating network namespaces requires root; run this command as root",
-            ));
+            return Err(Exit::error(exit::USAGE, "cannot create network namespaces; run this command as root"));
         }
         let name = |what: &str| format!("kindred-{}-{what}", std::process::id());
         let hub = name("hub");
@@ -58,7 +56,10 @@ impl Namespaces {
             })
             .collect();
         ip("-Version")?;
-        let cleanup = CleanupProcess::spawn(networks.iter().map(|network| &network.namespace).chain([&hub]))?;
+        // In its own process group, so that Ctrl-C does not reach it.
+        let mut shell = Command::new("sh");
+        shell.args(["-c", CLEANUP_SCRIPT, "sh"]).args(networks.iter().map(|network| &network.namespace)).arg(&hub);
+        let cleanup = ExitHook::spawn(shell.process_group(0)).context("start the shell that removes the namespaces")?;
         ip(&format!("netns add {hub}"))?;
         ip(&format!("-n {hub} link set lo up"))?;
         for (number, network) in (1..).zip(&networks) {
@@ -77,7 +78,6 @@ fn veth_address(number: u8, end: u8) -> Ipv4Addr {
     Ipv4Addr::new(10, 77, number, end)
 }
 
-/// The address at which other nodes reach the region's node.
 fn peer_address(number: u8) -> String {
     Ipv4Addr::new(10, 78, 0, number).to_string()
 }
@@ -105,8 +105,7 @@ fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
     }
     let others = (1..).zip(REGIONS).map(|(other, _)| other).filter(|other: &u8| *other != number);
     for other in others {
-        // Remote checksum offload: the receiver completes the inner checksums, because the emulator forwards packets
-        // unchanged.
+        // The emulator forwards packets unchanged, so the receiver completes the inner checksums (remcsum).
         let ends = format!("local {inside} remote {outside} dstport {}", port(other));
         let tunnel = format!("type vxlan id 1 {ends} nolearning udpcsum remcsumtx remcsumrx");
         ip(&format!("-n {region} link add name to{other} {tunnel}"))?;
@@ -116,7 +115,6 @@ fn connect(hub: &str, number: u8, region: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Both directions between each pair of regions.
 fn paths(delays: [Duration; 3]) -> Vec<WanPath> {
     let pairs = [(1, 2), (2, 3), (3, 1)].into_iter().zip(delays);
     pairs
@@ -145,25 +143,6 @@ fn ip(arguments: &str) -> anyhow::Result<()> {
     };
     let text = format!("cannot set up network namespaces on this machine: `ip {arguments}` failed: {cause}");
     Err(Exit::error(exit::USAGE, text))
-}
-
-/// A child process that deletes the namespaces on drop, or when this process dies. Ctrl-C does not reach it.
-struct CleanupProcess(Child);
-
-impl CleanupProcess {
-    fn spawn<'a>(namespaces: impl Iterator<Item = &'a String>) -> anyhow::Result<Self> {
-        let mut command = Command::new("sh");
-        command.args(["-c", CLEANUP_SCRIPT, "sh"]).args(namespaces).process_group(0);
-        let child = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn();
-        Ok(Self(child.context("start the shell that removes the network namespaces on exit")?))
-    }
-}
-
-impl Drop for CleanupProcess {
-    fn drop(&mut self) {
-        drop(self.0.stdin.take());
-        let _ = self.0.wait();
-    }
 }
 
 #[cfg(test)]

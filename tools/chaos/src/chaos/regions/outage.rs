@@ -13,6 +13,7 @@ use super::wan::Wan;
 use super::workload::{WaitKind, Workload};
 use crate::chaos::injector::HEAL_TIMEOUT;
 use crate::chaos::world::World;
+use crate::harness::millis;
 
 /// How long clients in the other regions have to make progress again.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -26,9 +27,7 @@ const PARTITION: &str = "partition";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum OutageKind {
-    /// SIGKILL to the region's node.
     Killed,
-    /// Packets are dropped in both directions.
     CutOff,
     /// Inbound packets are dropped.
     Deaf,
@@ -46,6 +45,15 @@ impl OutageKind {
             Self::CutOff => "cut off",
             Self::Deaf => "cut off inbound",
             Self::Mute => "cut off outbound",
+        }
+    }
+
+    /// The `detail` of the history's note. Programs may read it.
+    fn detail(self) -> &'static str {
+        match self {
+            Self::Deaf => "deaf",
+            Self::Mute => "mute",
+            Self::Killed | Self::CutOff => self.label(),
         }
     }
 
@@ -81,7 +89,6 @@ pub(super) struct OutageInjector<'a> {
 }
 
 impl OutageInjector<'_> {
-    /// Runs the outage with this sequence number.
     pub(super) async fn run_outage(&mut self, number: usize) -> anyhow::Result<Outage> {
         let (region, how) = (number % REGIONS.len(), OutageKind::ALL[number % OutageKind::ALL.len()]);
         let name = REGIONS[region];
@@ -102,8 +109,7 @@ impl OutageInjector<'_> {
         sleep(OBSERVATION_PERIOD).await;
         self.restore(region, how).await?;
         sleep(OBSERVATION_PERIOD).await;
-        let longest_ms =
-            |kind| u64::try_from(self.workload.longest_wait(kind, region, started).as_millis()).unwrap_or(u64::MAX);
+        let longest_ms = |kind| millis(self.workload.longest_wait(kind, region, started));
         let (link_gap_ms, unlink_gap_ms) = (longest_ms(WaitKind::Link), longest_ms(WaitKind::Unlink));
         Ok(Outage { region: name, how, link_gap_ms, unlink_gap_ms })
     }
@@ -115,10 +121,7 @@ impl OutageInjector<'_> {
             while let Some(home) = home.map(|home| usize::from(home.0))
                 && self.failpoints.leader(shard, HEAL_TIMEOUT).await? != home
             {
-                ensure!(
-                    Instant::now() < deadline,
-                    "timed out waiting for shard {shard} to be led from its home region"
-                );
+                ensure!(Instant::now() < deadline, "timed out waiting for a home leader of shard {shard}");
                 sleep(POLL_INTERVAL).await;
             }
         }
@@ -127,14 +130,10 @@ impl OutageInjector<'_> {
 
     fn take_out(&mut self, region: usize, how: OutageKind) {
         let node = self.cluster.nodes[region].name.clone();
+        let detail = Some(how.detail().to_owned());
         let note = match how {
             OutageKind::Killed => Note::Kill { node, shard: None, point: "region".into(), log_index: None },
-            _ => Note::Fault {
-                fault: PARTITION.into(),
-                node: Some(node),
-                peer: None,
-                detail: Some(how.label().to_owned()),
-            },
+            _ => Note::Fault { fault: PARTITION.into(), node: Some(node), peer: None, detail },
         };
         self.world.recorder.note("chaos", note);
         // Clients avoid the region in every kind of outage.

@@ -1,7 +1,5 @@
 //! The result of `chaos regions`: each outage's delays, the validation results and the checkers' findings.
 
-use std::time::Duration;
-
 use kindred_check::Event;
 use kindred_cli::output::{fields, table};
 use serde::Serialize;
@@ -9,6 +7,7 @@ use serde::Serialize;
 use super::outage::Outage;
 use super::workload::Verdicts;
 use crate::chaos::report::Report;
+use crate::harness::millis;
 
 /// The limit for the 99th percentile of the link delay over all outages.
 const LINK_GAP_MS_MAX: u64 = 15_000;
@@ -70,12 +69,7 @@ impl Percentiles {
     }
 }
 
-fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
 impl Outcome {
-    /// Checks the history and combines the findings with the run's measurements.
     pub(super) fn new(record: RunRecord, events: &[Event]) -> Self {
         let report = kindred_check::check_history(events);
         let mut outcome = Self {
@@ -86,7 +80,7 @@ impl Outcome {
             losses: record.losses,
             validations: record.verdicts.total,
             validations_unanswered: record.verdicts.unanswered,
-            validation_gap_ms: ms(record.verdicts.gap),
+            validation_gap_ms: millis(record.verdicts.gap),
             packets_lost: record.packets.1,
             complaints: record.error.into_iter().collect(),
             report: record.report.with_checks(report),
@@ -107,7 +101,6 @@ impl Outcome {
         outcome
     }
 
-    /// Returns why the run failed, if it did.
     pub(super) fn failure(&self) -> Option<String> {
         (!self.ok).then(|| self.complaints.join("; "))
     }

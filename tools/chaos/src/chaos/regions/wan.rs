@@ -26,14 +26,11 @@ pub(super) struct Wan {
 /// One direction between two regions.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct WanPath {
-    /// The index of the sending region.
     pub(super) from: usize,
-    /// The index of the receiving region.
     pub(super) to: usize,
     pub(super) delay: Duration,
     /// The local address that receives the sender's packets.
     pub(super) inlet: SocketAddr,
-    /// The address that packets are forwarded to.
     pub(super) outlet: SocketAddr,
 }
 
@@ -84,12 +81,10 @@ impl Wan {
         }
     }
 
-    /// The number of packets forwarded on the least used path.
     pub(super) fn min_forwarded(&self) -> u64 {
         self.relays.iter().map(|relay| relay.forwarded.load(Ordering::Relaxed)).min().unwrap_or_default()
     }
 
-    /// The number of packets dropped on all paths.
     pub(super) fn dropped(&self) -> u64 {
         self.relays.iter().map(|relay| relay.dropped.load(Ordering::Relaxed)).sum()
     }

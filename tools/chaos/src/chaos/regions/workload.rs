@@ -26,11 +26,9 @@ const VALIDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the gateway has to fetch the keys of all regions.
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// An operation whose delay is measured.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum WaitKind {
     Link,
-    /// The primary unlinks a companion.
     Unlink,
 }
 
@@ -101,7 +99,6 @@ impl<'w> Workload<'w> {
         Ok(workload)
     }
 
-    /// Runs all clients until the run ends.
     pub(super) async fn run(&self) {
         let links = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.run_links(number, lane)));
         let unlinks = join_all(self.lanes.iter().enumerate().map(|(number, lane)| self.run_unlinks(number, lane)));
@@ -212,7 +209,6 @@ impl<'w> Workload<'w> {
         }
     }
 
-    /// Checks every primary's token locally at the gateway.
     async fn run_token_checks(&self) {
         let mut since = None;
         for primary in (0..self.lanes.len()).cycle() {
