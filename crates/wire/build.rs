@@ -31,7 +31,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     compiler.include_source_info(true).include_imports(true).open_files(FILES)?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("kindred_descriptor.bin"), compiler.encode_file_descriptor_set())?;
-    std::fs::write(out.join("held.rs"), decoded_sizes(&compiler.descriptor_pool())?)?;
+    std::fs::write(out.join("decoded_sizes.rs"), decoded_sizes(&compiler.descriptor_pool())?)?;
     tonic_prost_build::configure()
         .build_client(true)
         .build_server(true)
@@ -74,7 +74,6 @@ fn part(field: &FieldDescriptor) -> Option<String> {
     Some(format!("Part {{ field: {}, bytes: {bytes}, parts: {parts} }}, ", field.number()))
 }
 
-/// The Rust path of the generated type.
 fn rust_path(message: &MessageDescriptor) -> String {
     format!("crate::pb::{}", message.full_name().trim_start_matches("kindred.").replace('.', "::"))
 }

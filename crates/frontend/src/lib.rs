@@ -20,7 +20,6 @@ mod account;
 mod admin;
 mod context;
 pub mod edge;
-mod home_cache;
 pub mod log_limiter;
 pub mod metrics;
 pub mod middleware;
@@ -47,7 +46,6 @@ use crate::edge::signing::{NoVault, TokenSigner};
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Limits of the public services.
 #[derive(Debug, Clone, Copy)]
 pub struct ServiceLimits {
     /// Maximum request size. Must be at least [`REQUEST_BYTES_MAX`], or a maximum-size envelope will not fit.

@@ -17,7 +17,6 @@ impl LogLimiter {
         Self { env, next_ms: AtomicU64::new(0) }
     }
 
-    /// Returns true if a line may be logged now.
     pub fn allow(&self) -> bool {
         let now_ms = self.env.clock.monotonic_ms();
         let next_ms = self.next_ms.load(Ordering::Relaxed);

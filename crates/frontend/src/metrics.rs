@@ -2,13 +2,9 @@
 
 use metrics::{Unit, describe_counter, describe_histogram};
 
-/// Latency of `ApproveTicket`, from arrival to receipt.
 pub const LINK_SECONDS: &str = "kindred_frontend_link_seconds";
-/// Time from the arrival of a call to the start of its response.
 pub const CALL_SECONDS: &str = "kindred_frontend_call_seconds";
-/// Non-OK responses, by reason.
 pub const REFUSALS: &str = "kindred_frontend_refusals_total";
-/// Unlinks turned into suspensions because the account's home region was unreachable.
 pub const UNLINKS_HELD: &str = "kindred_frontend_unlinks_held_total";
 
 /// Every metric of this crate: name, type, labels, help.
@@ -38,7 +34,6 @@ pub fn describe() {
     }
 }
 
-/// Converts milliseconds to seconds for a histogram.
 pub(crate) fn seconds(ms: u64) -> f64 {
     f64::from(u32::try_from(ms).unwrap_or(u32::MAX)) / 1_000.0
 }

@@ -3,14 +3,14 @@
 use http::Extensions;
 use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId};
-use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
+use kindred_core::state_machine::command::{Command, Principal, Submission};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
-use crate::context::{POLICY_VERSION, SignedRequest, trusted_submission};
+use crate::context::{SignedRequest, trusted_submission};
 
 /// The requester of a mutation. The shard leader verifies a device's proof. An operator's certificate was verified in
 /// the TLS handshake.
@@ -41,8 +41,7 @@ impl RequestPrincipal {
         request_id: &[u8],
     ) -> Result<Self, Failure> {
         if proof.is_some() {
-            let (proof, key) = convert::decode_proof(proof)?;
-            let signed = SignedRequest { proof, key };
+            let signed = SignedRequest::decode(proof)?;
             let account = signed.account()?;
             signed.session()?;
             return Ok(Self::Device { signed, account });
@@ -84,7 +83,7 @@ impl RequestPrincipal {
             Self::Operator { name, .. } => Principal::Operator(name.clone()),
             Self::TokenHolder { session, .. } => Principal::Token(*session),
         };
-        trusted_submission(Envelope { request: self.request(), policy_version: POLICY_VERSION, principal, command })
+        trusted_submission(self.request(), principal, command)
     }
 }
 

@@ -10,7 +10,9 @@ use kindred_core::limits::{REMINDERS_MAX, REVOCATION_TTL_MS, SESSIONS_PER_QUERY_
 use kindred_core::model::{EndReason, Rejection, Stub};
 use kindred_core::recovery::incarnation::of;
 use kindred_core::recovery::repair::{LostSession, Repair};
-use kindred_core::state_machine::command::{Answer, Command, CommitResult, Envelope, Outcome, Principal, Query};
+use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::state_machine::outcome::{CommitResult, Outcome};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::bundle::decode_end_reason;
 use kindred_wire::pb::edge::v1 as pb;
@@ -18,10 +20,10 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
 
-use crate::context::{POLICY_VERSION, ServiceContext, SignedRequest, invalid, trusted_submission, unexpected};
+use crate::context::{ServiceContext, SignedRequest, invalid, trusted_submission, unexpected};
 use crate::edge::revocations::subscribed_shards;
 
-/// Account pages scanned per call, each of up to `HOLDERS_SEEN_MAX` accounts.
+/// Account pages scanned per call, each of up to `ACCOUNTS_SCANNED_MAX` accounts.
 const PAGES_MAX: usize = 8;
 
 impl ServiceContext {
@@ -102,10 +104,8 @@ impl ServiceContext {
     }
 
     async fn submit_repair(&self, shard: ShardId, repair: Repair) -> Result<CommitResult, Failure> {
-        let (request, principal) = (RequestId(self.env().random()), Principal::Cluster);
-        let envelope =
-            Envelope { request, policy_version: POLICY_VERSION, principal, command: Command::Recall(repair) };
-        Ok(self.submit(shard, trusted_submission(envelope)).await?)
+        let request = RequestId(self.env().random());
+        Ok(self.submit(shard, trusted_submission(request, Principal::Cluster, Command::Repair(repair))).await?)
     }
 
     /// Restores a session, or its latest key, that a recovery may have lost. Requires a token for the session and a

@@ -3,8 +3,6 @@
 //! A direct network delivers whole requests, with no connections, handshakes or HTTP/2. Simulations use one for speed
 //! and to inject message-level faults. Clients and services are the same on both transports.
 
-use std::convert::Infallible;
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,21 +13,14 @@ use http::{Request, Response};
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::Service;
-use tower::util::BoxCloneSyncService;
 
+pub use crate::net::{BoxError, CallService, DirectServer};
 use crate::net::{Net, channel, channel_to_node};
 
 /// The request size that every node accepts: a maximum-size envelope plus the other fields.
 pub const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 const _: () = assert!(kindred_core::limits::ENVELOPE_BYTES_MAX < REQUEST_BYTES_MAX);
-
-/// A transport error. If it is a [`tonic::Status`], the caller receives that status.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
-/// The client side of a direct network, for one address.
-pub type CallService = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
-/// The server side of a direct network. Every request gets a response.
-pub type DirectServer = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 #[deprecated(note = "renamed to `DirectServer`")]
 pub type ServedCalls = DirectServer;

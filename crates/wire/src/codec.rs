@@ -34,7 +34,6 @@ pub trait DecodedSize {
 /// The memory layout of one field.
 #[derive(Debug)]
 pub struct Part {
-    /// The protobuf field number.
     pub field: u32,
     /// Bytes allocated for each occurrence; 0 if the field is stored inline in its message.
     pub bytes: usize,
@@ -42,7 +41,6 @@ pub struct Part {
     pub parts: &'static [Part],
 }
 
-/// A codec that encodes `T` and decodes `U`.
 #[derive(Debug)]
 pub struct Codec<T, U>(PhantomData<(T, U)>);
 
@@ -122,4 +120,4 @@ fn estimate_size(mut message: &[u8], parts: &[Part], total: &mut usize) -> Optio
     Some(())
 }
 
-include!(concat!(env!("OUT_DIR"), "/held.rs"));
+include!(concat!(env!("OUT_DIR"), "/decoded_sizes.rs"));

@@ -2,7 +2,6 @@
 
 use metrics::{Unit, describe_counter};
 
-/// Reloads that found changed TLS files, by outcome.
 pub const TLS_RELOADS: &str = "kindred_wire_tls_reloads_total";
 
 /// Every metric of this crate: name, type, labels, help.

@@ -1,17 +1,20 @@
 //! The network interface. All socket access goes through [`Net`], so that simulations can replace it.
 
+use std::convert::Infallible;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use http::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::timeout;
+use tonic::body::Body;
 use tonic::transport::Channel;
+use tower::util::BoxCloneSyncService;
 
 use crate::caller::Caller;
-use crate::calls::{CallService, DirectServer};
 use crate::shards::BoxFuture;
 
 /// Idle time before an HTTP/2 keepalive ping. Without pings, a watch on a machine that lost power would hang.
@@ -23,6 +26,15 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for establishing a connection, including the handshake. The next attempt resolves the name again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A transport error. If it is a [`tonic::Status`], the caller receives that status.
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+/// The client side of a direct network, for one address.
+pub type CallService = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
+
+/// The server side of a direct network. Every request gets a response.
+pub type DirectServer = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 /// A connected byte stream.
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin + 'static {}

@@ -2,20 +2,19 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kindred_core::model::Rejection;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Response, Status};
 
 use crate::reason::Reason;
-use crate::status::{Failure, metadata};
+use crate::status::{Failure, NONCE, metadata};
 
 /// Reply metadata key for the nonce to use in the next proof for the same account or ticket.
 pub const METADATA: &str = "kindred-nonce-bin";
-/// `ErrorInfo` metadata key. The value is base64url without padding.
-const DETAIL: &str = "nonce";
 
 /// Builds a NONCE_STALE failure that carries the nonce to sign instead.
 pub fn stale(fresh: &[u8]) -> Failure {
-    Failure::new(Reason::NonceStale).with(DETAIL, URL_SAFE_NO_PAD.encode(fresh))
+    Failure::from(&Rejection::NonceStale { nonce: fresh.to_vec() })
 }
 
 /// Builds a reply that carries the nonce `next`, unless it is empty.
@@ -37,12 +36,11 @@ pub fn from_status(status: &Status) -> Option<Vec<u8>> {
     if Reason::of(status) != Some(Reason::NonceStale) {
         return None;
     }
-    URL_SAFE_NO_PAD.decode(metadata(status).get(DETAIL)?).ok()
+    URL_SAFE_NO_PAD.decode(metadata(status).get(NONCE)?).ok()
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
     #[test]

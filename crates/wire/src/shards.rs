@@ -1,13 +1,14 @@
 //! The interface through which a frontend reaches shards, whether they are local, remote or simulated.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::id::{ClusterId, RegionIndex, ShardId};
-use kindred_core::state_machine::command::{Aggregate, Answer, CommitResult, Query, Submission};
+use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
+use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
+use kindred_core::state_machine::query::{Answer, Query};
 
 use crate::routing::subscribers::{AckQuery, AckReport, Subscribers};
 
@@ -19,20 +20,13 @@ pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 pub enum ShardError {
     /// The command was not proposed and had no effect.
     #[error("the shard is unavailable; retry in {retry_after_ms} ms")]
-    Unavailable {
-        /// Suggested delay before a retry.
-        retry_after_ms: u64,
-    },
+    Unavailable { retry_after_ms: u64 },
     /// The queue is full or the request waited too long. The command was not proposed.
     #[error("the shard is overloaded; retry in {retry_after_ms} ms")]
-    Overloaded {
-        /// Suggested delay before a retry.
-        retry_after_ms: u64,
-    },
+    Overloaded { retry_after_ms: u64 },
     /// The command may have been committed. A retry with the same request id returns the outcome.
     #[error("the outcome is unknown; retry with the same request id")]
     OutcomeUnknown,
-    /// Writes are refused because the disk is full.
     #[error("the shard's disk is full")]
     DiskFull,
 }
@@ -66,13 +60,11 @@ pub struct ReadResult {
 pub trait Shards: Send + Sync + 'static {
     /// The cluster id. `None` until this node has joined a cluster; until then no shard answers.
     fn cluster(&self) -> Option<ClusterId>;
-    /// The current shard map.
     fn map(&self) -> Arc<ShardMap>;
     /// This node's region.
     fn region(&self) -> RegionIndex;
     /// Has the leader verify and propose `submission`, and waits for the result. Forwards it at most once.
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>>;
-    /// Runs a read-only query.
     fn query(
         &self,
         shard: ShardId,
@@ -109,12 +101,7 @@ pub trait Shards: Send + Sync + 'static {
 /// Failpoints at which a test can pause the pairing saga.
 pub trait FailpointHook: Send + Sync + 'static {
     /// Completes at once unless a test has armed `point` for `account`.
-    fn reach(
-        &self,
-        point: &'static str,
-        account: &kindred_core::id::AccountId,
-        log_index: u64,
-    ) -> BoxFuture<'static, ()>;
+    fn reach(&self, point: &'static str, account: &AccountId, log_index: u64) -> BoxFuture<'static, ()>;
 
     /// Returns true if any failpoint is armed. Check it first if finding the account for `reach` is expensive.
     fn is_armed(&self) -> bool {
@@ -127,7 +114,7 @@ pub trait FailpointHook: Send + Sync + 'static {
 pub struct NoFailpoints;
 
 impl FailpointHook for NoFailpoints {
-    fn reach(&self, _: &'static str, _: &kindred_core::id::AccountId, _: u64) -> BoxFuture<'static, ()> {
+    fn reach(&self, _: &'static str, _: &AccountId, _: u64) -> BoxFuture<'static, ()> {
         Box::pin(std::future::ready(()))
     }
 }

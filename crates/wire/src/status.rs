@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bytes::Bytes;
 use kindred_core::id::SessionId;
 use kindred_core::model::Rejection;
@@ -12,7 +14,6 @@ use tonic::Status;
 use tonic_types::pb;
 
 use crate::convert::{self, Invalid};
-use crate::nonce;
 use crate::pb::error::v1::Refusal;
 use crate::pb::session::v1::Tombstone;
 use crate::reason::{Reason, Retry};
@@ -24,6 +25,9 @@ pub const DOMAIN: &str = "kindred";
 pub const RETRY_AFTER_MS: u64 = 250;
 /// Metadata key on a NEW_TICKET whose ticket has an unknown outcome. The value names the unreachable region.
 pub const LOST_REGION: &str = "lost_region";
+
+/// `ErrorInfo` metadata key. The value is base64url without padding.
+pub(crate) const NONCE: &str = "nonce";
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
 const RETRY_INFO: &str = "type.googleapis.com/google.rpc.RetryInfo";
@@ -106,7 +110,7 @@ impl Failure {
             }
             Rejection::SetVersionConflict { current } => Self::new(Reason::SetVersionConflict).with("current", current),
             Rejection::InvalidRequest(field) => Self::from(Invalid(field)),
-            Rejection::NonceStale { nonce } => nonce::stale(nonce),
+            Rejection::NonceStale { nonce } => Self::new(Reason::NonceStale).with(NONCE, URL_SAFE_NO_PAD.encode(nonce)),
             Rejection::AccountLocked => Self::new(Reason::AccountLocked),
             Rejection::SessionPinned { session } => Self::new(Reason::SessionPinned).with("session", session),
             Rejection::TicketLocked => Self::new(Reason::TicketLocked),
@@ -252,7 +256,6 @@ pub fn tombstone(status: &Status) -> Option<Tombstone> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
 
     #[test]

@@ -60,16 +60,7 @@ fn approval(kind: ApprovalKind) -> Approval {
 }
 
 fn proof(method: &str, arguments: &Digest) -> DeviceProof {
-    let mut proof = DeviceProof {
-        account: Some(account()),
-        session: Some(SESSION),
-        request: REQUEST,
-        auth_epoch: 1,
-        nonce: Vec::new(),
-        signature: Signature([0; 64]),
-    };
-    proof.signature = Signature(phone().sign(&proof_bytes(&CLUSTER, method, &proof, arguments)).to_bytes());
-    proof
+    proof_by(&phone(), Some(SESSION), 1, &[], method, arguments)
 }
 
 fn vectors() -> String {
@@ -109,7 +100,6 @@ fn vectors() -> String {
     text + &nonce_and_manage_vectors()
 }
 
-/// Vectors for nonces and account management.
 fn nonce_and_manage_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();

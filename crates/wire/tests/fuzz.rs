@@ -278,7 +278,6 @@ fn certificates_and_pem_files() {
     assert!(Tls::new(net, dir.files()).is_ok());
 }
 
-/// Decodes a PEM certificate to DER.
 fn pem_body(pem: &str) -> Vec<u8> {
     use rustls::pki_types::pem::PemObject as _;
     rustls::pki_types::CertificateDer::from_pem_slice(pem.as_bytes()).unwrap().to_vec()

@@ -16,9 +16,9 @@ const NODE_B: &str = "spiffe://kindred/t/node/b";
 const GATEWAY: &str = "spiffe://kindred/t/gateway/edge";
 const OPERATOR: &str = "spiffe://kindred/t/operator/ops";
 
-fn tls(cert: &CertAndKey, trust: &str) -> Result<(Arc<Tls>, TlsDir), Error> {
+fn tls(cert: &CertAndKey, trust: &str) -> Result<(Tls, TlsDir), Error> {
     let dir = TlsDir::new(cert, trust);
-    Ok((Arc::new(Tls::new(Arc::new(Tcp), dir.files())?), dir))
+    Ok((Tls::new(Arc::new(Tcp), dir.files())?, dir))
 }
 
 /// The peer identity as seen by the server and by the client.
@@ -30,7 +30,7 @@ async fn accept(listener: &mut dyn Listener) -> Result<Stream, String> {
 }
 
 /// Connects and echoes a few bytes.
-async fn connect(server: &dyn Net, client: &dyn Net, name: Option<&str>) -> PeerIdentities {
+async fn connect(server: &Tls, client: &Tls, name: Option<&str>) -> PeerIdentities {
     let mut listener = server.listen("127.0.0.1:0".into()).await.unwrap();
     let address = listener.local_addr().unwrap();
     let dial = async {
@@ -69,7 +69,7 @@ async fn both_ends_learn_peer_identity() {
         [(NODE_B, Role::Node, "b"), (GATEWAY, Role::Gateway, "edge"), (OPERATOR, Role::Operator, "ops")]
     {
         let (client, _dir) = tls(&ca.issue(&[uri]), &ca.pem).unwrap();
-        let identities = connect(server.as_ref(), client.as_ref(), None).await;
+        let identities = connect(&server, &client, None).await;
         assert_eq!(identities, (Ok(caller(role, name)), Ok(caller(Role::Node, "a"))));
     }
 }
@@ -88,7 +88,7 @@ async fn foreign_certificates_are_rejected() {
         ("another trust domain", ca.issue(&["spiffe://kindred/u/gateway/edge"]), &ca.pem),
     ] {
         let (client, _dir) = tls(&cert, trust).unwrap();
-        let (served, dialled) = connect(server.as_ref(), client.as_ref(), None).await;
+        let (served, dialled) = connect(&server, &client, None).await;
         assert!(served.is_err() && dialled.is_err(), "{who}: {served:?} {dialled:?}");
     }
     // These fail when the files are loaded.
@@ -111,10 +111,10 @@ async fn dial_accepts_only_expected_node() {
     let (client, _dir) = tls(&ca.issue(&[NODE_B]), &ca.pem).unwrap();
     let (node, _dir) = tls(&ca.issue(&[NODE_A]), &ca.pem).unwrap();
     let (imposter, _dir) = tls(&ca.issue(&[GATEWAY]), &ca.pem).unwrap();
-    assert!(connect(node.as_ref(), client.as_ref(), Some("a")).await.1.is_ok());
-    let message = connect(node.as_ref(), client.as_ref(), Some("c")).await.1.unwrap_err();
+    assert!(connect(&node, &client, Some("a")).await.1.is_ok());
+    let message = connect(&node, &client, Some("c")).await.1.unwrap_err();
     assert!(message.contains("is for spiffe://kindred/t/node/a"), "{message}");
-    let (served, dialled) = connect(imposter.as_ref(), client.as_ref(), None).await;
+    let (served, dialled) = connect(&imposter, &client, None).await;
     assert!(served.is_err() && dialled.is_err(), "{served:?} {dialled:?}");
 }
 
@@ -210,11 +210,11 @@ async fn bad_reload_keeps_previous_files() {
     ] {
         files.write(cert, trust);
         assert!(server.reload().is_err(), "{what}");
-        assert!(connect(server.as_ref(), client.as_ref(), Some("a")).await.0.is_ok(), "{what}");
+        assert!(connect(&server, &client, Some("a")).await.0.is_ok(), "{what}");
     }
     files.write(&another, &ca.pem);
     assert_eq!(server.reload().unwrap(), ReloadOutcome::Taken);
-    assert!(connect(server.as_ref(), client.as_ref(), Some("a")).await.0.is_ok());
+    assert!(connect(&server, &client, Some("a")).await.0.is_ok());
 }
 
 #[tokio::test]

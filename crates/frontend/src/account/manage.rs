@@ -3,7 +3,8 @@
 use http::Extensions;
 use kindred_core::limits::{COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN};
 use kindred_core::model::Role;
-use kindred_core::state_machine::command::{Command, CommitResult, Outcome};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as account;
 use kindred_wire::pb::session::v1 as session;
@@ -136,8 +137,7 @@ impl ServiceContext {
         &self,
         request: session::RotateDeviceKeyRequest,
     ) -> NonceResult<session::RotateDeviceKeyReply> {
-        let (proof, key) = convert::decode_proof(request.proof)?;
-        let signed = SignedRequest { proof, key };
+        let signed = SignedRequest::decode(request.proof)?;
         let (account, session) = (signed.account()?, signed.session()?);
         let device_key = convert::device_key(&request.device_key, "device_key")?;
         let possession = possession_proof(request.possession, &device_key)?;

@@ -1,12 +1,13 @@
 //! The `kindred.account.v1.Account` service.
 
-pub(crate) mod manage;
+mod manage;
 
 use kindred_core::crypto::canonical::{Canonical, DeviceProof};
 use kindred_core::crypto::request_hash::{METHOD_REGISTER, register};
 use kindred_core::id::{AccountId, ClaimId, DeviceKey, RegionIndex, RequestId};
 use kindred_core::model::{DirectoryState, Role};
-use kindred_core::state_machine::command::{Command, Envelope, Outcome, Principal};
+use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::convert::audit;
 use kindred_wire::pb::account::v1 as pb;
@@ -181,8 +182,7 @@ impl ServiceContext {
     ) -> Result<RegionIndex, Failure> {
         let shard = self.shards().map().directory(account).ok_or_else(unexpected)?;
         let command = Command::Claim { account: account.clone(), claim, home };
-        let envelope = Envelope { request, policy_version: 0, principal: Principal::Cluster, command };
-        match self.submit(shard, trusted_submission(envelope)).await?.reply {
+        match self.submit(shard, trusted_submission(request, Principal::Cluster, command)).await?.reply {
             Ok(Outcome::Claimed(entry)) if entry.claim == claim => Ok(entry.home),
             Ok(Outcome::Claimed(_)) => Err(Failure::new(Reason::AccountExists)),
             Ok(_) => Err(unexpected()),

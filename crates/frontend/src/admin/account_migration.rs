@@ -2,15 +2,15 @@
 //! runs the migration.
 
 use kindred_core::model::Account;
-use kindred_core::state_machine::command::{Command, Outcome};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::pb::account::v1 as account;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::shards::ReadResult;
 use kindred_wire::status::Failure;
 
-use crate::admin::operator_submission;
-use crate::context::{ServiceContext, invalid, unexpected};
+use crate::context::{ServiceContext, invalid, operator_submission, unexpected};
 
 impl ServiceContext {
     pub(crate) async fn start_account_migration(
@@ -28,7 +28,6 @@ impl ServiceContext {
         }
     }
 
-    /// Reports the migration in progress and the last completed one.
     pub(crate) fn migration_status(&self, found: &Account, read: &ReadResult) -> account::Moves {
         let in_progress = found.migration.outbound.as_ref().map(|outbound| account::MoveUnderWay {
             to_region: self.region_name(outbound.to),

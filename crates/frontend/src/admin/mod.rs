@@ -1,15 +1,17 @@
 //! The `kindred.admin.v1.Admin` service, including account export and import. Only operators are authorized to call it.
 
-pub(crate) mod account_migration;
-pub(crate) mod topology;
+mod account_migration;
+mod topology;
 
 use std::pin::Pin;
 
 use futures::{Stream, StreamExt as _};
 use kindred_core::account::bundle::ExportPage;
 use kindred_core::cluster::shard_map::FIRST_EPOCH;
-use kindred_core::id::{AccountId, RegionIndex, RequestId, ShardId};
-use kindred_core::state_machine::command::{Answer, Command, Envelope, Outcome, Principal, Query};
+use kindred_core::id::{AccountId, RegionIndex, ShardId};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::caller::Caller;
 use kindred_wire::convert::bundle::{bundle, decode_bundle, decode_cursor};
 use kindred_wire::convert::{self, raw};
@@ -19,10 +21,9 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use crate::context::{ServiceContext, invalid, trusted_submission, unexpected};
+use crate::context::{ServiceContext, invalid, operator_submission, unexpected};
 use crate::principal::require_operator;
 
-/// Maximum number of accounts in one import request.
 const IMPORT_ITEMS_MAX: usize = 256;
 /// Accounts of one request that are imported concurrently, so that their commands are batched into few log entries.
 const IMPORT_CONCURRENCY: usize = 128;
@@ -167,7 +168,6 @@ struct Export {
     /// The shard map epoch when the export began.
     epoch: u64,
     shards: Vec<(ShardId, RegionIndex)>,
-    /// Index of the current shard in `shards`.
     index: usize,
     /// The last account exported from that shard.
     after: Option<AccountId>,
@@ -249,17 +249,4 @@ impl ServiceContext {
             Err(rejection) => Err(Failure::from(&rejection)),
         }
     }
-}
-
-pub(crate) fn operator_submission(
-    request: RequestId,
-    name: &str,
-    command: Command,
-) -> kindred_core::state_machine::command::Submission {
-    trusted_submission(Envelope {
-        request,
-        policy_version: 0,
-        principal: Principal::Operator(name.to_owned()),
-        command,
-    })
 }

@@ -7,19 +7,19 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use kindred_core::cluster::membership::{LEADER_LAG_MAX, ShardStatus};
 use kindred_core::cluster::registry::{DesiredState, NodeState, Policy, Registry, RegistryStep, Survival};
-use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::shard_map::{ShardMap, SlotMigration};
 use kindred_core::id::{RegionIndex, RequestId, ShardId};
 use kindred_core::limits::{NODE_NAME_BYTES_MAX, VOTERS_MAX};
-use kindred_core::migration::slots::{SlotMigration, SlotMigrationStep};
+use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::command::{Answer, Command, Envelope, Principal, Query};
+use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
-use crate::admin::operator_submission;
-use crate::context::{POLICY_VERSION, ServiceContext, invalid, trusted_submission, unexpected};
+use crate::context::{ServiceContext, invalid, operator_submission, trusted_submission, unexpected};
 
 /// Shard leaders that are queried concurrently.
 const STATUS_CONCURRENCY: usize = 64;
@@ -58,11 +58,8 @@ impl ServiceContext {
             pb::NodeState::Leaving => DesiredState::Decommission,
             pb::NodeState::Unspecified | pb::NodeState::Gone => return Err(invalid("state")),
         };
-        self.submit_registry_step(
-            operator,
-            RegistryStep::SetState { name: valid_node_name(request.node, "node")?, desired },
-        )
-        .await
+        let step = RegistryStep::SetState { name: valid_node_name(request.node, "node")?, desired };
+        self.submit_directory(operator, Command::Registry(step)).await
     }
 
     pub(crate) async fn place_shard(&self, operator: &str, request: pb::MoveShardRequest) -> Result<(), Failure> {
@@ -72,7 +69,7 @@ impl ServiceContext {
         }
         let voters =
             request.voters.into_iter().map(|name| valid_node_name(name, "voters")).collect::<Result<_, _>>()?;
-        self.submit_registry_step(operator, RegistryStep::Place { shard, voters }).await
+        self.submit_directory(operator, Command::Registry(RegistryStep::Place { shard, voters })).await
     }
 
     pub(crate) async fn set_policy(&self, operator: &str, request: pb::SetRegionPolicyRequest) -> Result<(), Failure> {
@@ -83,7 +80,8 @@ impl ServiceContext {
             pb::Survival::Unspecified => return Err(invalid("survives")),
         };
         let voters = u8::try_from(request.voters).map_err(|_| invalid("voters"))?;
-        self.submit_registry_step(operator, RegistryStep::Policy { region, policy: Policy { survives, voters } }).await
+        let step = RegistryStep::Policy { region, policy: Policy { survives, voters } };
+        self.submit_directory(operator, Command::Registry(step)).await
     }
 
     /// Transfers leadership, but only to an eligible node: any other leader would give it away again.
@@ -120,13 +118,8 @@ impl ServiceContext {
         let next = next.map_err(|error| invalid("shard").with("why", error.to_string()))?;
         tracing::info!(operator, shard = from.0, into = into.0, "starting slot migration");
         let command = Command::Transfer(SlotMigrationStep::Decide(Box::new(next)));
-        let envelope = Envelope {
-            request: RequestId([0; 16]),
-            policy_version: POLICY_VERSION,
-            principal: Principal::Cluster,
-            command,
-        };
-        match self.submit(self.directory_shard()?, trusted_submission(envelope)).await?.reply {
+        let submission = trusted_submission(RequestId([0; 16]), Principal::Cluster, command);
+        match self.submit(self.directory_shard()?, submission).await?.reply {
             Ok(_) => Ok(()),
             Err(Rejection::WrongShard) => Err(changed()),
             Err(rejection) => {
@@ -157,9 +150,9 @@ impl ServiceContext {
         all.into_iter().map(|(id, _)| id).find(|id| id.0 == shard).ok_or_else(|| invalid("shard"))
     }
 
-    /// Each step states the desired result, so it is idempotent without a request id.
-    async fn submit_registry_step(&self, operator: &str, step: RegistryStep) -> Result<(), Failure> {
-        let submission = operator_submission(RequestId([0; 16]), operator, Command::Registry(step));
+    /// Submits to the directory shard. The command must state the desired result, so that it needs no request id.
+    pub(crate) async fn submit_directory(&self, operator: &str, command: Command) -> Result<(), Failure> {
+        let submission = operator_submission(RequestId([0; 16]), operator, command);
         let committed = self.submit(self.directory_shard()?, submission).await?;
         committed.reply.map(drop).map_err(|rejection| Failure::from(&rejection))
     }
@@ -245,7 +238,6 @@ impl ServiceContext {
     }
 }
 
-/// Explains in one line why `node` cannot become or stay the shard's leader.
 fn ineligibility_reason(status: &ShardStatus, node: &str) -> String {
     match status.members.iter().find(|member| member.node == node && member.is_voter) {
         None => "the node is not a voter in this shard".to_owned(),
@@ -260,7 +252,6 @@ fn ineligibility_reason(status: &ShardStatus, node: &str) -> String {
 /// A shard, its region, and the status from its leader.
 type ShardReport = (ShardId, Option<RegionIndex>, Option<ShardStatus>);
 
-/// Checks the length of a node name.
 fn valid_node_name(name: String, field: &'static str) -> Result<String, Failure> {
     if (1..=NODE_NAME_BYTES_MAX).contains(&name.len()) { Ok(name) } else { Err(invalid(field)) }
 }

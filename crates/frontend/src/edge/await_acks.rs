@@ -20,14 +20,10 @@ use crate::edge::revocations::{decode_position, subscribed_shards};
 const WAIT_MS_MAX: u64 = 10_000;
 /// Extra time that nodes get for their first answer, however short the caller's wait.
 const FIRST_REPLY_GRACE: Duration = Duration::from_millis(500);
-/// Delay before querying a node again after it failed to answer.
 const RETRY_DELAY_MS: u64 = 200;
 /// Long-poll time of one query. The next query also detects gateways that have disconnected.
 const LONG_POLL_MS: u64 = 1_000;
-/// Maximum concurrent `Await` calls per node. Each holds a query open at every other node.
-pub(crate) const CONCURRENT_AWAITS_MAX: usize = 256;
 
-/// The latest report from one node.
 #[derive(Default)]
 struct NodeAcks {
     /// `None` for the local node.

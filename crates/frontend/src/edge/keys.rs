@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use kindred_core::crypto::region_keys::{KeyStage, KeyStep, Purpose, RegionKey};
-use kindred_core::id::RequestId;
 use kindred_core::limits::REGION_KEY_PASSIVE_MS;
 use kindred_core::state_machine::command::Command;
 use kindred_wire::convert;
@@ -14,11 +13,10 @@ use kindred_wire::token::signing::key_name;
 use kindred_wire::token::status_list;
 use tonic::{Request, Response, Status};
 
-use crate::admin::operator_submission;
 use crate::context::{ServiceContext, invalid};
+pub use crate::edge::document::Document;
 use crate::edge::signing::{KeyRing, TokenSigner};
 
-/// Maximum length of a key name.
 const NAME_BYTES_MAX: usize = 128;
 
 pub const JWKS_PATH: &str = "/.well-known/jwks.json";
@@ -94,7 +92,11 @@ impl ServiceContext {
                 // The region's leader publishes the next key within a second or two, unless the key limit is reached.
                 return Err(Failure::new(Reason::ShardUnavailable));
             }
-            self.submit_key_step(operator, KeyStep::Rotate { from: active.id, at_once: request.at_once }).await?;
+            self.submit_directory(
+                operator,
+                Command::RegionKeys(KeyStep::Rotate { from: active.id, at_once: request.at_once }),
+            )
+            .await?;
         }
         self.region_keys().await
     }
@@ -102,18 +104,9 @@ impl ServiceContext {
     pub(crate) async fn retire_key(&self, operator: &str, name: &str) -> Result<Vec<admin::RegionKey>, Failure> {
         let ring = self.signing().latest_ring().await?;
         if let Some(key) = self.find_key(&ring, name)? {
-            self.submit_key_step(operator, KeyStep::Retire(key.id)).await?;
+            self.submit_directory(operator, Command::RegionKeys(KeyStep::Retire(key.id))).await?;
         }
         self.region_keys().await
-    }
-
-    /// Each step names its key, so it is idempotent without a request id.
-    async fn submit_key_step(&self, operator: &str, step: KeyStep) -> Result<(), Failure> {
-        let map = self.shards().map();
-        let shard = *map.directory.first().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
-        let submission = operator_submission(RequestId([0; 16]), operator, Command::RegionKeys(step));
-        let committed = self.submit(shard, submission).await?;
-        committed.reply.map(drop).map_err(|rejection| Failure::from(&rejection))
     }
 
     fn find_key<'a>(&self, ring: &'a KeyRing, name: &str) -> Result<Option<&'a RegionKey>, Failure> {
@@ -137,24 +130,6 @@ fn key_state(key: &RegionKey, now_ms: u64) -> (pb::KeyState, u64) {
 /// Keys are published at least an hour before use, so five minutes of caching is safe. It also bounds how long a
 /// retired key is still accepted. A gateway that cannot reach a node keeps its cached copy.
 const KEYS_CACHE_CONTROL: &str = "public, max-age=300, stale-if-error=86400";
-
-/// A public HTTP document for token verifiers.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Document {
-    pub body: String,
-    pub media_type: &'static str,
-    /// The `Cache-Control` value (RFC 9111).
-    pub cache_control: &'static str,
-    /// The entity tag, a hash of the body.
-    pub etag: String,
-}
-
-impl Document {
-    pub(crate) fn new(body: String, media_type: &'static str, cache_control: &'static str) -> Self {
-        let digest = kindred_core::crypto::canonical::sha256(&[body.as_bytes()]);
-        Self { etag: kindred_core::id::hex(&digest.0[..16]), body, media_type, cache_control }
-    }
-}
 
 impl TokenSigner {
     /// Returns the document at `path`, or `None` if there is none. The error is a one-line message and means

@@ -21,7 +21,8 @@ use kindred_core::limits::{
 };
 use kindred_core::model::RevocationBatch;
 use kindred_core::recovery::incarnation::of;
-use kindred_core::state_machine::command::{Aggregate, Answer, Query};
+use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::caller::Caller;
 use kindred_wire::convert;
 use kindred_wire::pb::edge::v1 as pb;
@@ -34,11 +35,10 @@ use kindred_wire::shards::{Consistency, ReadResult, ShardError};
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status, Streaming};
 
-use crate::context::{ServiceContext, invalid};
+use crate::context::{ServiceContext, invalid, position_to_proto};
 
 /// Heartbeat interval per shard.
 const HEARTBEAT_MS: u64 = 1_000;
-/// Retry delay suggested when the node is at its subscriber limit.
 const FULL_RETRY_MS: u64 = 1_000;
 /// Maximum transit time of a Raft append, which a replica's age does not include.
 const APPEND_TRANSIT_MS: u64 = 2_000;
@@ -81,7 +81,6 @@ impl pb::revocations_server::Revocations for ServiceContext {
     }
 }
 
-/// The state of one feed stream.
 struct FeedState {
     ctx: ServiceContext,
     messages: Fuse<Streaming<pb::WatchRequest>>,
@@ -93,7 +92,6 @@ struct FeedState {
     polls: FuturesUnordered<BoxFuture<'static, PollResult>>,
     /// Unsent messages from the last poll; at most two.
     outbox: VecDeque<pb::WatchReply>,
-    /// Messages sent so far.
     number: u64,
     /// Monotonic time at the start of the last poll.
     polled_ms: u64,
@@ -115,7 +113,6 @@ struct ShardCursor {
     heartbeat_due_ms: u64,
 }
 
-/// The result of polling one shard.
 struct PollResult {
     cursor: ShardCursor,
     /// Completes when the shard should be polled again.
@@ -125,7 +122,6 @@ struct PollResult {
     polled_ms: u64,
 }
 
-/// The revocations from one read.
 struct RevocationPage {
     last: u64,
     entries: Vec<(u64, RevocationBatch)>,
@@ -147,10 +143,10 @@ impl FeedState {
         }
         let mut after = BTreeMap::new();
         for requested in positions() {
-            let (shard, log_position) = decode_position(requested)
+            let (shard, position) = decode_position(requested)
                 .filter(|(shard, _)| shards.contains(shard))
                 .ok_or_else(|| invalid("after"))?;
-            after.insert(shard, log_position);
+            after.insert(shard, position);
         }
         let gateway: GatewayId = match follow.gateway.is_empty() {
             true => ctx.env().random(),
@@ -163,8 +159,8 @@ impl FeedState {
         let start_polling = |shard: ShardId| {
             let log_index = after
                 .get(&shard)
-                .filter(|log_position| log_position.incarnation == of(log_position.log_index))
-                .map(|log_position| log_position.log_index);
+                .filter(|position| position.incarnation == of(position.log_index))
+                .map(|position| position.log_index);
             let (log_index, is_snapshot) = (log_index.unwrap_or_default(), log_index.is_none());
             let (since_ms, heartbeat_due_ms) = (started_ms, started_ms);
             let cursor = ShardCursor {
@@ -234,19 +230,19 @@ impl FeedState {
     fn handle_ack(&self, message: &pb::WatchRequest) -> Result<(), Failure> {
         let Some(Message::Applied(applied)) = &message.message else { return Err(invalid("applied")) };
         let accept = |requested: &ShardPosition| {
-            decode_position(requested).is_some_and(|(shard, log_position)| {
-                self.subscription.acknowledge(shard, log_position) || self.all_shards.is_some()
+            decode_position(requested).is_some_and(|(shard, position)| {
+                self.subscription.acknowledge(shard, position) || self.all_shards.is_some()
             })
         };
         if applied.positions.iter().all(accept) { Ok(()) } else { Err(invalid("positions")) }
     }
 
     /// Queues the messages for a poll result and schedules the next poll.
-    fn handle_poll(&mut self, PollResult { mut cursor, changed, read: page, polled_ms }: PollResult) {
+    fn handle_poll(&mut self, PollResult { mut cursor, changed, read, polled_ms }: PollResult) {
         let (mut changed, now_ms) = (Some(changed), self.ctx.env().clock.monotonic_ms());
         self.polled_ms = polled_ms;
         let is_confirmed = std::mem::take(&mut cursor.needs_confirmation);
-        let page = page.ok().and_then(RevocationPage::from_read);
+        let page = read.ok().and_then(RevocationPage::from_read);
         #[cfg(kindred_mutants)]
         let page = page.map(|page| page.mutant_skip_entries(&cursor));
         if let Some(page) = page {
@@ -350,12 +346,12 @@ impl RevocationPage {
 
     fn suspensions(&self) -> Vec<pb::SuspensionNotice> {
         let notices = self.entries.iter().flat_map(|(_, revoked)| &revoked.notices);
-        let outbox = notices.map(|notice| pb::SuspensionNotice {
+        let encoded = notices.map(|notice| pb::SuspensionNotice {
             session: convert::raw(notice.session.as_bytes()),
             since_ms: self.shard_time_ms.saturating_sub(notice.since_ms),
             keep_ms: notice.until_ms.saturating_sub(self.shard_time_ms),
         });
-        outbox.collect()
+        encoded.collect()
     }
 
     #[cfg(kindred_mutants)]
@@ -389,15 +385,15 @@ async fn poll_shard(ctx: ServiceContext, cursor: ShardCursor, changed: Option<Bo
     let changed = ctx.shards().changed(cursor.shard, Aggregate::Revoked, HEARTBEAT_MS);
     let polled_ms = ctx.env().clock.monotonic_ms();
     let consistency = if cursor.needs_confirmation { Consistency::Linearizable } else { Consistency::Local };
-    let page = ctx.query(cursor.shard, Query::Revoked(cursor.log_index), consistency).await;
-    if let Ok(ReadResult { answer: Answer::Revoked { entries, .. }, .. }) = &page
+    let read = ctx.query(cursor.shard, Query::Revoked(cursor.log_index), consistency).await;
+    if let Ok(ReadResult { answer: Answer::Revoked { entries, .. }, .. }) = &read
         && entries.is_empty()
     {
         // There are no revocations to delay, so refresh the keys. A node that verifies no tokens would otherwise never
         // see new ones.
         let _ = tokio::time::timeout(KEY_REFRESH_TIMEOUT, ctx.signing().ring()).await;
     }
-    PollResult { cursor, changed, read: page, polled_ms }
+    PollResult { cursor, changed, read, polled_ms }
 }
 
 /// Validates the requested shards. An empty list means all shards that hold sessions.
@@ -414,8 +410,4 @@ pub(crate) fn subscribed_shards(ctx: &ServiceContext, requested: &[u32]) -> Resu
 pub(crate) fn decode_position(requested: &ShardPosition) -> Option<(ShardId, LogPosition)> {
     let Position { incarnation, log_index, .. } = requested.position?;
     Some((ShardId(requested.shard), LogPosition { incarnation, log_index }))
-}
-
-pub(crate) fn position_to_proto(log_index: u64) -> Position {
-    Position { incarnation: of(log_index), log_index, ..Position::default() }
 }

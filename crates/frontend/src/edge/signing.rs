@@ -13,7 +13,7 @@ use kindred_core::crypto::region_keys::{KeyStage, Purpose, RegionKeys};
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, RegionKeyId, ShardId};
 use kindred_core::limits::SIGNER_AGE_MS_MAX;
-use kindred_core::state_machine::command::{Answer, Query};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult, Shards};
 use kindred_wire::status::Failure;
@@ -21,7 +21,7 @@ use kindred_wire::token;
 use kindred_wire::token::signing::{KeySet, Secret, Signer, Vault};
 use parking_lot::Mutex;
 
-use crate::edge::status_lists::StatusListCache;
+use crate::edge::document::StatusListCache;
 
 /// How often the cache is refreshed from the nearest replica.
 const REFRESH_INTERVAL_MS: u64 = 1_000;
@@ -31,7 +31,6 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 pub(crate) struct KeyRing {
     /// The public keys that verify tokens.
     pub(crate) set: KeySet,
-    /// All region keys, as stored.
     pub(crate) keys: RegionKeys,
     /// The active token keys that this node can decrypt.
     signers: BTreeMap<RegionIndex, Signer>,
@@ -50,7 +49,6 @@ struct CachedKeys {
 
 type KeyRingResult = Result<Arc<KeyRing>, Failure>;
 
-/// Caches the region keys and signs tokens.
 pub struct TokenSigner {
     shards: Arc<dyn Shards>,
     env: Env,
@@ -97,15 +95,14 @@ impl TokenSigner {
         issuer: Option<String>,
         has_status_lists: bool,
     ) -> Arc<Self> {
-        let (cached, last_read) = (Mutex::default(), tokio::sync::Mutex::default());
         Arc::new(Self {
             shards,
             env,
             vault,
             issuer,
             has_status_lists,
-            cached,
-            linearizable_read: last_read,
+            cached: Mutex::default(),
+            linearizable_read: tokio::sync::Mutex::default(),
             refreshed_at_ms: AtomicU64::new(0),
             lists: StatusListCache::default(),
         })
@@ -121,7 +118,6 @@ impl TokenSigner {
         self.peek_cache().map_or(0, |cached| cached.ring.set.version)
     }
 
-    /// Reads the keys linearizably.
     pub(crate) async fn latest_ring(&self) -> Result<Arc<KeyRing>, Failure> {
         let called_ms = self.now_ms();
         let mut last_read = self.linearizable_read.lock().await;

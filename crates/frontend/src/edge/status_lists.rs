@@ -5,45 +5,23 @@
 //! **Invariant:** only a revocation of the session sets its bit, and the bit stays set while any of its tokens may be
 //! valid. After a restart the bitmap is rebuilt from revocations, which outlive tokens.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-
 use kindred_core::id::ShardId;
 use kindred_core::limits::REVOCATION_TTL_MS;
-use kindred_core::state_machine::command::{Answer, Query};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::kid;
-use kindred_wire::token::status_list::{LIST_SESSIONS, MEDIA_TYPE, StatusList};
+use kindred_wire::token::status_list::{LIST_SESSIONS, MEDIA_TYPE};
 
-use crate::edge::keys::Document;
+use crate::edge::document::{Document, ShardLists};
 use crate::edge::signing::TokenSigner;
 
-/// How long a signed list is reused.
 const SIGNED_CACHE_MS: u64 = 1_000;
 /// A replica staler than this serves no lists. Gateways keep using the copy they have.
 const AGE_MS_MAX: u64 = 5_000;
 /// No `stale-if-error`: if this node fails, another has a fresh list.
 const CACHE_CONTROL: &str = "public, max-age=10";
-
-/// The status lists of one shard.
-#[derive(Default)]
-pub(crate) struct ShardLists {
-    /// Revocations up to this log index are applied.
-    applied_index: u64,
-    /// The lists that have ended sessions or were requested recently.
-    lists: BTreeMap<u64, CachedList>,
-}
-
-#[derive(Default)]
-struct CachedList {
-    ended: StatusList,
-    /// Shard time of the latest revocation.
-    ended_ms: u64,
-    /// The cached document and the monotonic time when it was signed.
-    signed: Option<(u64, Document)>,
-}
 
 impl TokenSigner {
     /// Returns `None` if the shard or list does not exist, or the shard holds no sessions.
@@ -116,6 +94,3 @@ impl TokenSigner {
         }
     }
 }
-
-/// One lock per shard, so that shards do not block each other.
-pub(crate) type StatusListCache = parking_lot::Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<ShardLists>>>>;

@@ -3,7 +3,6 @@
 //!
 //! **Invariant:** access is denied by default. A method that is missing from the table returns UNIMPLEMENTED.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -24,10 +23,8 @@ const NODES: &[Role] = &[Role::Node];
 /// Methods that devices call through gateways. Operators may call them too.
 const DEVICES: &[Role] = &[Role::Gateway, Role::Operator];
 const OPERATORS: &[Role] = &[Role::Operator];
-/// Any authenticated caller.
 const ALL: &[Role] = &Role::ALL;
 
-/// A method and the roles that may call it.
 #[derive(Clone, Copy, Debug)]
 pub struct MethodRule(pub &'static str, pub &'static [Role]);
 

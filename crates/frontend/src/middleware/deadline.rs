@@ -1,7 +1,6 @@
 //! Limits each call to the smaller of its `grpc-timeout` and the configured maximum. For a streaming response the limit
 //! applies only until the stream starts.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
@@ -66,7 +65,6 @@ where
     }
 }
 
-/// Parses the `grpc-timeout` header. Returns `None` if it is missing or malformed.
 fn parse_grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;

@@ -1,7 +1,6 @@
 //! Ensures that every error status has details. Kindred's own statuses already do. This layer adds them to those that
 //! tonic generates (unknown method, undecodable or oversized message), which an interceptor would not see.
 
-use std::future::Future;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
@@ -60,7 +59,6 @@ where
     }
 }
 
-/// A response body that adds error details to its trailers.
 #[derive(Debug)]
 pub struct ErrorDetailsBody<B>(B);
 
@@ -104,7 +102,6 @@ fn add_details(headers: &mut HeaderMap) {
     ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
 }
 
-/// Maps a status without details to the code and reason to send.
 fn classify(code: Code) -> (Code, Reason) {
     match code {
         // Tools that probe for methods expect UNIMPLEMENTED.

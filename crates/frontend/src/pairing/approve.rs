@@ -8,7 +8,8 @@ use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::ENVELOPE_BYTES_MAX;
 use kindred_core::model::{Receipt, Ticket, TicketOutcome, TicketState};
 use kindred_core::state_machine::apply::link_command;
-use kindred_core::state_machine::command::{Command, Outcome};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -104,7 +105,6 @@ impl ServiceContext {
     }
 }
 
-/// Converts the account shard's decision into a result for `caller`.
 pub(crate) fn outcome_to_result(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Result<Receipt, Failure> {
     match outcome {
         TicketOutcome::Linked(receipt) => Ok(receipt.clone()),

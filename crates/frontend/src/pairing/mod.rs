@@ -1,17 +1,17 @@
 //! The `kindred.pairing.v1.Pairing` service. The approval saga and the ticket watch have their own modules.
 
-pub(crate) mod approve;
-pub(crate) mod approve_stream;
-pub(crate) mod region_outage;
-pub(crate) mod scan_input;
-pub(crate) mod watch_ticket;
+mod approve;
+mod approve_stream;
+mod region_outage;
+mod scan_input;
+mod watch_ticket;
 
 use kindred_core::crypto::request_hash::METHOD_SCAN;
 use kindred_core::id::{RequestId, Slot, TicketId};
 use kindred_core::model::{Method, Rejection, Role, Scan, TicketState};
-use kindred_core::state_machine::command::{
-    Answer, Command, Decision, Envelope, Outcome, Principal, Query, TicketAnswer,
-};
+use kindred_core::state_machine::command::{Command, Decision, Envelope, Principal};
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::cancel_ticket_reply::Outcome as CancelOutcome;
@@ -132,8 +132,7 @@ impl ServiceContext {
     }
 
     async fn scan(&self, request: pb::ScanTicketRequest) -> NonceResult<pb::ScanTicketReply> {
-        let (proof, key) = convert::decode_proof(request.proof)?;
-        let signed = SignedRequest { proof, key };
+        let signed = SignedRequest::decode(request.proof)?;
         let (account, approver) = (signed.account()?, signed.session()?);
         let input = ScanInput::parse(&request.reference, &request.code)?;
         if let ScanInput::Reference(id, _) = &input {
@@ -183,8 +182,7 @@ impl ServiceContext {
     }
 
     async fn deny(&self, request: pb::DenyTicketRequest) -> NonceResult<pb::DenyTicketReply> {
-        let (proof, key) = convert::decode_proof(request.proof)?;
-        let signed = SignedRequest { proof, key };
+        let signed = SignedRequest::decode(request.proof)?;
         signed.account()?;
         signed.session()?;
         let ticket = convert::ticket_id(&request.ticket, "ticket")?;

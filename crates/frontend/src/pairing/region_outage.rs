@@ -7,7 +7,7 @@
 use futures::FutureExt as _;
 use kindred_core::id::{ShardId, TicketId};
 use kindred_core::model::{TicketOutcome, TicketState};
-use kindred_core::state_machine::command::{Answer, Query, TicketAnswer};
+use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::{Failure, LOST_REGION};

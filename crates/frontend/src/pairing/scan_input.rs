@@ -7,7 +7,8 @@ use kindred_core::crypto::canonical::REF_LEN;
 use kindred_core::crypto::request_hash::{METHOD_SCAN, scan, scan_code};
 use kindred_core::id::{Digest, TicketId};
 use kindred_core::model::{Method, Scan};
-use kindred_core::state_machine::command::{Answer, Command, Query, Submission, TicketAnswer};
+use kindred_core::state_machine::command::{Command, Submission};
+use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -24,7 +25,6 @@ pub(crate) enum ScanInput {
 }
 
 impl ScanInput {
-    /// Requires exactly one of `reference` and `code`.
     pub(crate) fn parse(reference: &[u8], code: &str) -> Result<Self, Failure> {
         match (reference.is_empty(), code.is_empty()) {
             (true, false) => Ok(Self::Code(convert::decode_code(code)?)),
@@ -47,7 +47,6 @@ impl ScanInput {
 }
 
 impl ServiceContext {
-    /// Resolves `input` to a ticket and builds the submission that scans it.
     pub(crate) async fn scan_submission(
         &self,
         signed: &SignedRequest,

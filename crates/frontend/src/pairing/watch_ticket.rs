@@ -8,7 +8,8 @@ use futures::Stream;
 use kindred_core::crypto::request_hash::{METHOD_WATCH, watch as watch_arguments};
 use kindred_core::id::{TicketId, hex};
 use kindred_core::model::{Rejection, TicketState};
-use kindred_core::state_machine::command::{Aggregate, TicketAnswer};
+use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::state_machine::query::TicketAnswer;
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
@@ -52,7 +53,6 @@ struct TicketWatch {
     polls: u32,
 }
 
-/// Authenticates the watcher and starts the stream.
 pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) -> NonceResult<EventStream> {
     let ticket = convert::ticket_id(&request.ticket, "ticket")?;
     let (answer, applied_index) = ctx.read_ticket_unless_outage(&ticket).await?;

@@ -2,92 +2,25 @@
 //! ones.
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_core::id::{AccountId, RequestId, SessionId, ShardId};
-use kindred_core::limits::{SEEN_MAX, SILENCE_MS, SWEEP_MAX};
+use kindred_core::limits::{SEEN_MAX, SWEEP_MAX};
 use kindred_core::model::Session;
-use kindred_core::state_machine::command::{Command, Envelope, Outcome, Principal, SweepResult};
+use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::state_machine::outcome::{Outcome, SweepResult};
 use kindred_wire::convert;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::status::Failure;
-use parking_lot::Mutex;
 
-use crate::admin::operator_submission;
-use crate::context::{ServiceContext, invalid, trusted_submission, unexpected};
+use crate::context::{ServiceContext, invalid, operator_submission, trusted_submission, unexpected};
 
 /// Activity is collected for this long and reported as one batch.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
-/// Minimum interval between reports of one session. Shards record activity once a day, but need reports far more often.
-const REPORT_INTERVAL_MS: u64 = 3_600_000;
-/// Maximum sessions waiting to be reported. Further ones are dropped and reported in a later interval.
-const PENDING_MAX: usize = 16_384;
-/// Size of the deduplication table, at 8 bytes per bucket. Sessions that share a bucket are reported more often.
-const BUCKETS: usize = 1 << 18;
-
-const _: () = assert!(2 * REPORT_INTERVAL_MS < SILENCE_MS);
-
-type ByShard = BTreeMap<ShardId, Vec<(AccountId, SessionId)>>;
-
-/// Deduplicates and queues reports of session activity.
-pub(crate) struct ActivityTracker {
-    /// Per bucket, part of the last reported session id and the hour. Lock-free, because every validation checks it.
-    reported: Vec<AtomicU64>,
-    pending: Mutex<PendingReports>,
-}
-
-#[derive(Default)]
-struct PendingReports {
-    sessions: ByShard,
-    count: usize,
-    /// A flush task is running.
-    is_flushing: bool,
-}
-
-impl Default for ActivityTracker {
-    fn default() -> Self {
-        Self { reported: (0..BUCKETS).map(|_| AtomicU64::new(0)).collect(), pending: Mutex::default() }
-    }
-}
-
-impl ActivityTracker {
-    /// Marks the session as reported in this hour. Returns true if it was not already.
-    fn mark_reported(&self, session: &SessionId, now_ms: u64) -> bool {
-        let bytes = session.as_bytes().first_chunk().copied().unwrap_or_default();
-        let (id, hour) = (u64::from_be_bytes(bytes), now_ms / REPORT_INTERVAL_MS + 1);
-        let (mark, bucket) = (id << 16 | hour & 0xFFFF, (id >> 46) as usize % BUCKETS);
-        // Load first: nearly all sessions are already marked, and a load is cheaper than a swap.
-        let is_set =
-            |status: &AtomicU64| status.load(Ordering::Relaxed) == mark || status.swap(mark, Ordering::Relaxed) == mark;
-        self.reported.get(bucket).is_some_and(|status| !is_set(status))
-    }
-
-    /// Queues sessions for reporting. Returns true if the caller must start the flush task.
-    fn enqueue(&self, shard: ShardId, seen: impl IntoIterator<Item = (AccountId, SessionId)>) -> bool {
-        let mut pending = self.pending.lock();
-        let PendingReports { sessions, count, is_flushing: is_set } = &mut *pending;
-        for entry in seen {
-            if *count < PENDING_MAX {
-                *count += 1;
-                sessions.entry(shard).or_default().push(entry);
-            }
-        }
-        !std::mem::replace(is_set, true)
-    }
-
-    /// Takes the queued sessions. If there are none, the flush task must exit.
-    fn take(&self) -> ByShard {
-        let mut pending = self.pending.lock();
-        let is_set = pending.count > 0;
-        std::mem::replace(&mut *pending, PendingReports { is_flushing: is_set, ..PendingReports::default() }).sessions
-    }
-}
 
 impl ServiceContext {
-    /// Records that these sessions are active.
     pub(crate) fn record_activity<'a>(
         &self,
         shard: ShardId,
@@ -117,7 +50,6 @@ impl ServiceContext {
         });
     }
 
-    /// Reports queued sessions until the queue is empty.
     async fn flush_activity(self) {
         loop {
             tokio::time::sleep(FLUSH_INTERVAL).await;
@@ -142,8 +74,7 @@ impl ServiceContext {
         seen: Vec<(AccountId, SessionId)>,
     ) -> Result<(), Vec<(AccountId, SessionId)>> {
         let (request, command) = (RequestId([0; RequestId::LEN]), Command::Touch { seen: seen.clone() });
-        let envelope = Envelope { request, policy_version: 0, principal: Principal::Cluster, command };
-        match self.submit(shard, trusted_submission(envelope)).await {
+        match self.submit(shard, trusted_submission(request, Principal::Cluster, command)).await {
             Ok(_) => Ok(()),
             Err(error) => {
                 tracing::debug!(shard = shard.0, %error, "failed to record session activity; will retry");
@@ -166,12 +97,12 @@ impl ServiceContext {
             Ok::<_, Failure>((account, convert::session_id(&one.session, "sessions.session")?))
         });
         let targets = targets.collect::<Result<Vec<_>, _>>()?;
-        let mut status = vec![What::Nothing(pb::NothingDue {}); targets.len()];
+        let mut results = vec![What::Nothing(pb::NothingDue {}); targets.len()];
         let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
         for (index, (account, _)) in targets.iter().enumerate() {
             match self.directory_entry(account).await.and_then(|entry| self.account_shard(entry.home, account)) {
                 Ok(shard) => by_shard.entry(shard).or_default().push(index),
-                Err(failure) => status[index] = What::Refused(failure.refusal()),
+                Err(failure) => results[index] = What::Refused(failure.refusal()),
             }
         }
         let swept = by_shard.into_iter().map(async |(shard, indexes)| {
@@ -181,12 +112,12 @@ impl ServiceContext {
         for (indexes, swept) in join_all(swept).await {
             match swept {
                 Ok(swept) => {
-                    indexes.into_iter().zip(swept).for_each(|(index, swept)| status[index] = sweep_result(swept))
+                    indexes.into_iter().zip(swept).for_each(|(index, swept)| results[index] = sweep_result(swept))
                 }
-                Err(failure) => indexes.into_iter().for_each(|index| status[index] = What::Refused(failure.refusal())),
+                Err(failure) => indexes.into_iter().for_each(|index| results[index] = What::Refused(failure.refusal())),
             }
         }
-        let sessions = status.into_iter().map(|what| pb::SweptSession { what: Some(what) }).collect();
+        let sessions = results.into_iter().map(|what| pb::SweptSession { what: Some(what) }).collect();
         Ok(pb::SweepSessionsReply { sessions })
     }
 
@@ -212,42 +143,5 @@ fn sweep_result(swept: SweepResult) -> What {
         SweepResult::Nothing => What::Nothing(pb::NothingDue {}),
         SweepResult::Warned { ends_in_ms } => What::WarnedEndsInMs(ends_in_ms),
         SweepResult::Ended(tombstone) => What::Ended(convert::tombstone(&tombstone)),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    fn sample(n: u8) -> (AccountId, SessionId) {
-        (AccountId::new(b"a").unwrap(), SessionId([n; 16]))
-    }
-
-    #[test]
-    fn session_is_reported_once_an_hour() {
-        let seen = ActivityTracker::default();
-        let unreported = |n, at_ms| seen.mark_reported(&sample(n).1, at_ms);
-        assert_eq!(
-            [
-                unreported(1, 0),
-                unreported(1, 1),
-                unreported(2, 1),
-                unreported(1, REPORT_INTERVAL_MS),
-                unreported(1, REPORT_INTERVAL_MS + 1)
-            ],
-            [true, false, true, true, false]
-        );
-    }
-
-    #[test]
-    fn queue_is_bounded_and_has_one_flush_task() {
-        let (seen, shard) = (ActivityTracker::default(), ShardId(100));
-        assert!(seen.enqueue(shard, [sample(1)]) && !seen.enqueue(shard, [sample(2)]), "one flush task serves both");
-        assert_eq!(seen.take()[&shard].len(), 2);
-        assert!(!seen.enqueue(shard, [sample(3)]), "the flush task checks once more");
-        assert_eq!((seen.take().len(), seen.take().len()), (1, 0));
-        assert!(seen.enqueue(shard, (0..=PENDING_MAX).map(|_| sample(4))), "the flush task has exited");
-        assert_eq!(seen.take()[&shard].len(), PENDING_MAX);
     }
 }

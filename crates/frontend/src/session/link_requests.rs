@@ -3,7 +3,7 @@
 
 use kindred_core::code::CodeState;
 use kindred_core::id::{AccountId, ShardId, TicketId};
-use kindred_core::state_machine::command::{Answer, CodeAnswer, Query};
+use kindred_core::state_machine::query::{Answer, CodeAnswer, Query};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
@@ -11,7 +11,6 @@ use kindred_wire::shards::Consistency;
 
 use crate::context::ServiceContext;
 
-/// Tracks which link request a watch has announced.
 pub(crate) struct LinkRequests {
     ctx: ServiceContext,
     account: AccountId,

@@ -1,19 +1,21 @@
 //! The `kindred.session.v1.Session` service.
 
-pub(crate) mod activity;
-pub(crate) mod link_requests;
-pub(crate) mod reconcile;
-pub(crate) mod renew;
+mod activity;
+mod link_requests;
+mod reconcile;
+mod renew;
 pub(crate) mod suspensions;
-pub(crate) mod validate;
-pub(crate) mod validate_token;
-pub(crate) mod watch_account;
+mod validate;
+mod validate_token;
+mod watch_account;
 
 use http::Extensions;
 use kindred_core::crypto::canonical::Canonical;
 use kindred_core::id::RequestId;
 use kindred_core::limits::LABEL_BYTES_MAX;
-use kindred_core::state_machine::command::{Answer, Command, Outcome, Query, SessionStatus};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
@@ -28,7 +30,6 @@ use crate::context::{NonceResult, ServiceContext, feed_position, invalid, reply,
 use crate::principal::RequestPrincipal;
 use crate::session::suspensions::{UnlinkResult, without_request};
 
-/// Advice for the user of a suspended session.
 const SUSPENDED_ADVICE: &str = "keep the credentials and wait: the owner unlinked this device \
     while the account's home region was unreachable";
 

@@ -4,7 +4,7 @@ use kindred_core::crypto::request_hash::{self, METHOD_RECONCILE};
 use kindred_core::id::{AccountId, RegionIndex};
 use kindred_core::model::Role;
 use kindred_core::reconcile::{ClientView, Set, omitted};
-use kindred_core::state_machine::command::{Answer, Comparison, Query};
+use kindred_core::state_machine::query::{Answer, Comparison, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::bundle::join_session_ids;
 use kindred_wire::convert::reconcile::{decode_client_view, reconcile_reply};
@@ -19,13 +19,7 @@ impl ServiceContext {
     pub(crate) async fn reconcile_view(&self, request: pb::ReconcileRequest) -> Result<pb::ReconcileReply, Failure> {
         let account = convert::account_id(&request.account, "account")?;
         let view = decode_client_view(request.set_version, request.view)?;
-        let signed = match request.proof {
-            Some(proof) => {
-                let (proof, key) = convert::decode_proof(Some(proof))?;
-                Some(SignedRequest { proof, key })
-            }
-            None => None,
-        };
+        let signed = request.proof.map(|proof| SignedRequest::decode(Some(proof))).transpose()?;
         let query = Query::Reconcile(account.clone(), view.clone());
         let (home, read) = self.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
         let answer = match read.answer {
@@ -83,7 +77,6 @@ impl ServiceContext {
         }
     }
 
-    /// Mutant: ends the sessions that the list omits.
     #[cfg(kindred_mutants)]
     async fn mutant_drop_sessions(
         &self,
@@ -91,15 +84,12 @@ impl ServiceContext {
         account: &AccountId,
         sessions: impl Iterator<Item = kindred_core::id::SessionId>,
     ) -> Result<(), Failure> {
-        use kindred_core::state_machine::command::{Command, Envelope, Principal};
+        use kindred_core::state_machine::command::Command;
         for session in sessions {
-            let envelope = Envelope {
-                request: kindred_core::id::RequestId(self.env().random()),
-                policy_version: 0,
-                principal: Principal::Operator("reconcile".into()),
-                command: Command::Unlink { account: account.clone(), session },
-            };
-            self.submit(self.account_shard(home, account)?, crate::context::trusted_submission(envelope)).await?;
+            let request = kindred_core::id::RequestId(self.env().random());
+            let command = Command::Unlink { account: account.clone(), session };
+            let submission = crate::context::operator_submission(request, "reconcile", command);
+            self.submit(self.account_shard(home, account)?, submission).await?;
         }
         Ok(())
     }

@@ -24,8 +24,7 @@ impl ServiceContext {
             Ok(pb::Audience::JwtOnly) => Audience::JwtOnly,
             Err(_) => return Err(invalid("audience")),
         };
-        let (proof, key) = convert::decode_proof(request.proof)?;
-        let signed = SignedRequest { proof, key };
+        let signed = SignedRequest::decode(request.proof)?;
         let (id, session) = (signed.account()?, signed.session()?);
         let arguments = renew_arguments(&id, &session, audience.name());
         let (mut home, mut account, mut read) =

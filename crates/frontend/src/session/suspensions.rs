@@ -6,23 +6,24 @@
 //! **Invariant:** a suspension affects only the session that it names and is never reported as a sign-out. SIGNED_OUT
 //! takes precedence over it.
 
-use std::collections::BTreeMap;
 use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kindred_core::account::suspension::{Suspension, suspend_command};
+use kindred_core::account::permissions::suspend_command;
+use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::SUSPENSION_NOTICE_TTL_MS;
 use kindred_core::model::{Account, Rejection};
-use kindred_core::state_machine::command::{Answer, Command, CommitResult, Outcome, Query};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::{CommitResult, Outcome};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
-use parking_lot::Mutex;
 use tokio::time::timeout;
 
 use crate::context::{ServiceContext, SignedRequest, feed_position};
@@ -34,19 +35,13 @@ use crate::session::validate::undetermined;
 const HOME_TIMEOUT: Duration = Duration::from_millis(700);
 /// A home region without contact for this long counts as unreachable. This allows for several elections.
 const UNREACHABLE_AFTER_MS: u64 = 5_000;
-/// A shard's failure record is reset after this long without another failure.
-const FAILURE_RESET_MS: u64 = 60_000;
-/// Timeout for a read from the nearest replica.
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
-/// Timeout for committing a suspension.
 const SUSPEND_TIMEOUT: Duration = Duration::from_secs(3);
 /// Suggested delay before the caller retries an unlink that became a suspension.
 const RETRY_AFTER_MS: u64 = 5_000;
 
-/// The result of an `Unlink`.
 #[allow(clippy::large_enum_variant)] // short-lived
 pub(crate) enum UnlinkResult {
-    /// The home region decided.
     Decided(Outcome, CommitResult),
     /// The home region is unreachable and the session is suspended. Includes the nonce for the next proof.
     Suspended(pb::UnlinkReply, Vec<u8>),
@@ -59,28 +54,6 @@ struct LocalAccount {
     record: Box<Account>,
     age_ms: u64,
     shard_time_ms: u64,
-}
-
-/// For each shard that is not answering, the monotonic times of its first and latest failure. Replica age is not
-/// enough: in an asymmetric partition a replica still receives from a leader that this node cannot reach.
-#[derive(Default)]
-pub(crate) struct UnreachableShards(Mutex<BTreeMap<ShardId, (u64, u64)>>);
-
-impl UnreachableShards {
-    /// Records a failure and returns how long the shard has been failing.
-    fn record_failure(&self, shard: ShardId, now_ms: u64) -> u64 {
-        let mut shards = self.0.lock();
-        let (since_ms, last_ms) = shards.entry(shard).or_insert((now_ms, now_ms));
-        if now_ms.saturating_sub(*last_ms) > FAILURE_RESET_MS {
-            *since_ms = now_ms;
-        }
-        *last_ms = now_ms;
-        now_ms.saturating_sub(*since_ms)
-    }
-
-    fn clear(&self, shard: ShardId) {
-        self.0.lock().remove(&shard);
-    }
 }
 
 impl ServiceContext {
@@ -178,8 +151,8 @@ impl ServiceContext {
     fn suspension_region(&self, home: RegionIndex) -> Option<RegionIndex> {
         let (here, regions) = (self.shards().region(), self.shards().map().regions.len());
         let next = (usize::from(home.0) + 1).checked_rem(regions).and_then(|next| u16::try_from(next).ok())?;
-        let holder = if here == home { RegionIndex(next) } else { here };
-        (holder != home).then_some(holder)
+        let region = if here == home { RegionIndex(next) } else { here };
+        (region != home).then_some(region)
     }
 
     /// Returns the home region's verdict. A suspended session is SUSPENDED unless the home region promptly reports that
@@ -294,7 +267,6 @@ fn suspended_reply(suspension: &pb::Suspension, reply: pb::ValidateReply) -> pb:
     pb::ValidateReply { verdict: Some(verdict), ..reply }
 }
 
-/// Returns true if the shard was unavailable or the outcome is unknown.
 fn is_unanswered<T>(answer: &Result<T, Failure>) -> bool {
     answer.as_ref().is_err_and(|failure| matches!(failure.reason, Reason::ShardUnavailable | Reason::OutcomeUnknown))
 }
@@ -311,19 +283,4 @@ fn mutant_signed_out(suspension: &pb::Suspension) -> pb::ValidateReply {
     };
     let verdict = Some(Verdict::SignedOut(pb::SignedOut { tombstone: Some(tombstone) }.into()));
     pb::ValidateReply { verdict, ..pb::ValidateReply::default() }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failure_duration_resets_on_success_or_inactivity() {
-        let (shards, shard) = (UnreachableShards::default(), ShardId(100));
-        assert_eq!([0, 3_000, 50_000].map(|now_ms| shards.record_failure(shard, now_ms)), [0, 3_000, 50_000]);
-        assert_eq!(shards.record_failure(ShardId(200), 50_000), 0, "shards are tracked separately");
-        assert_eq!(shards.record_failure(shard, 50_001 + FAILURE_RESET_MS), 0);
-        shards.clear(shard);
-        assert_eq!(shards.record_failure(shard, 51_000 + FAILURE_RESET_MS), 0);
-    }
 }

@@ -10,7 +10,7 @@ use futures::{StreamExt as _, TryStreamExt as _};
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_core::model::Session;
-use kindred_core::state_machine::command::{Answer, Query, SessionStatus, SessionStatusSummary};
+use kindred_core::state_machine::query::{Answer, Query, SessionStatus, SessionStatusSummary};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -144,23 +144,22 @@ impl ServiceContext {
             Some(home) => map.account(home, account),
             None => self.likely_shard(account, &message.home_region),
         };
-        for pending in ids.into_iter().filter_map(|(index, question)| parse_item(index, question)) {
-            let is_other_shard = |shard: &ShardId| pending.min_position.is_some_and(|min| min.shard != shard.0);
-            match likely(&pending.account).filter(|shard| level == Consistency::Linearizable || !is_other_shard(shard))
-            {
-                Some(shard) => by_shard.entry(shard).or_default().push(pending),
-                None => singles.push(pending),
+        for item in ids.into_iter().filter_map(|(index, question)| parse_item(index, question)) {
+            let is_other_shard = |shard: &ShardId| item.min_position.is_some_and(|min| min.shard != shard.0);
+            match likely(&item.account).filter(|shard| level == Consistency::Linearizable || !is_other_shard(shard)) {
+                Some(shard) => by_shard.entry(shard).or_default().push(item),
+                None => singles.push(item),
             }
         }
-        let queries = by_shard.into_iter().map(|(shard, pending)| self.query_batch(shard, pending, level));
-        for (shard, pending, observed) in futures::future::join_all(queries).await {
-            self.record_batch_activity(shard, &pending, &observed);
-            singles.extend(fill_replies(&mut replies, shard, pending, observed));
+        let queries = by_shard.into_iter().map(|(shard, items)| self.query_batch(shard, items, level));
+        for (shard, items, observed) in futures::future::join_all(queries).await {
+            self.record_batch_activity(shard, &items, &observed);
+            singles.extend(fill_replies(&mut replies, shard, items, observed));
         }
         if !self.shards().shards_with_suspensions().is_empty() {
             self.apply_suspensions(questions, &mut replies).await;
         }
-        let mut individual: Vec<_> = singles.iter().map(|pending| (pending.index, pending.request())).collect();
+        let mut individual: Vec<_> = singles.iter().map(|item| (item.index, item.request())).collect();
         individual.extend(tokens.into_iter().map(|(index, question)| (index, token_request(question))));
         let individual = individual.into_iter().map(|(index, request)| async move {
             (index, self.validate_single(pb::ValidateRequest { level: message.level, ..request }).await)
@@ -174,11 +173,11 @@ impl ServiceContext {
 
     /// Applies suspensions to the batched replies. Items validated individually get their own check.
     async fn apply_suspensions(&self, questions: &[pb::Question], replies: &mut [pb::ValidateReply]) {
-        let pending = questions.iter().enumerate().filter(|(_, question)| question.token.is_empty());
+        let items = questions.iter().enumerate().filter(|(_, question)| question.token.is_empty());
         // Run concurrently, so that an unresponsive shard costs only one timeout.
-        let checks = pending.filter_map(|(index, question)| parse_item(index, question)).map(|pending| {
-            let reply = std::mem::take(&mut replies[pending.index]);
-            async move { (pending.index, self.apply_suspension((&pending.account, &pending.session), reply).await) }
+        let checks = items.filter_map(|(index, question)| parse_item(index, question)).map(|item| {
+            let reply = std::mem::take(&mut replies[item.index]);
+            async move { (item.index, self.apply_suspension((&item.account, &item.session), reply).await) }
         });
         for (index, reply) in futures::future::join_all(checks).await {
             replies[index] = without_record(reply);
@@ -188,21 +187,21 @@ impl ServiceContext {
     async fn query_batch(
         &self,
         shard: ShardId,
-        pending: Vec<BatchItem>,
+        items: Vec<BatchItem>,
         level: Consistency,
     ) -> (ShardId, Vec<BatchItem>, Result<ReadResult, Failure>) {
-        let sessions = pending.iter().map(|pending| (pending.account.clone(), pending.session)).collect();
+        let sessions = items.iter().map(|item| (item.account.clone(), item.session)).collect();
         let observed = self.query(shard, Query::Sessions(sessions), level).await;
-        (shard, pending, observed.map_err(Failure::from))
+        (shard, items, observed.map_err(Failure::from))
     }
 
-    fn record_batch_activity(&self, shard: ShardId, pending: &[BatchItem], observed: &Result<ReadResult, Failure>) {
+    fn record_batch_activity(&self, shard: ShardId, items: &[BatchItem], observed: &Result<ReadResult, Failure>) {
         let Ok(ReadResult { answer: Answer::Sessions(answers), .. }) = observed else { return };
-        let is_match = |summary: &SessionStatusSummary| {
+        let is_live = |summary: &SessionStatusSummary| {
             matches!(summary, SessionStatusSummary::Active { .. } | SessionStatusSummary::Suspended { .. })
         };
-        let live = pending.iter().zip(answers).filter(|(_, (summary, _))| is_match(summary));
-        self.record_activity(shard, live.map(|(pending, _)| (&pending.account, &pending.session)));
+        let live = items.iter().zip(answers).filter(|(_, (summary, _))| is_live(summary));
+        self.record_activity(shard, live.map(|(item, _)| (&item.account, &item.session)));
     }
 
     /// Validates one item as a unary call would, consulting the directory shard if necessary.
@@ -240,7 +239,6 @@ fn token_request(question: &pb::Question) -> pb::ValidateRequest {
     }
 }
 
-/// How fresh a read was.
 #[derive(Clone, Copy)]
 struct Freshness {
     age_ms: u64,
@@ -282,36 +280,35 @@ fn parse_item(index: usize, question: &pb::Question) -> Option<BatchItem> {
 fn fill_replies(
     replies: &mut [pb::ValidateReply],
     shard: ShardId,
-    pending: Vec<BatchItem>,
+    items: Vec<BatchItem>,
     observed: Result<ReadResult, Failure>,
 ) -> Vec<BatchItem> {
     let read = observed.as_ref().map(Freshness::from).ok();
     let (read, answers) = match (read, observed.map(|observed| observed.answer)) {
-        (Some(read), Ok(Answer::Sessions(answers))) if answers.len() == pending.len() => (read, answers),
+        (Some(read), Ok(Answer::Sessions(answers))) if answers.len() == items.len() => (read, answers),
         (_, Ok(_)) => {
-            pending.iter().for_each(|pending| replies[pending.index] = undetermined(Reason::ShardUnavailable, None));
+            items.iter().for_each(|item| replies[item.index] = undetermined(Reason::ShardUnavailable, None));
             return Vec::new();
         }
         (_, Err(failure)) => {
             let reply = undetermined(failure.reason, failure.retry_after_ms);
-            pending.iter().for_each(|pending| replies[pending.index] = reply.clone());
+            items.iter().for_each(|item| replies[item.index] = reply.clone());
             return Vec::new();
         }
     };
     let mut not_found = Vec::new();
-    for (pending, (summary, set_version)) in pending.into_iter().zip(answers) {
+    for (item, (summary, set_version)) in items.into_iter().zip(answers) {
         match set_version {
             Some(_) => {
-                let min_set_version = min_version(shard, read, pending.min_position, pending.min_set_version);
-                replies[pending.index] = build_reply((shard, read), summary, None, set_version, min_set_version);
+                let min_set_version = min_version(shard, read, item.min_position, item.min_set_version);
+                replies[item.index] = build_reply((shard, read), summary, None, set_version, min_set_version);
             }
-            None => not_found.push(pending),
+            None => not_found.push(item),
         }
     }
     not_found
 }
 
-/// Splits a status into its summary and its session record.
 fn split_status(status: &SessionStatus) -> (SessionStatusSummary, Option<&Session>) {
     match status {
         SessionStatus::Active(session) => {
@@ -326,7 +323,6 @@ fn split_status(status: &SessionStatus) -> (SessionStatusSummary, Option<&Sessio
     }
 }
 
-/// Builds the reply for a session's status.
 fn build_reply(
     (shard, read): (ShardId, Freshness),
     summary: SessionStatusSummary,

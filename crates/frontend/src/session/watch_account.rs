@@ -8,7 +8,8 @@ use std::time::Duration;
 use futures::Stream;
 use kindred_core::id::{AccountId, ShardId};
 use kindred_core::model::{Account, Deletion, SetChange};
-use kindred_core::state_machine::command::{Aggregate, Answer, Query};
+use kindred_core::state_machine::outcome::Aggregate;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::reconcile as convert_view;
 use kindred_wire::pb::session::v1 as pb;
@@ -33,11 +34,11 @@ struct AccountWatch {
     ctx: ServiceContext,
     account: AccountId,
     shard: ShardId,
-    // The last `set_version` sent.
+    /// The last `set_version` sent.
     version: u64,
-    // The last `record_version` sent.
+    /// The last `record_version` sent.
     record_version: u64,
-    // Changes read but not yet sent; at most `CHANGES_KEPT`.
+    /// Changes read but not yet sent; at most `CHANGES_KEPT`.
     pending: VecDeque<SetChange>,
     heartbeat_due_ms: u64,
     requests: LinkRequests,

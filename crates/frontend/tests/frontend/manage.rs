@@ -1,11 +1,11 @@
 //! Account management and server nonces, through the real client.
 
-use crate::support::{Cluster, OPS};
+use crate::support::{CLUSTER, Cluster, OPS, refusal_reason, verdict};
 use kindred_client::{Client, Error, LinkedDevice, Operator};
 use kindred_core::crypto::request_hash;
-use kindred_core::id::{RequestId, SessionId};
+use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::limits::{NONCE_TTL_MS, RESULT_TTL_MS};
-use kindred_core::model::{Device as About, Requester};
+use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_wire::convert::raw;
 use kindred_wire::nonce;
 use kindred_wire::pb::account::v1::account_client::AccountClient;
@@ -17,28 +17,14 @@ use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
-use kindred_wire::pb::session::v1::{EndReason, Level, UnlinkRequest, ValidateRequest};
+use kindred_wire::pb::session::v1::{EndReason, UnlinkRequest};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{metadata, tombstone};
 use kindred_wire::token::Audience;
 use tonic::Status;
 
-fn refusal_reason<T: std::fmt::Debug>(answer: Result<T, Error>) -> Reason {
-    answer.unwrap_err().reason().unwrap()
-}
-
 fn status_reason(answer: Result<impl std::fmt::Debug, Status>) -> Reason {
     Reason::of(&answer.unwrap_err()).unwrap()
-}
-
-async fn verdict(client: &Client, member: &LinkedDevice) -> Verdict {
-    let request = ValidateRequest {
-        account: raw(member.account.as_bytes()),
-        session: raw(member.session.as_bytes()),
-        level: Level::Linearizable.into(),
-        ..ValidateRequest::default()
-    };
-    client.validate(request).await.unwrap().verdict.unwrap()
 }
 
 fn set_limit_request(member: &LinkedDevice, limit: u32, request: RequestId) -> SetLimitRequest {
@@ -47,18 +33,22 @@ fn set_limit_request(member: &LinkedDevice, limit: u32, request: RequestId) -> S
     SetLimitRequest { proof, limit, ..SetLimitRequest::default() }
 }
 
+fn as_operator<'a>(client: &'a Client, cluster: &Cluster, member: &'a LinkedDevice) -> Operator<'a> {
+    Operator { client, account: &member.account, request: cluster.request() }
+}
+
 /// The same device without a cached nonce.
 fn without_nonce(member: &LinkedDevice, seed: [u8; 32]) -> LinkedDevice {
-    let device = kindred_client::Device::new(&seed, crate::support::CLUSTER);
+    let device = kindred_client::Device::new(&seed, CLUSTER);
     assert_eq!(device.key(), member.device.key());
     LinkedDevice { device, ..member.clone() }
 }
 
 async fn register(cluster: &Cluster, name: &str, seed: [u8; 32]) -> LinkedDevice {
-    let account = kindred_core::id::AccountId::new(name.as_bytes()).unwrap();
-    let device = kindred_client::Device::new(&seed, crate::support::CLUSTER);
+    let account = AccountId::new(name.as_bytes()).unwrap();
+    let device = kindred_client::Device::new(&seed, CLUSTER);
     let client = cluster.client(&["north"]);
-    client.register(&device, &account, &About::default(), "west", cluster.request()).await.unwrap().0
+    client.register(&device, &account, &DeviceInfo::default(), "west", cluster.request()).await.unwrap().0
 }
 
 #[tokio::test]
@@ -105,8 +95,7 @@ async fn replay_gets_stored_reply_then_nonce_stale() {
 
 #[tokio::test]
 async fn replayed_watch_proof_is_refused() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (device, approval) = cluster.open_and_scan("north", &mut phone).await;
     let client = cluster.client(&["north"]);
     client.approve(&phone, &approval, cluster.request()).await.unwrap();
@@ -126,13 +115,12 @@ async fn replayed_watch_proof_is_refused() {
 async fn registration_without_nonce_check_claims_nothing() {
     let cluster = Cluster::start().await;
     let (device, request) = (cluster.device(), cluster.request());
-    let account = kindred_core::id::AccountId::new(b"ann").unwrap();
+    let account = AccountId::new(b"ann").unwrap();
     let shard = cluster.groups.account_shard("north", &account);
     let unavailable = kindred_wire::shards::ShardError::Unavailable { retry_after_ms: 1 };
     cluster.groups.fail_queries(shard, Some(unavailable));
-    let no_retry = kindred_client::RetryPolicy { attempts: 1, ..Default::default() };
-    let client = cluster.client(&["north"]).with_retry_policy(no_retry);
-    let info = About::default();
+    let client = cluster.no_retry("north");
+    let info = DeviceInfo::default();
     let failed = client.register(&device, &account, &info, "", request).await.map(|r| r.1);
     assert_eq!(refusal_reason(failed), Reason::ShardUnavailable, "the id is still unclaimed");
     cluster.groups.fail_queries(shard, None);
@@ -150,31 +138,17 @@ async fn wrong_home_hint_is_harmless() {
     }
 }
 
-struct Ops {
-    client: Client,
-}
-
-impl Ops {
-    fn on<'a>(&'a self, cluster: &Cluster, member: &'a LinkedDevice) -> Operator<'a> {
-        Operator { client: &self.client, account: &member.account, request: cluster.request() }
-    }
-}
-
 #[tokio::test]
 async fn lock_suspends_sessions_without_sign_out() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let (tablet, _) = cluster.link("east", &mut phone).await;
-    let (client, ops) = (cluster.client(&["north"]), Ops { client: cluster.client(&[OPS]) });
+    let (client, ops) = (cluster.client(&["north"]), cluster.client(&[OPS]));
     let before = client.sessions(&phone.account, "").await.unwrap();
     let mut watch = client.watch_account(&phone.account, before.set_version, "");
-    assert_eq!(
-        refusal_reason(Ops { client: client.clone() }.on(&cluster, &phone).lock().await),
-        Reason::CallerNotAllowed
-    );
+    assert_eq!(refusal_reason(as_operator(&client, &cluster, &phone).lock().await), Reason::CallerNotAllowed);
 
-    let locked = ops.on(&cluster, &phone).lock().await.unwrap();
+    let locked = as_operator(&ops, &cluster, &phone).lock().await.unwrap();
     cluster.advance(9_000);
     for member in [&phone, &laptop] {
         let Verdict::Suspended(suspended) = verdict(&client, member).await else { panic!("not suspended") };
@@ -200,11 +174,11 @@ async fn lock_suspends_sessions_without_sign_out() {
     let itself = LinkedDevice { auth_epoch: locked.auth_epoch, ..laptop.clone() };
     let ended = client.unlink(&itself, &laptop.session, cluster.request()).await.unwrap();
     assert_eq!(ended.tombstone.unwrap().reason(), EndReason::SelfLogout);
-    let revoked = ops.on(&cluster, &phone).unlink(&tablet.session, true).await.unwrap().tombstone.unwrap();
+    let revoked = as_operator(&ops, &cluster, &phone).unlink(&tablet.session, true).await.unwrap().tombstone.unwrap();
     assert_eq!(revoked.reason(), EndReason::CredentialCompromised);
     assert_eq!(revoked.actor, Some(Actor::ActorOperator("root".into())));
 
-    let unlocked = ops.on(&cluster, &phone).unlock().await.unwrap();
+    let unlocked = as_operator(&ops, &cluster, &phone).unlock().await.unwrap();
     assert_eq!(unlocked.auth_epoch, locked.auth_epoch + 1);
     assert!(matches!(verdict(&client, &phone).await, Verdict::Valid(_)));
     cluster.link("north", &mut phone).await;
@@ -212,10 +186,9 @@ async fn lock_suspends_sessions_without_sign_out() {
 
 #[tokio::test]
 async fn request_without_proof_needs_operator() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
-    let ops = Ops { client: cluster.client(&[OPS]) };
+    let ops = cluster.client(&[OPS]);
     let unproven = UnlinkRequest {
         account: raw(phone.account.as_bytes()),
         request_id: raw(cluster.request().as_bytes()),
@@ -247,23 +220,22 @@ async fn request_without_proof_needs_operator() {
 
     // A retry gets the same reply. A new request finds the session already ended.
     let (tablet, _) = cluster.link("east", &mut phone).await;
-    let act = Operator { client: &ops.client, account: &phone.account, request: cluster.request() };
+    let act = Operator { client: &ops, account: &phone.account, request: cluster.request() };
     let first = act.unlink(&tablet.session, false).await.unwrap();
     assert_eq!(first.tombstone.as_ref().unwrap().reason(), EndReason::AdminRevoked);
     assert_eq!(act.unlink(&tablet.session, false).await.unwrap(), first);
-    assert!(ops.on(&cluster, &phone).unlink(&tablet.session, false).await.unwrap().already_ended);
-    assert!(ops.on(&cluster, &phone).set_limit(9).await.unwrap().log_index > 0);
-    let others = ops.on(&cluster, &phone).unlink_others(&phone.session).await.unwrap();
+    assert!(as_operator(&ops, &cluster, &phone).unlink(&tablet.session, false).await.unwrap().already_ended);
+    assert!(as_operator(&ops, &cluster, &phone).set_limit(9).await.unwrap().log_index > 0);
+    let others = as_operator(&ops, &cluster, &phone).unlink_others(&phone.session).await.unwrap();
     assert!(others.tombstones.is_empty());
 }
 
 #[tokio::test]
 async fn replace_primary_keeps_or_ends_companions() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
-    let (new, info, request) = (cluster.device(), About::default(), cluster.request());
+    let (new, info, request) = (cluster.device(), DeviceInfo::default(), cluster.request());
     let (successor, reply) = client.replace_primary(&phone, &new, &info, true, request).await.unwrap();
     assert_eq!(reply.tombstones.len(), 1);
     assert_eq!(reply.tombstones[0].reason(), EndReason::PrimaryReplaced);
@@ -277,8 +249,8 @@ async fn replace_primary_keeps_or_ends_companions() {
     assert_eq!(tombstone(error.status().unwrap()).unwrap().reason(), EndReason::PrimaryReplaced);
 
     // The phone was lost: an operator replaces it and keeps no companions.
-    let ops = Ops { client: cluster.client(&[OPS]) };
-    let act = ops.on(&cluster, &phone);
+    let ops = cluster.client(&[OPS]);
+    let act = as_operator(&ops, &cluster, &phone);
     let (third, reply) = act.replace_primary(&cluster.device(), &info, false).await.unwrap();
     let reasons: Vec<_> = reply.tombstones.iter().map(|t| t.reason()).collect();
     assert_eq!(reasons, [EndReason::PrimaryReplaced; 2]);
@@ -292,7 +264,7 @@ async fn replace_primary_keeps_or_ends_companions() {
 async fn replace_primary_needs_keep_flag_and_possession_proof() {
     let cluster = Cluster::start().await;
     let phone = register(&cluster, "ann", [7; 32]).await;
-    let (new, info, request) = (cluster.device(), About::default(), cluster.request());
+    let (new, info, request) = (cluster.device(), DeviceInfo::default(), cluster.request());
     let method = request_hash::METHOD_REPLACE_PRIMARY;
     let hash = request_hash::replace_primary(&phone.account, &new.key(), &info, true);
     let good = ReplacePrimaryRequest {
@@ -329,8 +301,7 @@ async fn replace_primary_needs_keep_flag_and_possession_proof() {
 
 #[tokio::test]
 async fn pin_and_key_rotation_appear_in_watch() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
     let version = client.sessions(&phone.account, "").await.unwrap().set_version;
@@ -367,8 +338,7 @@ async fn pin_and_key_rotation_appear_in_watch() {
 
 #[tokio::test]
 async fn deletion_is_permanent_and_keeps_id_reserved() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let (unlinked, _) = cluster.link("east", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
@@ -410,7 +380,7 @@ async fn deletion_is_permanent_and_keeps_id_reserved() {
         "an unknown session is never SIGNED_OUT"
     );
     assert_eq!(refusal_reason(client.account(&phone.account, "").await), Reason::AccountNotFound);
-    let info = About::default();
+    let info = DeviceInfo::default();
     for home in ["west", "north"] {
         let device = cluster.device();
         let again = client.register(&device, &phone.account, &info, home, cluster.request()).await;
@@ -434,8 +404,7 @@ fn assert_signed_out<T: std::fmt::Debug>(
 
 #[tokio::test]
 async fn every_call_after_deletion_is_signed_out() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (mut laptop, _) = cluster.link("north", &mut phone).await;
     let (client, session) = (cluster.client(&["north", "east"]), laptop.session);
     let token = client.renew_token(&laptop, Audience::Edge, || 0, cluster.request()).await.unwrap().token.unwrap().jwt;
@@ -443,7 +412,7 @@ async fn every_call_after_deletion_is_signed_out() {
     let (_, scanned) = cluster.open_and_scan("east", &mut phone).await;
     client.delete_account(&phone, cluster.request()).await.unwrap();
 
-    let (new, info, request) = (cluster.device(), About::default(), || cluster.request());
+    let (new, info, request) = (cluster.device(), DeviceInfo::default(), || cluster.request());
     let answers = [
         ("RenewToken", client.renew_token(&laptop, Audience::Edge, || 0, request()).await.map(drop)),
         ("Unlink", client.unlink(&laptop, &session, request()).await.map(drop)),
@@ -479,8 +448,7 @@ async fn every_call_after_deletion_is_signed_out() {
 
 #[tokio::test]
 async fn stub_still_signs_out() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (laptop, _) = cluster.link("north", &mut phone).await;
     let (client, session) = (cluster.client(&["north", "east"]), laptop.session);
     client.unlink(&phone, &session, cluster.request()).await.unwrap();

@@ -3,15 +3,15 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, validate_request};
 use kindred_client::gateway::Options;
 use kindred_client::revocations::{Feed, FeedEvent};
-use kindred_client::{Client, Gateway, LinkedDevice, Verdict as Judged};
+use kindred_client::{Client, Gateway, LinkedDevice, Verdict as GatewayVerdict};
 use kindred_core::recovery::incarnation::of;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::tombstone::Actor;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
-use kindred_wire::pb::session::v1::{EndReason, RenewTokenReply, Tombstone, ValidateRequest};
+use kindred_wire::pb::session::v1::{EndReason, Level, RenewTokenReply, Tombstone};
 use kindred_wire::reason::Reason;
 use kindred_wire::token::{Audience, TokenError};
 
@@ -23,8 +23,7 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let cluster = Cluster::start().await;
-        let phone = cluster.register("ann", "west").await;
+        let (cluster, phone) = Cluster::with_account("west").await;
         let client = cluster.client(&["east", "north"]);
         Self { cluster, client, phone }
     }
@@ -55,12 +54,9 @@ impl Fixture {
     }
 
     async fn verdict(&self, device: &LinkedDevice) -> Verdict {
-        let (account, session) = (raw(device.account.as_bytes()), raw(device.session.as_bytes()));
-        let request = ValidateRequest { account, session, ..ValidateRequest::default() };
-        self.client.validate(request).await.unwrap().verdict.unwrap()
+        self.client.validate(validate_request(device, Level::Unspecified)).await.unwrap().verdict.unwrap()
     }
 
-    /// Waits for the session's tombstone.
     async fn await_tombstone(&self, device: &LinkedDevice) -> Tombstone {
         for _ in 0..10_000 {
             if let Verdict::SignedOut(out) = self.verdict(device).await {
@@ -142,7 +138,7 @@ async fn gateway_replays_lost_revocations() {
     assert!(matches!(fixture.verdict(&watch).await, Verdict::Valid(_)), "an unreported session stays live");
     // Hyper sends the real date here, by which the token has expired.
     let verdict = gateway.check(&tokens[1]);
-    assert!(matches!(verdict, Judged::Valid(_) | Judged::Stale(TokenError::Expired)), "{verdict:?}");
+    assert!(matches!(verdict, GatewayVerdict::Valid(_) | GatewayVerdict::Stale(TokenError::Expired)), "{verdict:?}");
 
     // A new gateway receives both revocations.
     let mut feed = Feed::follow(&fixture.client, BTreeMap::new());

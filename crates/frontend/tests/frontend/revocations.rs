@@ -38,15 +38,13 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let cluster = Cluster::start().await;
-        let phone = cluster.register("ann", "west").await;
+        let (cluster, phone) = Cluster::with_account("west").await;
         let (client, shard) =
             (cluster.client(&["north", "east"]), cluster.groups.account_shard("west", &phone.account).0);
         client.set_limit(&phone, 9, cluster.request()).await.unwrap();
         Self { cluster, client, phone, shard }
     }
 
-    /// Links a companion and unlinks it.
     async fn link_and_unlink(&mut self) -> SessionId {
         let (companion, _) = self.cluster.link("west", &mut self.phone).await;
         self.client.unlink(&self.phone, &companion.session, self.cluster.request()).await.unwrap();

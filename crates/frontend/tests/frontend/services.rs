@@ -1,7 +1,7 @@
 //! Registration, pairing and sign-out through the real client, against in-memory shards.
 
-use crate::support::{Cluster, FailAt, OPS};
-use kindred_client::{Client, Error, RetryPolicy};
+use crate::support::{Cluster, FailAt, OPS, REGIONS, refusal_reason, validate_request};
+use kindred_client::{Approve, Client};
 use kindred_core::id::{AccountId, RequestId};
 use kindred_core::model::{Device, Requester};
 use kindred_wire::convert::raw;
@@ -20,30 +20,16 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 use kindred_wire::status::{metadata, tombstone};
 
-fn refusal_reason<T: std::fmt::Debug>(answer: Result<T, Error>) -> Reason {
-    answer.unwrap_err().reason().unwrap()
-}
-
-fn validate_request(member: &kindred_client::LinkedDevice, level: Level) -> ValidateRequest {
-    ValidateRequest {
-        account: raw(member.account.as_bytes()),
-        session: raw(member.session.as_bytes()),
-        level: level.into(),
-        ..ValidateRequest::default()
-    }
-}
-
 fn assert_send<T: Send>(value: T) -> T {
     value
 }
 
 #[tokio::test]
 async fn links_from_three_regions_keep_siblings() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     assert_eq!(phone.home_region, "east");
     let mut members = vec![phone.clone()];
-    for region in crate::support::REGIONS {
+    for region in REGIONS {
         let (companion, receipt) = cluster.link(region, &mut phone).await;
         assert_eq!(receipt.version_after, receipt.version_before + 1);
         assert_eq!(receipt.sessions_before, members.iter().map(|m| m.session).collect::<Vec<_>>());
@@ -67,8 +53,7 @@ async fn links_from_three_regions_keep_siblings() {
 
 #[tokio::test]
 async fn watch_reports_each_step_and_envelope_needs_device_key() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "").await;
+    let (cluster, mut phone) = Cluster::with_account("").await;
     let (client, device) = (cluster.client(&["east"]), cluster.device());
     let opened = client.open(&device, &Requester::default(), cluster.request()).await.unwrap();
     let qr = kindred_client::Qr::parse(&opened.qr_payload).unwrap();
@@ -91,7 +76,7 @@ async fn watch_reports_each_step_and_envelope_needs_device_key() {
 
     // Pause the saga after the link is committed and before the ticket is settled.
     cluster.groups.set_auto_deliver(false);
-    let approval = kindred_client::Approve { ticket, device_key: qr.device_key, replaces: None, envelope: vec![5; 9] };
+    let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: vec![5; 9] };
     let receipt = client.approve(&phone, &approval, cluster.request()).await.unwrap();
     assert!(matches!(signed.next().await.unwrap().unwrap().event, Some(Event::Approved(_))));
     cluster.groups.set_auto_deliver(true);
@@ -117,18 +102,17 @@ async fn watch_reports_each_step_and_envelope_needs_device_key() {
 
 #[tokio::test]
 async fn approval_retried_on_another_node_gets_same_receipt() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (_, approval) = cluster.open_and_scan("north", &mut phone).await;
     let message = cluster.client(&["north"]).approval(&phone, &approval, cluster.request());
     let mut receipts = Vec::new();
-    for region in crate::support::REGIONS {
+    for region in REGIONS {
         receipts.push(cluster.client(&[region]).send_approval(message.clone()).await.unwrap());
     }
     assert!(receipts.windows(2).all(|pair| pair[0] == pair[1]));
     assert_eq!(cluster.client(&["north"]).sessions(&phone.account, "west").await.unwrap().sessions.len(), 2);
     // Reusing the request id with other arguments is refused.
-    let other = kindred_client::Approve { envelope: vec![1], ..approval };
+    let other = Approve { envelope: vec![1], ..approval };
     let mut reused = cluster.client(&["north"]).approval(&phone, &other, cluster.request());
     reused.proof = Some(phone.sign_approve(
         kindred_core::id::RequestId::from_slice(&message.proof.unwrap().request_id).unwrap(),
@@ -139,8 +123,7 @@ async fn approval_retried_on_another_node_gets_same_receipt() {
 
 #[tokio::test]
 async fn lost_reply_links_once() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (_, approval) = cluster.open_and_scan("north", &mut phone).await;
     let shard = cluster.groups.account_shard("west", &phone.account);
     let busy = ShardError::Overloaded { retry_after_ms: 20 };
@@ -159,12 +142,11 @@ async fn lost_reply_links_once() {
 
 #[tokio::test]
 async fn link_timeout_is_unknown_and_retry_resolves_it() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (_, approval) = cluster.open_and_scan("north", &mut phone).await;
     let shard = cluster.groups.account_shard("west", &phone.account);
     cluster.groups.fail_submits(shard, &[(FailAt::Before, ShardError::DiskFull); 10]);
-    let client = cluster.client(&["east"]).with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+    let client = cluster.no_retry("east");
     let message = client.approval(&phone, &approval, cluster.request());
     assert_eq!(refusal_reason(client.send_approval(message.clone()).await), Reason::OutcomeUnknown);
     assert_eq!(client.send_approval(message).await.unwrap().sessions_after.len(), 2);
@@ -172,24 +154,20 @@ async fn link_timeout_is_unknown_and_retry_resolves_it() {
 
 #[tokio::test]
 async fn client_fails_over_to_another_node() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north", "east"]);
     let mut watch = client.watch_account(&phone.account, 0, "");
     assert!(matches!(watch.next().await.unwrap(), AccountEvent::Change(change) if change.version == 1));
     cluster.stop("north");
-    let (_, receipt) = {
-        let (device, approval) = cluster.open_and_scan("east", &mut phone).await;
-        (device, assert_send(client.approve(&phone, &approval, cluster.request())).await.unwrap())
-    };
+    let (_, approval) = cluster.open_and_scan("east", &mut phone).await;
+    let receipt = assert_send(client.approve(&phone, &approval, cluster.request())).await.unwrap();
     let AccountEvent::Change(change) = watch.next().await.unwrap() else { panic!("expected a change event") };
     assert_eq!((change.version, change.added[0].session.as_ref()), (2, receipt.session.as_bytes()));
 }
 
 #[tokio::test]
 async fn link_at_limit_is_refused_without_eviction() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);
     client.set_limit(&phone, 1, cluster.request()).await.unwrap();
     let (first, _) = cluster.link("north", &mut phone).await;
@@ -210,8 +188,7 @@ async fn link_at_limit_is_refused_without_eviction() {
 
 #[tokio::test]
 async fn terminal_ticket_states_reach_both_sides() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);
 
     let (device, approval) = cluster.open_and_scan("east", &mut phone).await;
@@ -248,8 +225,7 @@ async fn terminal_ticket_states_reach_both_sides() {
 
 #[tokio::test]
 async fn qr_code_survives_key_rotation_but_not_retirement() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (client, operator) = (cluster.client(&["north"]), cluster.client(&[OPS]));
     let active_key = async || {
         let is_match = |key: &RegionKey| key.region == "north" && key.purpose() == KeyPurpose::Tickets;
@@ -283,9 +259,8 @@ async fn qr_code_survives_key_rotation_but_not_retirement() {
 
 #[tokio::test]
 async fn approved_ticket_is_either_cancelled_or_linked() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
-    let client = cluster.client(&["north"]).with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let client = cluster.no_retry("north");
     let shard = cluster.groups.account_shard("west", &phone.account);
 
     // The frontend cannot reach the account's shard, and the companion cancels in the meantime.
@@ -310,8 +285,7 @@ async fn approved_ticket_is_either_cancelled_or_linked() {
 
 #[tokio::test]
 async fn tombstone_signs_out_only_its_session() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (one, _) = cluster.link("north", &mut phone).await;
     let (two, _) = cluster.link("east", &mut phone).await;
     let client = cluster.client(&["north"]);
@@ -355,8 +329,7 @@ async fn tombstone_signs_out_only_its_session() {
 
 #[tokio::test]
 async fn unlink_others_voids_earlier_approvals() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (one, _) = cluster.link("north", &mut phone).await;
     let (_, stale) = cluster.open_and_scan("east", &mut phone).await;
     let client = cluster.client(&["north"]);
@@ -376,8 +349,7 @@ async fn unlink_others_voids_earlier_approvals() {
 
 #[tokio::test]
 async fn shard_failure_gives_undetermined() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);
     let undetermined = async |request: ValidateRequest, reason: PbReason| {
         let reply = client.validate(request).await.unwrap();
@@ -418,8 +390,7 @@ async fn interrupted_registration(
     let account = AccountId::new(b"ann").unwrap();
     let shard = cluster.groups.account_shard("north", &account);
     cluster.groups.fail_submits(shard, &[(FailAt::Before, ShardError::OutcomeUnknown)]);
-    let no_retry = RetryPolicy { attempts: 1, ..RetryPolicy::default() };
-    let north = cluster.client(&["north"]).with_retry_policy(no_retry);
+    let north = cluster.no_retry("north");
     let result = north.register(device, &account, &Device::default(), "", request).await;
     assert_eq!(refusal_reason(result.map(|r| r.1)), Reason::OutcomeUnknown);
     (account, north)
@@ -483,8 +454,7 @@ async fn abandoned_claim_does_not_reserve_id() {
 
 #[tokio::test]
 async fn account_watch_is_gapless_and_sends_heartbeats() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);
     let mut watch = client.watch_account(&phone.account, 0, "");
     let (one, _) = cluster.link("north", &mut phone).await;

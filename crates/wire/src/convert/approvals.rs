@@ -5,14 +5,14 @@ use tonic::{Response, Status};
 
 use crate::nonce;
 use crate::pb::pairing::v1 as pb;
-use crate::pb::pairing::v1::approval_answer::Result as Told;
+use crate::pb::pairing::v1::approval_answer::Result as PbResult;
 use crate::status::{Failure, from_details};
 
 /// Encodes the result of approval `number`: a reply with the nonce for the next proof, or a failure.
 pub fn encode_answer(number: u64, outcome: Result<(pb::ApproveTicketReply, Vec<u8>), Failure>) -> pb::ApprovalAnswer {
     let (result, nonce) = match outcome {
-        Ok((reply, nonce)) => (Told::Reply(reply), Bytes::from(nonce)),
-        Err(failure) => (Told::Status(Bytes::copy_from_slice(Status::from(failure).details())), Bytes::new()),
+        Ok((reply, nonce)) => (PbResult::Reply(reply), Bytes::from(nonce)),
+        Err(failure) => (PbResult::Status(Bytes::copy_from_slice(Status::from(failure).details())), Bytes::new()),
     };
     pb::ApprovalAnswer { number, result: Some(result), nonce }
 }
@@ -20,15 +20,14 @@ pub fn encode_answer(number: u64, outcome: Result<(pb::ApproveTicketReply, Vec<u
 /// Decodes an answer into the result that `ApproveTicket` would have returned.
 pub fn decode_answer(answer: pb::ApprovalAnswer) -> Result<Response<pb::ApproveTicketReply>, Status> {
     match answer.result {
-        Some(Told::Reply(reply)) => Ok(nonce::reply(reply, &answer.nonce)),
-        Some(Told::Status(details)) => Err(from_details(details)),
+        Some(PbResult::Reply(reply)) => Ok(nonce::reply(reply, &answer.nonce)),
+        Some(PbResult::Status(details)) => Err(from_details(details)),
         None => Err(Status::unknown("approval answer has neither a reply nor a status")),
     }
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use super::*;
     use crate::pb::session::v1::Tombstone;
     use crate::reason::Reason;
@@ -60,9 +59,11 @@ mod tests {
 
     #[test]
     fn malformed_status_decodes_as_unknown() {
-        for result in [None, Some(Told::Status(Bytes::new())), Some(Told::Status(Bytes::from_static(&[0xFF; 9])))] {
-            let told = decode_answer(pb::ApprovalAnswer { number: 0, result, nonce: Bytes::new() }).unwrap_err();
-            assert_eq!((told.code(), Reason::of(&told)), (tonic::Code::Unknown, None));
+        for result in
+            [None, Some(PbResult::Status(Bytes::new())), Some(PbResult::Status(Bytes::from_static(&[0xFF; 9])))]
+        {
+            let status = decode_answer(pb::ApprovalAnswer { number: 0, result, nonce: Bytes::new() }).unwrap_err();
+            assert_eq!((status.code(), Reason::of(&status)), (tonic::Code::Unknown, None));
         }
     }
 }

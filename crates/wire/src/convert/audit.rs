@@ -1,16 +1,15 @@
 //! Converts an account's audit trail (changes other than links and sign-outs) to protobuf.
 
-use kindred_core::account::audit::{AuditEvent, AuditKind};
-use kindred_core::model::Actor;
+use kindred_core::model::{Actor, AuditEvent, AuditKind};
 
 use crate::convert::raw;
 use crate::pb::session::v1 as session;
-use crate::pb::session::v1::record_change::Actor as By;
+use crate::pb::session::v1::record_change::Actor as PbActor;
 
 pub fn record_change(change: &AuditEvent) -> session::RecordChange {
     let actor = match &change.actor {
-        Actor::Session(id) => By::ActorSession(raw(id.as_bytes())),
-        Actor::Operator(name) => By::ActorOperator(name.clone()),
+        Actor::Session(id) => PbActor::ActorSession(raw(id.as_bytes())),
+        Actor::Operator(name) => PbActor::ActorOperator(name.clone()),
     };
     session::RecordChange {
         version: change.version,

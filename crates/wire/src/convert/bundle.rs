@@ -1,15 +1,12 @@
 //! Lossless conversion between complete accounts and protobuf, for export and import.
 
-use bytes::Bytes;
-use kindred_core::account::activity::Activity;
 use kindred_core::account::bundle::Bundle;
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
-use kindred_core::migration::account::MigrationState;
-use kindred_core::model::{Account, Actor, EndReason, Role, Session, Stub, Tombstone};
+use kindred_core::model::{Account, Activity, Actor, EndReason, MigrationState, Role, Session, Stub, Tombstone};
 
 use crate::convert::{
-    self, Decoded, Invalid, account_id, decode_device, decode_receipt, device_key, digest, raw, request_id, session_id,
-    ticket_id,
+    self, Decoded, Invalid, account_id, decode_device, decode_receipt, device_key, digest, optional, raw, request_id,
+    session_id, ticket_id,
 };
 use crate::pb::{admin::v1 as admin, session::v1 as session};
 
@@ -131,15 +128,17 @@ pub fn decode_stub(stub: session::Tombstone) -> Decoded<Stub> {
 }
 
 pub fn decode_tombstone(tombstone: session::Tombstone) -> Decoded<Tombstone> {
-    use session::tombstone::Actor as By;
+    use session::tombstone::Actor as PbActor;
     let reason = decode_end_reason(tombstone.reason())?;
     Ok(Tombstone {
         session: decode_session(tombstone.session.ok_or(Invalid("tombstone.session"))?)?,
         reason,
         actor: match tombstone.actor.ok_or(Invalid("tombstone.actor"))? {
-            By::ActorSession(id) => Actor::Session(session_id(&id, "tombstone.actor_session")?),
-            By::ActorOperator(name) if name.len() <= kindred_core::limits::LABEL_BYTES_MAX => Actor::Operator(name),
-            By::ActorOperator(_) => return Err(Invalid("tombstone.actor_operator")),
+            PbActor::ActorSession(id) => Actor::Session(session_id(&id, "tombstone.actor_session")?),
+            PbActor::ActorOperator(name) if name.len() <= kindred_core::limits::LABEL_BYTES_MAX => {
+                Actor::Operator(name)
+            }
+            PbActor::ActorOperator(_) => return Err(Invalid("tombstone.actor_operator")),
         },
         command: request_id(&tombstone.command, "tombstone.command")?,
         log_index: tombstone.log_index,
@@ -184,18 +183,12 @@ pub fn import_request_id(export_id: &[u8], account: &[u8]) -> RequestId {
     RequestId(id)
 }
 
-fn optional<T>(bytes: &Bytes, decode: impl FnOnce(&[u8]) -> Decoded<T>) -> Decoded<Option<T>> {
-    if bytes.is_empty() { Ok(None) } else { decode(bytes).map(Some) }
-}
-
-/// Formats session ids as comma-separated hex.
 pub fn join_session_ids<'a>(sessions: impl IntoIterator<Item = &'a SessionId>) -> String {
     sessions.into_iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use kindred_core::id::DeviceKey;
     use kindred_core::model::{Device, Receipt};

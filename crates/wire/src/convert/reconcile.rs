@@ -5,13 +5,12 @@ use std::collections::BTreeSet;
 use kindred_core::limits::VIEW_SESSIONS_MAX;
 use kindred_core::model::Account;
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
-use kindred_core::state_machine::command::Comparison;
+use kindred_core::state_machine::query::Comparison;
 
 use crate::convert::{self, Decoded, Invalid, digest, raw, session_id};
 use crate::pb::session::v1 as pb;
 use crate::pb::session::v1::reconcile_request::View;
 
-/// Decodes a client's view of its session set.
 pub fn decode_client_view(set_version: u64, view: Option<View>) -> Decoded<ClientView> {
     let set = match view.ok_or(Invalid("view"))? {
         View::SetDigest(bytes) => Set::Digest(digest(&bytes, "set_digest")?),
@@ -40,16 +39,16 @@ pub fn client_view(view: &ClientView) -> View {
 }
 
 pub fn reconcile_reply(comparison: &Comparison) -> pb::ReconcileReply {
-    use pb::reconcile_reply::Result as Arm;
+    use pb::reconcile_reply::Result as Pb;
     let account = &comparison.account;
     let result = match &comparison.verdict {
-        Verdict::InSync => Arm::InSync(pb::InSync {}),
-        Verdict::Behind { changes, ended, stubs } => Arm::Behind(pb::Behind {
+        Verdict::InSync => Pb::InSync(pb::InSync {}),
+        Verdict::Behind { changes, ended, stubs } => Pb::Behind(pb::Behind {
             changes: changes.iter().map(convert::change).collect(),
             snapshot: changes.is_empty().then(|| snapshot(account)),
             ended: ended.iter().map(convert::tombstone).chain(stubs.iter().map(convert::stub)).collect(),
         }),
-        Verdict::Diverged(differences) => Arm::Diverged(diverged(account, differences)),
+        Verdict::Diverged(differences) => Pb::Diverged(diverged(account, differences)),
     };
     pb::ReconcileReply {
         result: Some(result),
@@ -71,17 +70,16 @@ fn diverged(account: &Account, differences: &Differences) -> pb::Diverged {
 }
 
 fn unexpected(unexpected: &UnexpectedSession) -> pb::UnexpectedSession {
-    use pb::unexpected_session::Standing as Arm;
+    use pb::unexpected_session::Standing as Pb;
     let standing = match &unexpected.state {
-        StoredState::Ended(tombstone) => Arm::Ended(convert::tombstone(tombstone)),
-        StoredState::EndedBefore(stub) => Arm::Ended(convert::stub(stub)),
-        StoredState::OtherSeq(seq) => Arm::OtherSeq(*seq),
-        StoredState::Unknown => Arm::Unknown(pb::UnknownSession {}),
+        StoredState::Ended(tombstone) => Pb::Ended(convert::tombstone(tombstone)),
+        StoredState::EndedBefore(stub) => Pb::Ended(convert::stub(stub)),
+        StoredState::OtherSeq(seq) => Pb::OtherSeq(*seq),
+        StoredState::Unknown => Pb::Unknown(pb::UnknownSession {}),
     };
     pb::UnexpectedSession { session: raw(unexpected.session.as_bytes()), seq: unexpected.seq, standing: Some(standing) }
 }
 
-/// Encodes the account's current session set.
 pub fn snapshot(account: &Account) -> pb::Snapshot {
     pb::Snapshot {
         sessions: account.sessions.iter().map(convert::session).collect(),
@@ -92,7 +90,6 @@ pub fn snapshot(account: &Account) -> pb::Snapshot {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
     use kindred_core::id::{Digest, SessionId};
 

@@ -7,16 +7,15 @@
 use std::time::Duration;
 
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
-use kindred_core::migration::account::Redirect;
-use kindred_core::model::{DirectoryEntry, DirectoryState, Rejection};
-use kindred_core::state_machine::command::{Answer, CommitResult, Query, Submission};
+use kindred_core::model::{DirectoryEntry, DirectoryState, Redirect, Rejection};
+use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::query::{Answer, Query};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::shards::{Consistency, ReadResult, ShardError, Shards};
 
-/// Maximum number of redirects that one search follows.
 const REDIRECTS_MAX: u8 = 4;
-/// Poll interval while an account is migrating.
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
 const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -29,7 +28,6 @@ pub enum Lookup {
     NotFound,
     /// The account has migrated away or is migrating.
     Redirect(Redirect),
-    /// The shard did not answer.
     Unavailable,
 }
 
@@ -198,20 +196,22 @@ where
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used, clippy::expect_used)]
     use parking_lot::Mutex;
     use std::collections::BTreeMap;
     use std::sync::Arc;
 
     use kindred_core::cluster::shard_map::ShardMap;
     use kindred_core::id::{ClaimId, ClusterId, RequestId};
-    use kindred_core::migration::account::ForwardingRecord;
-    use kindred_core::state_machine::command::{Aggregate, Command, Envelope, Outcome, Principal};
+    use kindred_core::model::ForwardingRecord;
+    use kindred_core::state_machine::command::{Command, Envelope, Principal};
+    use kindred_core::state_machine::outcome::{Aggregate, Outcome};
 
+    use super::Lookup::{Found, NotFound, Unavailable};
     use super::*;
     use crate::routing::subscribers::Subscribers;
     use crate::shards::BoxFuture;
 
+    const MIGRATING: Lookup = Lookup::Redirect(Redirect::Moving);
     const UNAVAILABLE: ShardError = ShardError::Unavailable { retry_after_ms: 1 };
 
     /// Three regions, each with a script of results for one account; the last result repeats. `directory` is the home
@@ -225,10 +225,10 @@ mod tests {
     }
 
     impl FakeShards {
-        fn new(directory: Result<Option<u16>, ShardError>, lookup: [&[Lookup]; 3]) -> Self {
-            let lookup = [100, 200, 300].map(ShardId).into_iter().zip(lookup.map(<[Lookup]>::to_vec)).collect();
-            let (request, gateways) = (Mutex::default(), Arc::default());
-            Self { scripts: Mutex::new(lookup), directory, error: UNAVAILABLE, visited: request, gateways }
+        fn new(directory: Result<Option<u16>, ShardError>, scripts: [&[Lookup]; 3]) -> Self {
+            let scripts = [100, 200, 300].map(ShardId).into_iter().zip(scripts.map(<[Lookup]>::to_vec)).collect();
+            let (visited, gateways) = (Mutex::default(), Arc::default());
+            Self { scripts: Mutex::new(scripts), directory, error: UNAVAILABLE, visited, gateways }
         }
 
         /// Submits a command, starting at the first region. Returns the final result and the shards visited.
@@ -263,8 +263,8 @@ mod tests {
         }
         fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
             self.visited.lock().push(shard.0);
-            let mut lookup = self.scripts.lock();
-            let left = lookup.get_mut(&shard).unwrap();
+            let mut scripts = self.scripts.lock();
+            let left = scripts.get_mut(&shard).unwrap();
             let now = if left.len() > 1 { left.remove(0) } else { left[0] };
             let reply = match now {
                 Lookup::Found => Ok(Outcome::Done),
@@ -305,75 +305,68 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn redirect_is_followed_without_directory() {
-        let shards = FakeShards::new(Err(UNAVAILABLE), [&[moved(1)], &[moved(2)], &[Lookup::Found]]);
-        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 200, 300]));
+        let shards = FakeShards::new(Err(UNAVAILABLE), [&[moved(1)], &[moved(2)], &[Found]]);
+        assert_eq!(shards.route().await, (Found, vec![100, 200, 300]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn waits_for_migrating_account() {
-        let migrating = Lookup::Redirect(Redirect::Moving);
-        let shards = FakeShards::new(
-            Ok(Some(0)),
-            [&[migrating, migrating, moved(1)], &[migrating, Lookup::Found], &[Lookup::NotFound]],
-        );
-        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 100, 100, 200, 200]));
+        let shards =
+            FakeShards::new(Ok(Some(0)), [&[MIGRATING, MIGRATING, moved(1)], &[MIGRATING, Found], &[NotFound]]);
+        assert_eq!(shards.route().await, (Found, vec![100, 100, 100, 200, 200]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn timeout_reports_migrating_not_missing() {
-        let migrating = Lookup::Redirect(Redirect::Moving);
-        let shards = FakeShards::new(Ok(Some(0)), [&[migrating], &[Lookup::NotFound], &[Lookup::NotFound]]);
-        assert_eq!(shards.route().await.0, migrating);
+        let shards = FakeShards::new(Ok(Some(0)), [&[MIGRATING], &[NotFound], &[NotFound]]);
+        assert_eq!(shards.route().await.0, MIGRATING);
         // Two regions that redirect to each other must not cause an endless loop.
-        let shards = FakeShards::new(Ok(Some(0)), [&[moved(1)], &[moved(0)], &[Lookup::NotFound]]);
+        let shards = FakeShards::new(Ok(Some(0)), [&[moved(1)], &[moved(0)], &[NotFound]]);
         assert!(matches!(shards.route().await.0, Lookup::Redirect(_)));
     }
 
     #[tokio::test(start_paused = true)]
     async fn unreachable_former_home_falls_back_to_directory() {
-        let shards = FakeShards::new(Ok(Some(2)), [&[Lookup::Unavailable], &[Lookup::NotFound], &[Lookup::Found]]);
-        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 300]));
+        let shards = FakeShards::new(Ok(Some(2)), [&[Unavailable], &[NotFound], &[Found]]);
+        assert_eq!(shards.route().await, (Found, vec![100, 300]));
         // If the account is still there, the result is that it is unavailable.
-        let shards = FakeShards::new(Ok(Some(0)), [&[Lookup::Unavailable], &[Lookup::NotFound], &[Lookup::NotFound]]);
-        assert_eq!(shards.route().await, (Lookup::Unavailable, vec![100]));
+        let shards = FakeShards::new(Ok(Some(0)), [&[Unavailable], &[NotFound], &[NotFound]]);
+        assert_eq!(shards.route().await, (Unavailable, vec![100]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn dead_end_or_redirect_loop_falls_back_to_directory() {
-        let shards = FakeShards::new(Ok(Some(2)), [&[moved(1)], &[Lookup::Unavailable], &[Lookup::Found]]);
-        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 200, 300]));
-        let shards = FakeShards::new(Ok(Some(2)), [&[moved(1)], &[moved(0)], &[Lookup::Found]]);
-        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 200, 100, 200, 100, 300]));
+        let shards = FakeShards::new(Ok(Some(2)), [&[moved(1)], &[Unavailable], &[Found]]);
+        assert_eq!(shards.route().await, (Found, vec![100, 200, 300]));
+        let shards = FakeShards::new(Ok(Some(2)), [&[moved(1)], &[moved(0)], &[Found]]);
+        assert_eq!(shards.route().await, (Found, vec![100, 200, 100, 200, 100, 300]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn waits_for_lagging_replica() {
-        let shards = FakeShards::new(
-            Ok(Some(0)),
-            [&[Lookup::NotFound, Lookup::Found], &[Lookup::NotFound], &[Lookup::NotFound]],
-        );
-        assert_eq!(shards.route().await, (Lookup::Found, vec![100, 100]));
+        let shards = FakeShards::new(Ok(Some(0)), [&[NotFound, Found], &[NotFound], &[NotFound]]);
+        assert_eq!(shards.route().await, (Found, vec![100, 100]));
     }
 
     #[tokio::test(start_paused = true)]
     async fn unknown_outcome_at_former_home_is_preserved() {
         let doubtful = |new: &'static [Lookup]| FakeShards {
             error: ShardError::OutcomeUnknown,
-            ..FakeShards::new(Ok(Some(2)), [&[Lookup::Unavailable], &[Lookup::NotFound], new])
+            ..FakeShards::new(Ok(Some(2)), [&[Unavailable], &[NotFound], new])
         };
-        assert_eq!(doubtful(&[Lookup::Redirect(Redirect::Moving)]).route().await.0, Lookup::Unavailable);
-        assert_eq!(doubtful(&[Lookup::NotFound]).route().await.0, Lookup::Unavailable);
+        assert_eq!(doubtful(&[MIGRATING]).route().await.0, Unavailable);
+        assert_eq!(doubtful(&[NotFound]).route().await.0, Unavailable);
         assert_eq!(
-            doubtful(&[Lookup::Redirect(Redirect::Moving), Lookup::Found]).route().await.0,
-            Lookup::Found,
+            doubtful(&[MIGRATING, Found]).route().await.0,
+            Found,
             "the current owner has the idempotency records"
         );
     }
 
     #[tokio::test(start_paused = true)]
     async fn not_found_needs_directory_confirmation() {
-        const NOWHERE: [&[Lookup]; 3] = [&[Lookup::NotFound], &[Lookup::NotFound], &[Lookup::NotFound]];
-        assert_eq!(FakeShards::new(Ok(None), NOWHERE).route().await, (Lookup::NotFound, vec![100]));
-        assert_eq!(FakeShards::new(Err(UNAVAILABLE), NOWHERE).route().await, (Lookup::Unavailable, vec![100]));
+        const NOWHERE: [&[Lookup]; 3] = [&[NotFound], &[NotFound], &[NotFound]];
+        assert_eq!(FakeShards::new(Ok(None), NOWHERE).route().await, (NotFound, vec![100]));
+        assert_eq!(FakeShards::new(Err(UNAVAILABLE), NOWHERE).route().await, (Unavailable, vec![100]));
     }
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
-use parking_lot::{Mutex, MutexGuard};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -38,19 +38,16 @@ pub struct AckQuery {
     pub position: LogPosition,
     /// Wait until more than this many streams have acknowledged. `None` returns immediately.
     pub more_than: Option<u32>,
-    /// Maximum wait.
     pub timeout_ms: u64,
 }
 
 /// Each subscribed gateway and whether it has acknowledged the position. A gateway appears once per stream.
 pub type AckReport = Vec<(GatewayId, bool)>;
 
-/// Counts the streams that have acknowledged the position.
 pub fn count_acked(report: &AckReport) -> u32 {
     u32::try_from(report.iter().filter(|(_, has_applied)| *has_applied).count()).unwrap_or(u32::MAX)
 }
 
-/// The gateways subscribed at this node.
 pub struct Subscribers {
     started_at: Instant,
     streams: Mutex<Streams>,
@@ -85,10 +82,6 @@ pub struct Subscription {
 }
 
 impl Subscribers {
-    fn lock(&self) -> MutexGuard<'_, Streams> {
-        self.streams.lock()
-    }
-
     /// Registers a stream for `shards`. `all_shards` means that the gateway asked for all shards instead of naming
     /// them. Returns `None` if the node is at its subscription limit.
     pub fn subscribe(
@@ -97,7 +90,7 @@ impl Subscribers {
         shards: &[ShardId],
         all_shards: bool,
     ) -> Option<Subscription> {
-        let mut streams = self.lock();
+        let mut streams = self.streams.lock();
         streams.all.retain(|_, stream| stream.is_counted() && (stream.ended_at.is_none() || stream.gateway != gateway));
         if streams.all.values().filter(|stream| stream.ended_at.is_none()).count() >= SUBSCRIBERS_MAX {
             return None;
@@ -126,7 +119,7 @@ impl Subscribers {
     }
 
     fn report(&self, query: &AckQuery) -> AckReport {
-        let streams = self.lock();
+        let streams = self.streams.lock();
         let status_of = |stream: &Stream| match stream.applied.get(&query.shard) {
             Some(applied) => Some((stream.gateway, *applied >= query.position)),
             None => stream.all_shards.then_some((stream.gateway, false)),
@@ -150,7 +143,7 @@ impl Subscription {
     /// Records that the gateway has applied `shard` up to `position`. Returns false if it is not subscribed to that
     /// shard.
     pub fn acknowledge(&self, shard: ShardId, position: LogPosition) -> bool {
-        let mut streams = self.subscribers.lock();
+        let mut streams = self.subscribers.streams.lock();
         let applied = streams.all.get_mut(&self.stream_id).and_then(|stream| stream.applied.get_mut(&shard));
         let Some(applied) = applied else { return false };
         if position > *applied {
@@ -164,7 +157,7 @@ impl Subscription {
 
 impl Drop for Subscription {
     fn drop(&mut self) {
-        if let Some(stream) = self.subscribers.lock().all.get_mut(&self.stream_id) {
+        if let Some(stream) = self.subscribers.streams.lock().all.get_mut(&self.stream_id) {
             stream.ended_at = Some(Instant::now());
         }
     }

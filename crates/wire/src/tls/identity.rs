@@ -86,7 +86,6 @@ impl fmt::Display for Identity {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

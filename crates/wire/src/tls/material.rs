@@ -16,7 +16,6 @@ use super::identity::{Identity, NoIdentity};
 use super::verify::{ClientVerifier, NodeVerifier};
 use crate::caller::Role;
 
-/// Maximum size of each file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Paths of the three PEM files.

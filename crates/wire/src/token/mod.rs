@@ -493,7 +493,6 @@ impl Payload<'_> {
     }
 }
 
-/// Encodes one JWT segment.
 fn encode_segment(fields: &impl Serialize) -> String {
     let Ok(json) = serde_json::to_vec(fields) else { unreachable!("strings and numbers always serialize to JSON") };
     URL_SAFE_NO_PAD.encode(json)

@@ -117,7 +117,6 @@ struct List {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use std::io::Read as _;
 
     use super::*;

@@ -6,7 +6,6 @@ use std::path::{Path, PathBuf};
 use kindred_wire::tls::Files;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, SanType};
 
-/// A test certificate authority.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
     pub pem: String,
@@ -37,7 +36,6 @@ impl Authority {
     }
 }
 
-/// A certificate and its key.
 #[derive(Clone)]
 pub struct CertAndKey {
     pub pem: String,

@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::support::{Cluster, OPS};
+use crate::support::{Cluster, OPS, Summary, summarize, validate_request};
 use kindred_client::revocations::{Feed, FeedEvent};
-use kindred_client::{Client, Error, LinkedDevice, Operator, RetryPolicy};
+use kindred_client::{Client, Error, LinkedDevice, Operator};
 use kindred_core::id::{RegionKeyId, SessionId};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::account::v1::GetAccountReply;
-use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
@@ -27,18 +26,9 @@ struct Fixture {
     ended: SessionId,
 }
 
-/// A simplified `Validate` verdict.
-#[derive(Debug, PartialEq)]
-enum Summary {
-    Valid,
-    SignedOut(EndReason),
-    Undetermined(Reason),
-}
-
 impl Fixture {
     async fn new() -> Self {
-        let cluster = Cluster::start().await;
-        let mut phone = cluster.register("ann", "west").await;
+        let (cluster, mut phone) = Cluster::with_account("west").await;
         let (laptop, _) = cluster.link("north", &mut phone).await;
         let (tablet, _) = cluster.link("east", &mut phone).await;
         let client = cluster.client(&["north", "east"]);
@@ -71,21 +61,6 @@ impl Fixture {
         let renewed = self.client.renew_token(&self.laptop, Audience::Edge, || 0, self.cluster.request()).await;
         renewed.unwrap().token.unwrap().jwt
     }
-}
-
-fn summarize(verdict: Option<Verdict>) -> Summary {
-    match verdict.unwrap() {
-        Verdict::Valid(_) => Summary::Valid,
-        Verdict::SignedOut(out) => Summary::SignedOut(out.tombstone.unwrap().reason()),
-        Verdict::Undetermined(undetermined) => {
-            Summary::Undetermined(*Reason::ALL.iter().find(|reason| reason.proto() == undetermined.reason()).unwrap())
-        }
-        other => panic!("{other:?}"),
-    }
-}
-
-fn no_retry() -> RetryPolicy {
-    RetryPolicy { attempts: 1, ..RetryPolicy::default() }
 }
 
 #[tokio::test(start_paused = true)]
@@ -132,7 +107,7 @@ async fn stale_home_hint_finds_migrated_account() {
 #[tokio::test(start_paused = true)]
 async fn migrating_account_is_never_signed_out_or_missing() {
     let fixture = Fixture::new().await;
-    let no_retry_client = fixture.cluster.client(&["north"]).with_retry_policy(no_retry());
+    let no_retry_client = fixture.cluster.no_retry("north");
     fixture.cluster.groups.allow_migration_steps(0);
     fixture.migrate_to("east").await.unwrap();
     let moves = fixture.account().await.moves.unwrap();
@@ -263,12 +238,9 @@ async fn min_position_bypasses_stale_former_home() {
     let unlinked =
         fixture.client.unlink(&fixture.phone, &fixture.laptop.session, fixture.cluster.request()).await.unwrap();
     let request = |min_position| ValidateRequest {
-        account: raw(fixture.phone.account.as_bytes()),
-        session: raw(fixture.laptop.session.as_bytes()),
         home_region: "west".to_owned(),
-        level: Level::Local.into(),
         min_position,
-        ..ValidateRequest::default()
+        ..validate_request(&fixture.laptop, Level::Local)
     };
     let client = &fixture.client;
     let answer = async |min_position| summarize(client.validate(request(min_position)).await.unwrap().verdict);

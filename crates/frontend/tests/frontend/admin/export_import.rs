@@ -1,13 +1,12 @@
 //! Export from one cluster and import into another.
 
-use crate::support::{Cluster, FailAt};
+use crate::support::{Cluster, FailAt, verdict};
 use kindred_client::{Client, View};
 use kindred_wire::convert::bundle::import_request_id;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
-use kindred_wire::pb::admin::v1::import_result::Result as Told;
+use kindred_wire::pb::admin::v1::import_result::Result as ItemResult;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
-use kindred_wire::pb::session::v1::{Level, ValidateRequest};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
@@ -29,18 +28,18 @@ fn item(account: &pb::AccountBundle) -> pb::ImportItem {
     pb::ImportItem { request_id, account: Some(account.clone()), home_region: String::new() }
 }
 
-async fn import(client: &Client, accounts: &[pb::AccountBundle]) -> Vec<Told> {
+async fn import(client: &Client, accounts: &[pb::AccountBundle]) -> Vec<ItemResult> {
     let reply = client.import_accounts(accounts.iter().map(item).collect()).await.unwrap();
     reply.results.into_iter().map(|result| result.result.unwrap()).collect()
 }
 
-fn describe(got: &Told) -> String {
+fn describe(got: &ItemResult) -> String {
     match got {
-        Told::Refused(refusal) => {
+        ItemResult::Refused(refusal) => {
             let field = refusal.metadata.get("field").cloned().unwrap_or_default();
             format!("{} {field}", refusal.reason().as_str_name()).trim().to_owned()
         }
-        Told::Installed(_) => "installed".into(),
+        ItemResult::Installed(_) => "installed".into(),
     }
 }
 
@@ -61,20 +60,14 @@ async fn import_preserves_sessions_tombstones_and_digest() {
     assert_eq!(moved.len(), 4);
     let got = import(&to.client(&["west"]), &moved).await;
     for (got, account) in got.iter().zip(&moved) {
-        let Told::Installed(installed) = got else { panic!("{got:?}") };
+        let ItemResult::Installed(installed) = got else { panic!("{got:?}") };
         assert_eq!((installed.set_version, installed.again), (account.set_version, false));
         assert_eq!(installed.auth_epoch, account.auth_epoch + 1);
     }
     let client = to.client(&["north"]);
     for (phone, companion, unlinked) in &mut members {
         for (member, is_live) in [(&*phone, true), (&*companion, true), (&*unlinked, false)] {
-            let request = ValidateRequest {
-                account: raw(member.account.as_bytes()),
-                session: raw(member.session.as_bytes()),
-                level: Level::Linearizable.into(),
-                ..ValidateRequest::default()
-            };
-            match client.validate(request).await.unwrap().verdict.unwrap() {
+            match verdict(&client, member).await {
                 Verdict::Valid(_) => assert!(is_live),
                 Verdict::SignedOut(out) => {
                     assert!(!is_live && out.tombstone.unwrap().session.unwrap().session == member.session.as_bytes());
@@ -126,7 +119,7 @@ async fn import_retry_is_idempotent() {
     let got: Vec<_> = got.iter().map(|got| describe(&got[0])).collect();
     // The first attempt commits the claim, so even its outcome is unknown.
     assert_eq!(got, ["OUTCOME_UNKNOWN", "OUTCOME_UNKNOWN", "installed"]);
-    let Told::Installed(installed) = import(&client, &moved).await.remove(0) else { panic!() };
+    let ItemResult::Installed(installed) = import(&client, &moved).await.remove(0) else { panic!() };
     assert!(installed.again);
 }
 

@@ -1,14 +1,9 @@
 //! Operator RPCs for nodes and shard placement.
 
-use crate::support::{Cluster, NODES, OPS};
-use kindred_client::Error;
+use crate::support::{Cluster, NODES, OPS, refusal_reason};
 use kindred_wire::pb::admin::v1::{NodeState, Survival};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
-
-fn reason(result: Result<(), Error>) -> Reason {
-    result.unwrap_err().reason().unwrap()
-}
 
 #[tokio::test]
 async fn topology_lists_nodes_shards_and_regions() {
@@ -31,10 +26,14 @@ async fn drain_needs_enough_remaining_voters() {
     let operator = cluster.client(&[OPS]);
     operator.set_node_state("b", NodeState::Draining).await.unwrap();
     for state in [NodeState::Draining, NodeState::Leaving] {
-        assert_eq!(reason(operator.set_node_state("a", state).await), Reason::TooFewNodes);
+        assert_eq!(refusal_reason(operator.set_node_state("a", state).await), Reason::TooFewNodes);
     }
-    assert_eq!(reason(operator.set_region_policy("north", Survival::Region, 5).await), Reason::TooFewNodes);
-    assert_eq!(reason(operator.move_shard(100, &["b".into()]).await), Reason::InvalidRequest, "node b is draining");
+    assert_eq!(refusal_reason(operator.set_region_policy("north", Survival::Region, 5).await), Reason::TooFewNodes);
+    assert_eq!(
+        refusal_reason(operator.move_shard(100, &["b".into()]).await),
+        Reason::InvalidRequest,
+        "node b is draining"
+    );
     operator.move_shard(100, &["d".into()]).await.unwrap();
     operator.set_region_policy("west", Survival::Zone, 3).await.unwrap();
     let reported = operator.topology().await.unwrap();
@@ -57,5 +56,9 @@ async fn leadership_transfers_only_to_eligible_nodes() {
         let reported = metadata(refused.status().unwrap());
         assert_eq!((refused.reason(), reported["why"].as_str()), (Some(Reason::InvalidRequest), expected));
     }
-    assert_eq!(reason(operator.transfer_leader(7, "b").await), Reason::InvalidRequest, "there is no such shard");
+    assert_eq!(
+        refusal_reason(operator.transfer_leader(7, "b").await),
+        Reason::InvalidRequest,
+        "there is no such shard"
+    );
 }

@@ -3,7 +3,7 @@
 use kindred_client::LinkedDevice;
 use kindred_core::crypto::request_hash;
 use kindred_core::id::AccountId;
-use kindred_core::model::{Device as About, Requester};
+use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1 as pb;
 use prost::Message;
@@ -19,9 +19,8 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
         "SetLimit" => set_limit(fixture, case).encode_to_vec(),
         "ReplacePrimary" => replace_primary(fixture, case).encode_to_vec(),
         "Delete" => delete(fixture, case).encode_to_vec(),
-        "Lock" => lock(fixture, case).encode_to_vec(),
-        // `UnlockRequest` has the same fields.
-        "Unlock" => lock(fixture, case).encode_to_vec(),
+        // The two requests have the same fields.
+        "Lock" | "Unlock" => lock(fixture, case).encode_to_vec(),
         _ => panic!("no request builder for {name}"),
     }
 }
@@ -55,7 +54,7 @@ fn register(fixture: &Fixture, case: Case) -> pb::RegisterRequest {
         _ => AccountId::new(b"cleo").unwrap(),
     };
     let platform = "p".repeat(if case == Case::Oversized { 65 } else { 8 });
-    let info = About { platform, ..Default::default() };
+    let info = DeviceInfo { platform, ..Default::default() };
     let mut proof = device.sign_register(fixture.cluster.request(), &account, &info);
     let request = fixture.cluster.request();
     match case {
@@ -99,7 +98,7 @@ fn set_limit(fixture: &Fixture, case: Case) -> pb::SetLimitRequest {
 fn replace_primary(fixture: &Fixture, case: Case) -> pb::ReplacePrimaryRequest {
     let (actor, device, request) = (actor(fixture, case), &fixture.new_device, fixture.cluster.request());
     let platform = "p".repeat(if case == Case::Oversized { 65 } else { 8 });
-    let info = About { platform, ..Default::default() };
+    let info = DeviceInfo { platform, ..Default::default() };
     let hash = request_hash::replace_primary(&actor.account, &device.key(), &info, true);
     let good = request_hash::METHOD_REPLACE_PRIMARY;
     let method = if case == Case::WrongMethod { request_hash::METHOD_DELETE } else { good };

@@ -9,7 +9,6 @@ use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::service::Routes;
 use tonic::{Request, Status};
 
-/// A pass-through codec.
 #[derive(Default)]
 struct RawCodec;
 

@@ -5,13 +5,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use kindred_client::{Approve, Client, Device, LinkedDevice, RetryPolicy};
+use kindred_client::{Approve, Client, Device, LinkedDevice};
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId, TicketId};
-use kindred_core::model::{Device as About, Requester};
-use kindred_core::state_machine::command::{Aggregate, CommitResult, Query, Submission};
+use kindred_core::model::{Device as DeviceInfo, Requester};
+use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
+use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_frontend::middleware::authz::{rule_for, with_authz};
 use kindred_frontend::{IMPORT_BYTES_MAX, REQUEST_BYTES_MAX};
@@ -43,9 +45,7 @@ pub struct Fixture {
     unresponsive: Routes,
     /// The primary of the account ann, whose home region is west.
     pub phone: LinkedDevice,
-    /// A live companion of ann.
     pub companion: LinkedDevice,
-    /// An unlinked companion of ann.
     pub unlinked: LinkedDevice,
     /// The primary of the account bob, whose home region is east.
     pub bob: LinkedDevice,
@@ -80,9 +80,8 @@ impl Fixture {
         client.unlink(&unlinked, &phone.session, cluster.request()).await.unwrap_err();
         let (new_device, east_device) = (cluster.device(), cluster.device());
         client.rotate_key(&unlinked, &new_device, cluster.request()).await.map(drop).unwrap_err();
-        let no_retry =
-            cluster.client(&["north"]).with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
-        let (cleo, info) = (AccountId::new(b"cleo").unwrap(), About::default());
+        let no_retry = cluster.no_retry("north");
+        let (cleo, info) = (AccountId::new(b"cleo").unwrap(), DeviceInfo::default());
         for (device, home) in [(&new_device, "west"), (&east_device, "east")] {
             // The directory shard fails, so nothing is claimed.
             let unavailable = (FailAt::Before, ShardError::Unavailable { retry_after_ms: 9 });
@@ -135,7 +134,6 @@ impl Fixture {
         }
     }
 
-    /// Encodes a valid request to `method`.
     pub fn valid_request(&self, method: &str) -> Vec<u8> {
         self.request(method, Case::Replayed)
     }
@@ -204,7 +202,6 @@ impl Fixture {
         LinkedDevice { account: self.phone.account.clone(), ..self.bob.clone() }
     }
 
-    /// The scanned ticket.
     pub fn ticket(&self) -> TicketId {
         self.scanned.1.ticket
     }
@@ -237,12 +234,10 @@ pub fn padded(mut body: Vec<u8>, bytes: usize) -> Vec<u8> {
     body
 }
 
-/// The method's request size limit.
 pub fn bytes_max(method: &str) -> usize {
     if method.starts_with("kindred.admin.") { IMPORT_BYTES_MAX } else { REQUEST_BYTES_MAX }
 }
 
-/// The roles that may call the method.
 pub fn roles(method: &str) -> &'static [Role] {
     rule_for(method).unwrap().1
 }
@@ -363,7 +358,6 @@ pub fn repeated_fields(method: &str) -> Vec<Vec<u32>> {
     lists
 }
 
-/// Shards that never answer.
 struct UnresponsiveShards(Arc<MemoryShards>);
 
 impl Shards for UnresponsiveShards {

@@ -77,8 +77,8 @@ async fn check_replay(fixture: &Fixture, method: &'static str, body: Vec<u8>, ex
 async fn verify(cases: &[Case]) {
     let mut problems = Vec::new();
     for row in TABLE {
-        for (case, expect) in row.expect.iter().filter(|(case, _)| cases.contains(case)) {
-            problems.extend(check_case(row.method, *case, expect).await);
+        for case in cases {
+            problems.extend(check_case(row.method, *case, row.expected(*case)).await);
         }
     }
     assert!(problems.is_empty(), "\n  {}\n", problems.join("\n  "));
@@ -111,10 +111,8 @@ fn every_public_rpc_has_a_row_for_every_case() {
     assert_eq!(listed, fixture::public_methods(), "a new rpc needs its row in table.rs");
     assert_eq!(listed.len(), TABLE.len(), "duplicate row");
     for row in TABLE {
-        let cases: Vec<_> = row.expect.iter().map(|(case, _)| *case).collect();
-        assert_eq!(cases, CASES, "{}", row.method);
-        for (case, expect) in row.expect {
-            let explanation = match expect {
+        for case in CASES {
+            let explanation = match row.expected(case) {
                 Expect::NotApplicable(explanation) | Expect::Accepted(explanation) | Expect::Applied(explanation) => {
                     *explanation
                 }
@@ -128,8 +126,7 @@ fn every_public_rpc_has_a_row_for_every_case() {
 #[test]
 fn every_enum_has_unknown_value_case() {
     for row in TABLE {
-        let expect = &row.expect.iter().find(|(case, _)| *case == Case::UnknownEnum).unwrap().1;
-        let is_na = matches!(expect, Expect::NotApplicable(_));
+        let is_na = matches!(row.expected(Case::UnknownEnum), Expect::NotApplicable(_));
         assert_eq!(!is_na, fixture::has_enum(row.method), "{}", row.method);
     }
 }
@@ -146,7 +143,7 @@ async fn operator_request_needs_account() {
     for method in fixture::public_methods() {
         let is_for_both = [Role::Gateway, Role::Operator].iter().all(|role| fixture::roles(&method).contains(role));
         let row = TABLE.iter().find(|row| row.method == method).unwrap();
-        let is_by_proof = row.expect[0].1 == Expect::Reason(Reason::CallerNotAllowed);
+        let is_by_proof = *row.expected(Case::Empty) == Expect::Reason(Reason::CallerNotAllowed);
         if is_for_both && is_by_proof {
             let fixture = Fixture::new().await;
             let answer = fixture.send_as(Role::Operator, &method, Vec::new()).await;

@@ -45,7 +45,6 @@ fn ticket_bytes(bytes: &[u8], case: Case) -> Vec<u8> {
     bytes
 }
 
-/// The approver: the primary, or an impostor for `WrongKey`.
 fn phone(fixture: &Fixture, case: Case) -> LinkedDevice {
     match case {
         Case::WrongKey => fixture.impostor(&fixture.phone),

@@ -31,7 +31,6 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     }
 }
 
-/// The account and session ids to send.
 fn target_ids(fixture: &Fixture, case: Case) -> (prost::bytes::Bytes, Vec<u8>) {
     let member = match case {
         Case::Expired => &fixture.unlinked,

@@ -1,6 +1,6 @@
 //! `ApproveStream` and the client's batching of approvals.
 
-use crate::support::{Cluster, FailAt};
+use crate::support::{Cluster, FailAt, REGIONS};
 use futures::channel::mpsc;
 use futures::future::join_all;
 use kindred_client::{Approve, LinkedDevice, RetryPolicy};
@@ -14,7 +14,6 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 use tonic::{Response, Status};
 
-/// Registers a primary and has it scan a ticket.
 async fn scanned_ticket(cluster: &Cluster, name: &str, home: &str, opened_in: &str) -> (LinkedDevice, Approve) {
     let mut phone = cluster.register(name, home).await;
     let (_, approval) = cluster.open_and_scan(opened_in, &mut phone).await;
@@ -146,7 +145,7 @@ async fn concurrent_callers_share_one_stream() {
     let client = cluster.client(&["north"]);
     let mut phones = Vec::new();
     for number in 0..150 {
-        let home = crate::support::REGIONS[number % 3];
+        let home = REGIONS[number % 3];
         phones.push(scanned_ticket(&cluster, &format!("phone-{number}"), home, "north").await);
     }
     // An envelope that fills a whole message.

@@ -1,12 +1,10 @@
 //! Pairing by typed code.
 
-use std::sync::Arc;
-
-use crate::support::{Cluster, FailAt};
-use kindred_client::{Approve, Client, Device, Error, LinkedDevice, RetryPolicy};
+use crate::support::{Cluster, FailAt, REGIONS, refusal_reason};
+use kindred_client::{Approve, Client, Device, Error, LinkedDevice};
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{AccountId, DeviceKey, ShardId, TicketId};
-use kindred_core::model::{Device as About, Requester};
+use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::cancel_ticket_reply::Outcome as Cancelled;
@@ -15,6 +13,7 @@ use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::pb::session::v1::watch_account_reply::Event as AccountEvent;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
+use kindred_wire::status::metadata;
 
 fn reason_and_tries<T: std::fmt::Debug>(answer: Result<T, Error>) -> (Reason, Option<u64>) {
     let error = answer.unwrap_err();
@@ -26,7 +25,7 @@ fn mismatch(left: u64) -> (Reason, Option<u64>) {
 }
 
 fn requester() -> Requester {
-    let device = About { platform: "web".into(), app_version: "1.2".into(), display_name: b"desk".to_vec() };
+    let device = DeviceInfo { platform: "web".into(), app_version: "1.2".into(), display_name: b"desk".to_vec() };
     Requester { device, location: "Lyon".into() }
 }
 
@@ -72,9 +71,8 @@ async fn try_code(cluster: &Cluster, phone: &mut LinkedDevice, code: &Code) -> R
 
 #[tokio::test]
 async fn code_links_in_every_region_with_match_number() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
-    for region in crate::support::REGIONS {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    for region in REGIONS {
         let companion = open(&cluster, region, &phone.account).await;
         assert_eq!((companion.opened.qr_payload.as_str(), companion.opened.reference.len()), ("", 0));
         assert_eq!((companion.opened.ticket_ttl_ms, companion.opened.reference_ttl_ms), (180_000, 180_000));
@@ -90,13 +88,10 @@ async fn code_links_in_every_region_with_match_number() {
         assert!(matches!(watch.next().await.unwrap().unwrap().event, Some(Event::Scanned(_))));
 
         let approval = companion.approve();
-        assert_eq!(
-            reason_and_tries(client.approve(&phone, &approval, cluster.request()).await).0,
-            Reason::StepUpRequired
-        );
+        assert_eq!(refusal_reason(client.approve(&phone, &approval, cluster.request()).await), Reason::StepUpRequired);
         let other = MatchNumber::new((companion.number().number() + 1) % 10_000).unwrap();
         let wrong = client.approve_with_number(&phone, &approval, other, cluster.request()).await;
-        assert_eq!(reason_and_tries(wrong).0, Reason::StepUpRequired);
+        assert_eq!(refusal_reason(wrong), Reason::StepUpRequired);
         let receipt =
             client.approve_with_number(&phone, &approval, companion.number(), cluster.request()).await.unwrap();
         let linked = loop {
@@ -111,8 +106,7 @@ async fn code_links_in_every_region_with_match_number() {
 
 #[tokio::test]
 async fn unsigned_match_number_is_refused() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let companion = open(&cluster, "north", &phone.account).await;
     try_code(&cluster, &mut phone, &companion.code()).await.unwrap();
     let client = cluster.client(&["north"]);
@@ -120,32 +114,31 @@ async fn unsigned_match_number_is_refused() {
         number: companion.number().to_string(),
         ..client.approval(&phone, &companion.approve(), cluster.request())
     };
-    assert_eq!(reason_and_tries(client.send_approval(tampered).await).0, Reason::ProofInvalid);
+    assert_eq!(refusal_reason(client.send_approval(tampered).await), Reason::ProofInvalid);
 }
 
 #[tokio::test]
 async fn five_wrong_codes_lock_ticket() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let companion = open(&cluster, "north", &phone.account).await;
     let client = cluster.client(&["north"]);
     let mut watch = client.watch_ticket(&companion.ticket, Access::WatchSecret(companion.opened.watch_secret.clone()));
     watch.next().await.unwrap();
     // Retries of one attempt through other nodes count as one attempt.
     let (request, wrong) = (cluster.request(), companion.wrong(0));
-    for region in crate::support::REGIONS {
+    for region in REGIONS {
         let again = cluster.client(&[region]).scan_code(&mut phone, &wrong, request).await;
         assert_eq!(reason_and_tries(again), mismatch(4));
     }
     assert_eq!(
-        reason_and_tries(cluster.client(&["east"]).scan_code(&mut phone, &companion.code(), request).await).0,
+        refusal_reason(cluster.client(&["east"]).scan_code(&mut phone, &companion.code(), request).await),
         Reason::RequestIdReused
     );
     for left in [3, 2, 1, 0] {
         assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &companion.wrong(1)).await), mismatch(left));
     }
     // Even the right code is now refused.
-    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &companion.code()).await).0, Reason::TicketLocked);
+    assert_eq!(refusal_reason(try_code(&cluster, &mut phone, &companion.code()).await), Reason::TicketLocked);
     let Some(Event::Refused(refusal)) = watch.next().await.unwrap().unwrap().event else {
         panic!("the companion was not notified")
     };
@@ -159,24 +152,22 @@ async fn five_wrong_codes_lock_ticket() {
 
 #[tokio::test]
 async fn late_code_reports_ticket_state() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let cancelled = open(&cluster, "north", &phone.account).await;
     cluster.client(&["west"]).cancel(&cancelled.device, &cancelled.ticket, cluster.request()).await.unwrap();
-    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &cancelled.code()).await).0, Reason::TicketCancelled);
+    assert_eq!(refusal_reason(try_code(&cluster, &mut phone, &cancelled.code()).await), Reason::TicketCancelled);
     let slow = open(&cluster, "north", &phone.account).await;
     cluster.advance(180_000);
-    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &slow.code()).await).0, Reason::TicketExpired);
+    assert_eq!(refusal_reason(try_code(&cluster, &mut phone, &slow.code()).await), Reason::TicketExpired);
 }
 
 #[tokio::test]
 async fn code_is_usable_only_by_its_account() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let mut bob = cluster.register("bob", "east").await;
     let companion = open(&cluster, "north", &phone.account).await;
     // Bob learns only that his account has no pending code.
-    assert_eq!(reason_and_tries(try_code(&cluster, &mut bob, &companion.code()).await).0, Reason::TicketNotFound);
+    assert_eq!(refusal_reason(try_code(&cluster, &mut bob, &companion.code()).await), Reason::TicketNotFound);
     // A caller without a session gets the same answer whether the account has a code, has none or does not exist.
     let mut answers = Vec::new();
     for (account, session) in
@@ -188,7 +179,7 @@ async fn code_is_usable_only_by_its_account() {
             answers.push(reason_and_tries(try_code(&cluster, &mut stranger, &code).await));
         }
         let by_ref = cluster.client(&["west"]).scan(&mut stranger, &[0; 34], cluster.request()).await;
-        assert!([Reason::ProofInvalid, Reason::TicketNotFound].contains(&reason_and_tries(by_ref).0));
+        assert!([Reason::ProofInvalid, Reason::TicketNotFound].contains(&refusal_reason(by_ref)));
     }
     assert!(answers.iter().all(|answer| *answer == (Reason::ProofInvalid, None)), "{answers:?}");
     assert_eq!(
@@ -200,8 +191,7 @@ async fn code_is_usable_only_by_its_account() {
 
 #[tokio::test]
 async fn open_does_not_reveal_whether_account_exists() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "east").await;
+    let (cluster, phone) = Cluster::with_account("east").await;
     let known = open(&cluster, "north", &phone.account).await;
     let unknown = open(&cluster, "north", &AccountId::new(b"nobody").unwrap()).await;
     let shape = |opened: &pb::OpenTicketReply| {
@@ -224,8 +214,7 @@ async fn open_does_not_reveal_whether_account_exists() {
 
 #[tokio::test]
 async fn open_queries_no_account_or_directory_shard() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "east").await;
+    let (cluster, phone) = Cluster::with_account("east").await;
     cluster.groups.set_auto_deliver(false);
     let unavailable = ShardError::Unavailable { retry_after_ms: 10 };
     let here = |shard: &ShardId| (100..200).contains(&shard.0);
@@ -233,8 +222,7 @@ async fn open_queries_no_account_or_directory_shard() {
         cluster.groups.fail_queries(shard, Some(unavailable));
         cluster.groups.fail_submits(shard, &[(FailAt::Before, unavailable); 3]);
     }
-    let policy = RetryPolicy { attempts: 1, ..RetryPolicy::default() };
-    let client = cluster.client(&["north"]).with_retry_policy(policy);
+    let client = cluster.no_retry("north");
     for account in [phone.account, AccountId::new(b"nobody").unwrap()] {
         client.open_code(&cluster.device(), &requester(), &account, cluster.request()).await.unwrap();
     }
@@ -242,15 +230,14 @@ async fn open_queries_no_account_or_directory_shard() {
 
 #[tokio::test]
 async fn open_retry_returns_same_code() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "east").await;
+    let (cluster, phone) = Cluster::with_account("east").await;
     let (device, request) = (cluster.device(), cluster.request());
     let client = cluster.client(&["north"]);
     let first = client.open_code(&device, &requester(), &phone.account, request).await.unwrap();
     let again = client.open_code(&device, &requester(), &phone.account, request).await.unwrap();
     assert_eq!((&first.code, &first.ticket), (&again.code, &again.ticket));
     let other = client.open_code(&device, &requester(), &AccountId::new(b"bob").unwrap(), request).await;
-    assert_eq!(reason_and_tries(other).0, Reason::RequestIdReused);
+    assert_eq!(refusal_reason(other), Reason::RequestIdReused);
 }
 
 async fn next(watch: &mut kindred_client::watch::AccountWatch) -> AccountEvent {
@@ -264,8 +251,7 @@ async fn next(watch: &mut kindred_client::watch::AccountWatch) -> AccountEvent {
 
 #[tokio::test]
 async fn account_watch_reports_link_request_and_its_end() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let client = cluster.client(&["west"]);
     let mut watch = client.watch_account(&phone.account, 1, "");
     let first = open(&cluster, "north", &phone.account).await;
@@ -322,7 +308,7 @@ async fn second_scan_is_refused_and_marks_ticket_contested() {
     client.scan(&mut ann, &opened.reference, cluster.request()).await.unwrap();
     assert!(matches!(watch.next().await.unwrap().unwrap().event, Some(Event::Scanned(_))));
     let second = client.scan(&mut bob, &opened.reference, cluster.request()).await;
-    assert_eq!(reason_and_tries(second).0, Reason::TicketAlreadyUsed);
+    assert_eq!(refusal_reason(second), Reason::TicketAlreadyUsed);
     assert!(matches!(watch.next().await.unwrap().unwrap().event, Some(Event::Contested(_))));
     let approval = Approve { ticket, device_key: device.key(), replaces: None, envelope: Vec::new() };
     client.approve(&ann, &approval, cluster.request()).await.unwrap();
@@ -330,9 +316,8 @@ async fn second_scan_is_refused_and_marks_ticket_contested() {
 
 #[tokio::test]
 async fn invalid_scan_or_open_names_field() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "east").await;
-    let mut pairing = pairing(&cluster).await;
+    let (cluster, phone) = Cluster::with_account("east").await;
+    let mut pairing = pb::pairing_client::PairingClient::new(cluster.channel("north"));
     let proof = || Some(phone.sign_scan(cluster.request(), &[0; 34]));
     let scan = |reference: &[u8], code: &str| pb::ScanTicketRequest {
         proof: proof(),
@@ -350,7 +335,7 @@ async fn invalid_scan_or_open_names_field() {
         (scan(&[], &long), "code"),
     ] {
         let status = pairing.scan_ticket(request).await.unwrap_err();
-        assert_eq!(kindred_wire::status::metadata(&status)["field"], field);
+        assert_eq!(metadata(&status)["field"], field);
     }
     let device = cluster.device();
     let open = |method: i32, account: &[u8]| pb::OpenTicketRequest {
@@ -367,16 +352,11 @@ async fn invalid_scan_or_open_names_field() {
         (open(77, b""), "method"),
     ] {
         let status = pairing.open_ticket(request).await.unwrap_err();
-        assert_eq!(kindred_wire::status::metadata(&status)["field"], field);
+        assert_eq!(metadata(&status)["field"], field);
     }
     // An account that the proof does not cover.
     let status = pairing.open_ticket(open(2, b"ann")).await.unwrap_err();
     assert_eq!(Reason::of(&status), Some(Reason::ProofInvalid));
-}
-
-async fn pairing(cluster: &Cluster) -> pb::pairing_client::PairingClient<tonic::transport::Channel> {
-    let channel = kindred_wire::net::channel(Arc::clone(&cluster.net), "north").unwrap();
-    pb::pairing_client::PairingClient::new(channel)
 }
 
 #[tokio::test]
@@ -384,8 +364,7 @@ async fn code_pairing_futures_are_send() {
     fn spawnable<T: Send>(value: T) -> T {
         value
     }
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let companion = open(&cluster, "north", &phone.account.clone()).await;
     let client: Client = cluster.client(&["north"]);
     spawnable(client.scan_code(&mut phone, &companion.code(), cluster.request())).await.unwrap();

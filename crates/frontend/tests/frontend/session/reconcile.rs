@@ -1,21 +1,17 @@
 //! `Reconcile` through the real client, as a gateway, a companion and a primary. It never changes the session set.
 
-use crate::support::Cluster;
-use kindred_client::{Error, LinkedDevice, View};
+use crate::support::{Cluster, REGIONS, refusal_reason};
+use kindred_client::{LinkedDevice, View};
 use kindred_core::id::{AccountId, Digest, SessionId};
 use kindred_core::reconcile::{ClientView, Set};
 use kindred_wire::pb::session::v1 as pb;
-use kindred_wire::pb::session::v1::reconcile_reply::Result as Told;
+use kindred_wire::pb::session::v1::reconcile_reply::Result as Comparison;
 use kindred_wire::pb::session::v1::unexpected_session::Standing;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{metadata, tombstone};
 
-fn result(reply: pb::ReconcileReply) -> Told {
+fn result(reply: pb::ReconcileReply) -> Comparison {
     reply.result.unwrap()
-}
-
-fn reason<T: std::fmt::Debug>(answer: Result<T, Error>) -> Reason {
-    answer.unwrap_err().reason().unwrap()
 }
 
 /// The view of a client that has applied every change to the account.
@@ -29,11 +25,10 @@ async fn current_view(cluster: &Cluster, phone: &LinkedDevice) -> View {
 
 #[tokio::test]
 async fn view_catches_up_from_any_version() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let client = cluster.client(&["west"]);
     let mut views = vec![View::empty(&phone.account), current_view(&cluster, &phone).await];
-    for region in crate::support::REGIONS {
+    for region in REGIONS {
         cluster.link(region, &mut phone).await;
         views.push(current_view(&cluster, &phone).await);
     }
@@ -41,7 +36,7 @@ async fn view_catches_up_from_any_version() {
     for view in views {
         for claimed in [view.by_digest(), view.by_list()] {
             let reply = client.reconcile(&phone.account, &claimed, "").await.unwrap();
-            let in_sync = matches!(reply.result, Some(Told::InSync(_)));
+            let in_sync = matches!(reply.result, Some(Comparison::InSync(_)));
             assert_eq!(in_sync, view.version() == now.version(), "{claimed:?}");
             let mut updated = view.clone();
             updated.apply_reconcile(&reply).unwrap();
@@ -55,8 +50,7 @@ async fn view_catches_up_from_any_version() {
 
 #[tokio::test]
 async fn diverged_view_gets_differences() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let (one, _) = cluster.link("north", &mut phone).await;
     let (two, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north"]);
@@ -67,7 +61,7 @@ async fn diverged_view_gets_differences() {
     let sessions = vec![(one.session, 2), (unknown, 3)];
     let claimed = ClientView { set_version: now.version(), set: Set::Sessions(sessions) };
     let reply = client.reconcile(&phone.account, &claimed, "").await.unwrap();
-    let Told::Diverged(diverged) = result(reply.clone()) else { panic!("{reply:?}") };
+    let Comparison::Diverged(diverged) = result(reply.clone()) else { panic!("{reply:?}") };
     let missing: Vec<_> = diverged.missing.iter().map(|s| SessionId::from_slice(&s.session).unwrap()).collect();
     assert_eq!(missing, [phone.session, two.session]);
     let status = |at: usize| diverged.unexpected[at].standing.clone().unwrap();
@@ -83,7 +77,7 @@ async fn diverged_view_gets_differences() {
     for version in [0, 1, now.version(), now.version() + 1, u64::MAX] {
         let claimed = ClientView { set_version: version, set: Set::Digest(Digest([7; 32])) };
         let reply = client.reconcile(&phone.account, &claimed, "").await.unwrap();
-        let Told::Diverged(diverged) = result(reply) else { panic!("{version}") };
+        let Comparison::Diverged(diverged) = result(reply) else { panic!("{version}") };
         assert!(diverged.digest.is_some() && diverged.snapshot.is_some(), "{version}");
     }
     assert_eq!(cluster.groups.snapshot(), state);
@@ -91,8 +85,7 @@ async fn diverged_view_gets_differences() {
 
 #[tokio::test]
 async fn signed_list_missing_live_session_is_refused() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let before = current_view(&cluster, &phone).await;
     let (one, _) = cluster.link("north", &mut phone).await;
     let (two, _) = cluster.link("west", &mut phone).await;
@@ -108,23 +101,22 @@ async fn signed_list_missing_live_session_is_refused() {
     assert_eq!(stale.status().unwrap().code(), tonic::Code::FailedPrecondition);
     // Unsigned, the same list is merely behind.
     let reply = client.reconcile(&phone.account, &before.by_list(), "").await.unwrap();
-    assert!(matches!(result(reply), Told::Behind(_)));
+    assert!(matches!(result(reply), Comparison::Behind(_)));
 
     // Complete lists are compared, even if they have extra sessions.
     let reply = client.reconcile_signed(&phone, &now.by_list(), cluster.request()).await.unwrap();
-    assert!(matches!(result(reply), Told::InSync(_)));
+    assert!(matches!(result(reply), Comparison::InSync(_)));
     let Set::Sessions(mut more) = now.by_list().set else { panic!() };
     more.push((SessionId([9; 16]), 9));
     let claimed = ClientView { set_version: now.version(), set: Set::Sessions(more) };
     let reply = client.reconcile_signed(&phone, &claimed, cluster.request()).await.unwrap();
-    assert!(matches!(result(reply), Told::Diverged(_)));
+    assert!(matches!(result(reply), Comparison::Diverged(_)));
     assert_eq!(cluster.groups.snapshot(), state, "a list is compared, never stored");
 }
 
 #[tokio::test]
 async fn device_proof_is_verified() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "east").await;
+    let (cluster, mut phone) = Cluster::with_account("east").await;
     let stranger = cluster.register("bob", "east").await;
     let (companion, _) = cluster.link("north", &mut phone).await;
     let view = current_view(&cluster, &phone).await;
@@ -134,31 +126,30 @@ async fn device_proof_is_verified() {
     };
     // Any live device may send a digest. Only the primary may sign a list.
     assert!(signed(&companion, &view.by_digest()).await.is_ok());
-    assert_eq!(reason(signed(&companion, &view.by_list()).await), Reason::CallerNotAllowed);
+    assert_eq!(refusal_reason(signed(&companion, &view.by_list()).await), Reason::CallerNotAllowed);
     // A wrong key, a wrong account and a wrong epoch.
     let forged = LinkedDevice { device: cluster.device(), ..phone.clone() };
-    assert_eq!(reason(signed(&forged, &view.by_digest()).await), Reason::ProofInvalid);
+    assert_eq!(refusal_reason(signed(&forged, &view.by_digest()).await), Reason::ProofInvalid);
     let foreign = LinkedDevice { account: phone.account.clone(), ..stranger.clone() };
-    assert_eq!(reason(signed(&foreign, &view.by_digest()).await), Reason::ProofInvalid);
+    assert_eq!(refusal_reason(signed(&foreign, &view.by_digest()).await), Reason::ProofInvalid);
     let early = LinkedDevice { auth_epoch: 0, ..phone.clone() };
-    assert_eq!(reason(signed(&early, &view.by_digest()).await), Reason::EpochChanged);
+    assert_eq!(refusal_reason(signed(&early, &view.by_digest()).await), Reason::EpochChanged);
     // An ended session gets its tombstone, but only with the right key.
     client.unlink(&phone, &companion.session, cluster.request()).await.unwrap();
     let ended = signed(&companion, &view.by_digest()).await.unwrap_err();
     assert_eq!(ended.reason(), Some(Reason::SignedOut));
     assert!(tombstone(ended.status().unwrap()).is_some());
     let forged = LinkedDevice { device: cluster.device(), ..companion };
-    assert_eq!(reason(signed(&forged, &view.by_digest()).await), Reason::ProofInvalid);
+    assert_eq!(refusal_reason(signed(&forged, &view.by_digest()).await), Reason::ProofInvalid);
 }
 
 #[tokio::test]
 async fn unknown_account_and_malformed_view_are_refused() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "east").await;
+    let (cluster, phone) = Cluster::with_account("east").await;
     let client = cluster.client(&["north"]);
     let no_account = AccountId::new(b"nobody").unwrap();
     let view = View::empty(&no_account);
-    assert_eq!(reason(client.reconcile(&no_account, &view.by_digest(), "").await), Reason::AccountNotFound);
+    assert_eq!(refusal_reason(client.reconcile(&no_account, &view.by_digest(), "").await), Reason::AccountNotFound);
     let many = (0..257u16).map(|n| (SessionId([n.to_be_bytes()[1]; 16]), n.into())).collect::<Vec<_>>();
     for (sessions, field) in [(many.clone(), "sessions"), ([&many[..2], &many[..1]].concat(), "sessions.session")] {
         let claimed = ClientView { set_version: 1, set: Set::Sessions(sessions) };

@@ -1,16 +1,17 @@
 //! An unlink by the primary becomes a suspension while the home region is unreachable (I23).
 
-use crate::support::Cluster;
+use crate::support::{Cluster, OPS, validate_request};
 use kindred_client::revocations::{Feed, FeedEvent};
-use kindred_client::{Client, LinkedDevice, Operator, RetryPolicy};
+use kindred_client::{Client, LinkedDevice, Operator};
 use kindred_core::id::{RequestId, ShardId};
 use kindred_core::limits::SUSPENSION_NOTICE_TTL_MS;
-use kindred_core::state_machine::command::{Command, Outcome};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as Why;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
-use kindred_wire::pb::session::v1::{Level, Question, ValidateReply, ValidateRequest, ValidateStreamRequest};
+use kindred_wire::pb::session::v1::{Level, Question, ValidateReply, ValidateStreamRequest};
 
 /// An account in the west region with two companions, and a client in the east.
 struct Fixture {
@@ -26,11 +27,10 @@ struct Fixture {
 
 impl Fixture {
     async fn new() -> Self {
-        let cluster = Cluster::start().await;
-        let mut phone = cluster.register("ann", "west").await;
+        let (cluster, mut phone) = Cluster::with_account("west").await;
         let (laptop, _) = cluster.link("west", &mut phone).await;
         let (tablet, _) = cluster.link("west", &mut phone).await;
-        let client = cluster.client(&["east"]).with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+        let client = cluster.no_retry("east");
         let of = |region| cluster.groups.account_shard(region, &phone.account);
         let (home, suspension_shard) = (of("west"), of("east"));
         Self { cluster, client, home, suspension_shard, phone, laptop, tablet }
@@ -44,9 +44,7 @@ impl Fixture {
     }
 
     async fn verdict(&self, of: &LinkedDevice, level: Level) -> Verdict {
-        let (account, session) = (raw(of.account.as_bytes()), raw(of.session.as_bytes()));
-        let request = ValidateRequest { account, session, level: level.into(), ..ValidateRequest::default() };
-        self.client.validate(request).await.unwrap().verdict.unwrap()
+        self.client.validate(validate_request(of, level)).await.unwrap().verdict.unwrap()
     }
 
     async fn verdicts(&self, of: &[&LinkedDevice]) -> Vec<ValidateReply> {
@@ -108,7 +106,7 @@ async fn tombstone_overrides_suspension_after_outage() {
     let account = fixture.client.account(&fixture.phone.account, "").await.unwrap();
     assert_eq!(account.suspensions.len(), 1);
     assert!(account.suspensions[0].request_id.is_empty());
-    let ops = fixture.cluster.client(&[crate::support::OPS]);
+    let ops = fixture.cluster.client(&[OPS]);
     assert_eq!(ops.account(&fixture.phone.account, "").await.unwrap().suspensions[0].request_id, request.0[..]);
     let set = fixture.client.sessions(&fixture.phone.account, "").await.unwrap();
     assert_eq!(set.sessions.len(), 3, "a suspension ends no session");
@@ -131,10 +129,7 @@ async fn suspension_needs_primary_and_sustained_outage() {
     let fixture = Fixture::with_home_outage(6_000).await;
     let (client, request) = (&fixture.client, fixture.cluster.request());
     client.unlink(&fixture.laptop, &fixture.laptop.session, request).await.expect_err("a companion cannot suspend");
-    let ops = fixture
-        .cluster
-        .client(&[crate::support::OPS])
-        .with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+    let ops = fixture.cluster.no_retry(OPS);
     let operator = Operator { client: &ops, account: &fixture.phone.account, request };
     operator.unlink(&fixture.laptop.session, false).await.expect_err("an operator cannot suspend");
     client.unlink(&fixture.phone, &fixture.phone.session, request).await.expect_err("the primary cannot be suspended");

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::support::{Cluster, OPS};
+use crate::support::{Cluster, OPS, Summary, summarize};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_client::tokens::TokenRefresher;
-use kindred_client::{Client, LinkedDevice};
+use kindred_client::{Approve, Client, LinkedDevice};
 use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::RegionKeyId;
 use kindred_core::limits::{REGION_KEY_PASSIVE_MS, TOKEN_TTL_MS};
@@ -27,30 +27,6 @@ use kindred_wire::reason::Reason;
 use kindred_wire::token::signing::{KeySet, kid};
 use kindred_wire::token::{Audience, verify};
 use serde_json::{Value, json};
-
-/// A simplified `Validate` verdict.
-#[derive(Debug, PartialEq)]
-enum Summary {
-    Valid,
-    SignedOut(EndReason),
-    Suspended,
-    Stale(TokenProblem),
-    Malformed(TokenProblem),
-    Undetermined(Reason),
-}
-
-fn summarize(verdict: Option<Verdict>) -> Summary {
-    match verdict.unwrap() {
-        Verdict::Valid(_) => Summary::Valid,
-        Verdict::SignedOut(out) => Summary::SignedOut(out.tombstone.unwrap().reason()),
-        Verdict::Suspended(_) => Summary::Suspended,
-        Verdict::Stale(stale) => Summary::Stale(stale.problem()),
-        Verdict::Malformed(malformed) => Summary::Malformed(malformed.problem()),
-        Verdict::Undetermined(undetermined) => {
-            Summary::Undetermined(*Reason::ALL.iter().find(|reason| reason.proto() == undetermined.reason()).unwrap())
-        }
-    }
-}
 
 async fn validate_token(client: &Client, token: &str) -> Summary {
     let request = ValidateRequest { token: token.to_owned(), ..ValidateRequest::default() };
@@ -106,15 +82,14 @@ fn merged(into: &Value, changes: &Value) -> Value {
 
 #[tokio::test]
 async fn linked_has_token_only_for_device_proof() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);
     let device = cluster.device();
     let opened = client.open(&device, &Default::default(), cluster.request()).await.unwrap();
     let qr = kindred_client::Qr::parse(&opened.qr_payload).unwrap();
     let ticket = qr.ticket().unwrap();
     client.scan(&mut phone, &qr.reference, cluster.request()).await.unwrap();
-    let what = kindred_client::Approve { ticket, device_key: qr.device_key, replaces: None, envelope: vec![1] };
+    let what = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: vec![1] };
     client.approve(&phone, &what, cluster.request()).await.unwrap();
 
     let secret = Access::WatchSecret(opened.watch_secret.clone());
@@ -136,8 +111,7 @@ async fn linked_has_token_only_for_device_proof() {
 
 #[tokio::test]
 async fn renewal_needs_device_key_and_changes_nothing() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "west").await;
+    let (cluster, phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["east"]);
     let before = cluster.groups.snapshot().into_iter().map(|(_, memory)| memory.records).collect::<Vec<_>>();
     let first = renew(&cluster, &phone).await;
@@ -165,9 +139,9 @@ async fn renewal_needs_device_key_and_changes_nothing() {
 
 #[tokio::test]
 async fn bad_tokens_never_sign_out() {
+    use Summary::{Malformed, Stale, Undetermined};
     use TokenProblem as P;
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "west").await;
+    let (cluster, phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);
     let good = renew(&cluster, &phone).await;
     let forger = Forger::new(&cluster, &good);
@@ -184,29 +158,25 @@ async fn bad_tokens_never_sign_out() {
     let stranger = Forger { secret: [9; 32], header: forger.header.clone(), claims: forger.claims.clone() };
     let unknown_kid = kid("west", &RegionKeyId(SigningKey::from_bytes(&[9; 32]).verifying_key().to_bytes()));
     for (what, token, expected) in [
-        ("tampered", format!("{head}.{other_claims}.{signature}"), Summary::Malformed(P::TokenSignature)),
-        ("signed by another key", stranger.claims(&json!({})), Summary::Malformed(P::TokenSignature)),
-        ("algorithm none", format!("{none}.{claims}."), Summary::Malformed(P::TokenUnreadable)),
-        ("algorithm none, signed", forger.header(&json!({ "alg": "none" })), Summary::Malformed(P::TokenUnreadable)),
-        ("another algorithm", forger.header(&json!({ "alg": "HS256" })), Summary::Malformed(P::TokenUnreadable)),
-        ("another type", forger.header(&json!({ "typ": "JWT" })), Summary::Malformed(P::TokenUnreadable)),
-        ("critical extensions", forger.header(&json!({ "crit": ["b64"] })), Summary::Malformed(P::TokenUnreadable)),
-        ("an unknown key", stranger.header(&json!({ "kid": unknown_kid })), Summary::Stale(P::TokenKey)),
-        ("of another cluster", forger.claims(&json!({ "iss": "https://x" })), Summary::Malformed(P::TokenIssuer)),
-        ("another audience", forger.claims(&json!({ "aud": "bank" })), Summary::Malformed(P::TokenAudience)),
-        ("foreign region", forger.claims(&json!({ "hr": "east" })), Summary::Malformed(P::TokenRegion)),
-        ("no session in it", forger.claims(&json!({ "sid": null })), Summary::Malformed(P::TokenUnreadable)),
-        ("expired", forger.claims(&json!({ "exp": 1_699_999_000 })), Summary::Stale(P::TokenExpired)),
-        (
-            "unknown session",
-            forger.claims(&json!({ "sid": "07".repeat(16) })),
-            Summary::Undetermined(Reason::SessionUnknown),
-        ),
-        ("unknown account", forger.claims(&json!({ "sub": "nobody" })), Summary::Undetermined(Reason::AccountNotFound)),
-        ("future set version", forger.claims(&json!({ "sv": 99 })), Summary::Undetermined(Reason::ShardUnavailable)),
-        ("non-canonical subject", forger.claims(&json!({ "sub": "%61nn" })), Summary::Malformed(P::TokenUnreadable)),
-        ("too long", format!("{good}{}", "A".repeat(2_048)), Summary::Malformed(P::TokenUnreadable)),
-        ("no token at all", "hello".to_owned(), Summary::Malformed(P::TokenUnreadable)),
+        ("tampered", format!("{head}.{other_claims}.{signature}"), Malformed(P::TokenSignature)),
+        ("signed by another key", stranger.claims(&json!({})), Malformed(P::TokenSignature)),
+        ("algorithm none", format!("{none}.{claims}."), Malformed(P::TokenUnreadable)),
+        ("algorithm none, signed", forger.header(&json!({ "alg": "none" })), Malformed(P::TokenUnreadable)),
+        ("another algorithm", forger.header(&json!({ "alg": "HS256" })), Malformed(P::TokenUnreadable)),
+        ("another type", forger.header(&json!({ "typ": "JWT" })), Malformed(P::TokenUnreadable)),
+        ("critical extensions", forger.header(&json!({ "crit": ["b64"] })), Malformed(P::TokenUnreadable)),
+        ("an unknown key", stranger.header(&json!({ "kid": unknown_kid })), Stale(P::TokenKey)),
+        ("of another cluster", forger.claims(&json!({ "iss": "https://x" })), Malformed(P::TokenIssuer)),
+        ("another audience", forger.claims(&json!({ "aud": "bank" })), Malformed(P::TokenAudience)),
+        ("foreign region", forger.claims(&json!({ "hr": "east" })), Malformed(P::TokenRegion)),
+        ("no session in it", forger.claims(&json!({ "sid": null })), Malformed(P::TokenUnreadable)),
+        ("expired", forger.claims(&json!({ "exp": 1_699_999_000 })), Stale(P::TokenExpired)),
+        ("unknown session", forger.claims(&json!({ "sid": "07".repeat(16) })), Undetermined(Reason::SessionUnknown)),
+        ("unknown account", forger.claims(&json!({ "sub": "nobody" })), Undetermined(Reason::AccountNotFound)),
+        ("future set version", forger.claims(&json!({ "sv": 99 })), Undetermined(Reason::ShardUnavailable)),
+        ("non-canonical subject", forger.claims(&json!({ "sub": "%61nn" })), Malformed(P::TokenUnreadable)),
+        ("too long", format!("{good}{}", "A".repeat(2_048)), Malformed(P::TokenUnreadable)),
+        ("no token at all", "hello".to_owned(), Malformed(P::TokenUnreadable)),
         ("replayed", good.clone(), Summary::Valid),
     ] {
         assert_eq!(validate_token(&client, &token).await, expected, "{what}");
@@ -219,7 +189,7 @@ async fn bad_tokens_never_sign_out() {
     let own = client.validate(holder(phone.device.key().as_bytes())).await.unwrap();
     assert_eq!(summarize(own.verdict), Summary::Valid);
     let swapped = client.validate(holder(cluster.device().key().as_bytes())).await.unwrap();
-    assert_eq!(summarize(swapped.verdict), Summary::Malformed(P::TokenHolder));
+    assert_eq!(summarize(swapped.verdict), Malformed(P::TokenHolder));
 }
 
 #[tokio::test]
@@ -249,8 +219,7 @@ async fn token_verdict_follows_session_state() {
 
 #[tokio::test(start_paused = true)]
 async fn refresher_renews_until_sign_out() {
-    let cluster = Cluster::start().await;
-    let mut phone = cluster.register("ann", "west").await;
+    let (cluster, mut phone) = Cluster::with_account("west").await;
     let (companion, _) = cluster.link("north", &mut phone).await;
     let client = cluster.client(&["north", "east"]);
     let refresher = TokenRefresher::start(&client, &cluster.env, companion.clone(), Audience::Edge);
@@ -272,8 +241,7 @@ async fn refresher_renews_until_sign_out() {
 
 #[tokio::test]
 async fn key_rotation_keeps_tokens_and_retirement_forces_renewal() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "west").await;
+    let (cluster, phone) = Cluster::with_account("west").await;
     let (client, operator) = (cluster.client(&["north"]), cluster.client(&[OPS]));
     let first = renew(&cluster, &phone).await;
     let signing = async || {
@@ -302,8 +270,7 @@ async fn key_rotation_keeps_tokens_and_retirement_forces_renewal() {
 
 #[tokio::test]
 async fn keyless_node_delegates_signing() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "west").await;
+    let (cluster, phone) = Cluster::with_account("west").await;
     let keyless = cluster.client(&[OPS]);
     let renewed = keyless.renew_token(&phone, Audience::Edge, || 0, cluster.request()).await.unwrap();
     assert_eq!(validate_token(&cluster.client(&["north"]), &renewed.token.unwrap().jwt).await, Summary::Valid);
@@ -311,8 +278,7 @@ async fn keyless_node_delegates_signing() {
 
 #[tokio::test]
 async fn tokens_verify_with_published_keys() {
-    let cluster = Cluster::start().await;
-    let phone = cluster.register("ann", "west").await;
+    let (cluster, phone) = Cluster::with_account("west").await;
     let client = cluster.client(&["north"]);
     let received = client.signing_keys(0).await.unwrap();
     assert_eq!(received.keys.len(), 9, "three regions, each with one active and two published keys");

@@ -1,6 +1,6 @@
 //! Batched validation through `ValidateStream`.
 
-use crate::support::Cluster;
+use crate::support::{Cluster, OPS};
 use kindred_client::{LinkedDevice, Operator};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_wire::convert::raw;
@@ -39,8 +39,7 @@ fn undetermined_reason(reply: &ValidateReply) -> PbReason {
 
 #[tokio::test]
 async fn batch_replies_match_unary_replies_in_order() {
-    let cluster = Cluster::start().await;
-    let mut ann = cluster.register("ann", "west").await;
+    let (cluster, mut ann) = Cluster::with_account("west").await;
     let bob = cluster.register("bob", "east").await;
     let (unlinked, _) = cluster.link("north", &mut ann).await;
     let client = cluster.client(&["north"]);
@@ -94,8 +93,7 @@ async fn batch_replies_match_unary_replies_in_order() {
 
 #[tokio::test]
 async fn failing_shard_does_not_affect_other_verdicts() {
-    let cluster = Cluster::start().await;
-    let ann = cluster.register("ann", "west").await;
+    let (cluster, ann) = Cluster::with_account("west").await;
     let bob = cluster.register("bob", "east").await;
     let shard = cluster.groups.account_shard("west", &ann.account);
     cluster.groups.fail_queries(shard, Some(ShardError::Overloaded { retry_after_ms: 9 }));
@@ -106,9 +104,8 @@ async fn failing_shard_does_not_affect_other_verdicts() {
 
 #[tokio::test]
 async fn locked_account_sessions_are_suspended() {
-    let cluster = Cluster::start().await;
-    let ann = cluster.register("ann", "east").await;
-    let client = cluster.client(&[crate::support::OPS]);
+    let (cluster, ann) = Cluster::with_account("east").await;
+    let client = cluster.client(&[OPS]);
     Operator { client: &client, account: &ann.account, request: cluster.request() }.lock().await.unwrap();
     let answer = cluster.client(&["north"]).validate_many(message(vec![question(&ann)])).await.unwrap();
     assert!(matches!(&answer.replies[0].verdict, Some(Verdict::Suspended(it)) if it.session.is_none()), "{answer:?}");
@@ -116,8 +113,7 @@ async fn locked_account_sessions_are_suspended() {
 
 #[tokio::test]
 async fn malformed_item_fails_alone_and_bad_batch_size_is_refused() {
-    let cluster = Cluster::start().await;
-    let ann = cluster.register("ann", "east").await;
+    let (cluster, ann) = Cluster::with_account("east").await;
     let client = cluster.client(&["north"]);
     let short = Question { session: raw(b"short"), ..question(&ann) };
     let long = Question { account: raw(&[1; 65]), ..question(&ann) };

@@ -1,20 +1,25 @@
 //! State shared by all services, and helpers that reach a ticket's or account's shard. Every wait has a timeout.
 
+mod activity_tracker;
+mod home_cache;
+mod unreachable_shards;
+
 use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::signatures::verify;
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, SessionId, ShardId, TicketId};
+use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, RequestId, SessionId, ShardId, TicketId};
 use kindred_core::limits::PROPOSE_WITHIN_MS_MAX;
 use kindred_core::model::{Account, DirectoryEntry, Rejection, Stub, Ticket};
-use kindred_core::state_machine::command::{
-    Answer, Command, CommitResult, Envelope, Outcome, Principal, Query, SessionStatus, Submission,
-};
+use kindred_core::recovery::incarnation;
+use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
+use kindred_core::state_machine::outcome::{CommitResult, Outcome};
+use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_wire::convert;
 use kindred_wire::nonce;
-use kindred_wire::pb::session::v1::ShardPosition;
+use kindred_wire::pb::session::v1::{self as pb, Position, ShardPosition};
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::account_routing::{self, HomeSearch, Lookup};
 use kindred_wire::routing::bulk_throttle::BulkThrottle;
@@ -23,11 +28,10 @@ use kindred_wire::status::Failure;
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
-use crate::edge::revocations::position_to_proto;
+use self::activity_tracker::ActivityTracker;
+use self::home_cache::HomeCache;
+use self::unreachable_shards::UnreachableShards;
 use crate::edge::signing::TokenSigner;
-use crate::home_cache::Homes;
-use crate::session::activity::ActivityTracker;
-use crate::session::suspensions::UnreachableShards;
 
 /// A submission is dropped if no leader has proposed it within this time.
 pub(crate) const PROPOSE_WITHIN_MS: u64 = 5_000;
@@ -36,8 +40,9 @@ const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a migrating account.
 const MIGRATION_WAIT: Duration = Duration::from_secs(2);
-/// Retry delay suggested for a migrating account.
 const MIGRATION_RETRY_MS: u64 = 100;
+/// Maximum concurrent `Await` calls per node. Each holds a query open at every other node.
+const CONCURRENT_AWAITS_MAX: usize = 256;
 /// The linking policy version. There is only one policy.
 pub(crate) const POLICY_VERSION: u64 = 0;
 
@@ -51,12 +56,11 @@ struct Inner {
     shards: Arc<dyn Shards>,
     failpoints: Arc<dyn FailpointHook>,
     env: Env,
-    home_cache: Homes,
+    home_cache: HomeCache,
     activity: ActivityTracker,
     signing: Arc<TokenSigner>,
     unreachable_shards: UnreachableShards,
     call_timeout: Duration,
-    /// Limits concurrent `Await` calls.
     await_permits: Semaphore,
     bulk_throttle: BulkThrottle,
 }
@@ -68,6 +72,11 @@ pub(crate) struct SignedRequest {
 }
 
 impl SignedRequest {
+    pub(crate) fn decode(proof: Option<pb::DeviceProof>) -> Result<Self, Failure> {
+        let (proof, key) = convert::decode_proof(proof)?;
+        Ok(Self { proof, key })
+    }
+
     pub(crate) fn account(&self) -> Result<AccountId, Failure> {
         self.proof.account.clone().ok_or_else(|| invalid("proof.account"))
     }
@@ -82,21 +91,26 @@ impl SignedRequest {
             Some(session) => Principal::Session { session, key: self.key, auth_epoch: self.proof.auth_epoch },
             None => Principal::Key(self.key),
         };
-        let envelope = Envelope { request: self.proof.request, policy_version: POLICY_VERSION, principal, command };
-        let (proof, within) = (Some(self.proof.clone()), PROPOSE_WITHIN_MS);
-        Submission { envelope, proof, possession: None, reference: None, propose_within_ms: within }
+        Submission { proof: Some(self.proof.clone()), ..trusted_submission(self.proof.request, principal, command) }
     }
 }
 
 /// Builds a submission without a device proof, for a principal that this node vouches for.
-pub(crate) fn trusted_submission(envelope: Envelope) -> Submission {
+pub(crate) fn trusted_submission(request: RequestId, principal: Principal, command: Command) -> Submission {
+    unsigned_submission(Envelope { request, policy_version: POLICY_VERSION, principal, command })
+}
+
+fn unsigned_submission(envelope: Envelope) -> Submission {
     Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_WITHIN_MS }
+}
+
+pub(crate) fn operator_submission(request: RequestId, name: &str, command: Command) -> Submission {
+    trusted_submission(request, Principal::Operator(name.to_owned()), command)
 }
 
 /// A reply and the nonce for the caller's next proof.
 pub(crate) type NonceResult<T> = Result<(T, Vec<u8>), Failure>;
 
-/// Builds the response, with the nonce in its metadata.
 pub(crate) fn reply<T>(answer: NonceResult<T>) -> Result<Response<T>, Status> {
     let (message, next) = answer?;
     Ok(nonce::reply(message, &next))
@@ -120,21 +134,17 @@ impl ServiceContext {
         signing: Arc<TokenSigner>,
         call_timeout: Duration,
     ) -> Self {
-        let await_permits = Semaphore::new(crate::edge::await_acks::CONCURRENT_AWAITS_MAX);
-        let (home_cache, activity, unreachable_shards) =
-            (Homes::default(), ActivityTracker::default(), UnreachableShards::default());
-        let bulk_throttle = BulkThrottle::default();
         Self(Arc::new(Inner {
             shards,
             failpoints,
             env,
-            home_cache,
-            activity,
+            home_cache: HomeCache::default(),
+            activity: ActivityTracker::default(),
             signing,
-            unreachable_shards,
+            unreachable_shards: UnreachableShards::default(),
             call_timeout,
-            await_permits,
-            bulk_throttle,
+            await_permits: Semaphore::new(CONCURRENT_AWAITS_MAX),
+            bulk_throttle: BulkThrottle::default(),
         }))
     }
 
@@ -167,7 +177,6 @@ impl ServiceContext {
         &self.0.env
     }
 
-    /// The maximum duration of one call.
     pub(crate) fn call_timeout(&self) -> Duration {
         self.0.call_timeout
     }
@@ -229,7 +238,7 @@ impl ServiceContext {
         home: RegionIndex,
         envelope: Envelope,
     ) -> Result<CommitResult, ShardError> {
-        let submission = trusted_submission(envelope);
+        let submission = unsigned_submission(envelope);
         let submit = account_routing::submit(self.shards(), (account, home), &submission, MIGRATION_WAIT);
         let committed =
             tokio::time::timeout(SUBMIT_TIMEOUT, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
@@ -255,7 +264,11 @@ impl ServiceContext {
     ) -> Result<(Ticket, CommitResult), Failure> {
         let caller = caller(&submission);
         let committed = self.submit(self.ticket_shard(ticket)?, submission).await?;
-        Ok((committed_ticket(&committed, caller.as_ref())?.clone(), committed))
+        match &committed.reply {
+            Ok(Outcome::Ticket(ticket)) => Ok((Ticket::clone(ticket), committed)),
+            Ok(_) => Err(unexpected()),
+            Err(rejection) => Err(Failure::rejected(rejection, caller.as_ref())),
+        }
     }
 
     /// Submits a command to an account's home region. A stale `hint` is corrected by following redirects.
@@ -316,7 +329,6 @@ impl ServiceContext {
         Ok(HomeSearch::new(self.shards(), account, entry.home, MIGRATION_WAIT).with_entry(&entry))
     }
 
-    /// Reads the account linearizably.
     pub(crate) async fn account(
         &self,
         account: &AccountId,
@@ -436,24 +448,15 @@ impl ServiceContext {
     }
 }
 
+pub(crate) fn position_to_proto(log_index: u64) -> Position {
+    Position { incarnation: incarnation::of(log_index), log_index, ..Position::default() }
+}
+
 /// The position of a committed command in the revocation feed.
 pub(crate) fn feed_position(committed: &CommitResult) -> Option<ShardPosition> {
     Some(ShardPosition { shard: committed.shard?.0, position: Some(position_to_proto(committed.log_index)) })
 }
 
-/// Extracts the ticket from a command's reply.
-pub(crate) fn committed_ticket<'a>(
-    committed: &'a CommitResult,
-    caller: Option<&SessionId>,
-) -> Result<&'a Ticket, Failure> {
-    match &committed.reply {
-        Ok(Outcome::Ticket(ticket)) => Ok(ticket),
-        Ok(_) => Err(unexpected()),
-        Err(rejection) => Err(Failure::rejected(rejection, caller)),
-    }
-}
-
-/// The session that made the submission, if any.
 fn caller(submission: &Submission) -> Option<SessionId> {
     match &submission.envelope.principal {
         Principal::Session { session, .. } | Principal::Token(session) => Some(*session),

@@ -9,9 +9,9 @@ const ACCOUNTS_MAX: usize = 131_072;
 /// The shard count and the hasher are fixed, so that a simulation evicts the same entries on every machine.
 const SHARDS: usize = 16;
 
-pub(crate) struct Homes(Cache<AccountId, RegionIndex, UnitWeighter, FixedState>);
+pub(crate) struct HomeCache(Cache<AccountId, RegionIndex, UnitWeighter, FixedState>);
 
-impl Default for Homes {
+impl Default for HomeCache {
     #[expect(clippy::expect_used, reason = "the options are constants")]
     fn default() -> Self {
         let options = OptionsBuilder::new()
@@ -24,7 +24,7 @@ impl Default for Homes {
     }
 }
 
-impl Homes {
+impl HomeCache {
     pub(crate) fn get(&self, account: &AccountId) -> Option<RegionIndex> {
         self.0.get(account)
     }
@@ -40,7 +40,7 @@ mod tests {
 
     #[test]
     fn cache_is_bounded_and_keeps_busy_accounts() {
-        let cache = Homes::default();
+        let cache = HomeCache::default();
         let account = |n: usize| AccountId::new(&n.to_be_bytes()).unwrap();
         for n in 0..2 * ACCOUNTS_MAX {
             cache.put(&account(n), RegionIndex(1));

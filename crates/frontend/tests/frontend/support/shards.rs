@@ -1,0 +1,503 @@
+//! Shards without Raft. Each runs the core state machine on in-memory records.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kindred_core::cluster::membership::{self, ShardStatus};
+use kindred_core::cluster::registry::{Node, RegistryStep, Site};
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::crypto::canonical::TicketKey;
+use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
+use kindred_core::crypto::ticket_keys::TicketKeys;
+use kindred_core::id::{AccountId, ClusterId, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, TicketId};
+use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps};
+use kindred_core::model::Stub;
+use kindred_core::recovery::incarnation;
+use kindred_core::state_machine::admit::{AdmissionContext, admit};
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal, Submission};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::outcome::{Aggregate, CommitResult, Effect, OutboxItem};
+use kindred_core::state_machine::query::answer;
+use kindred_core::state_machine::query::{Answer, Query};
+use kindred_core::state_machine::state::{Key, Record, View};
+use kindred_wire::routing::subscribers::Subscribers;
+use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
+use kindred_wire::token::signing::{Secret, Vault};
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use super::{CLUSTER, NODES, REGIONS};
+
+/// Whether an injected error occurs before or after the command is committed.
+#[derive(Clone, Copy, PartialEq)]
+pub enum FailAt {
+    Before,
+    After,
+}
+
+#[derive(Default)]
+struct Group {
+    memory: Memory,
+    index: u64,
+    time_ms: u64,
+    submit_errors: VecDeque<(FailAt, ShardError)>,
+    query_error: Option<ShardError>,
+    /// If set, the shard has no leader and local reads report this age.
+    leaderless_for_ms: Option<u64>,
+    /// If set, local reads see this stale state.
+    stale: Option<Memory>,
+}
+
+pub struct Groups {
+    map: Arc<ShardMap>,
+    groups: Mutex<BTreeMap<ShardId, Group>>,
+    changed: watch::Sender<u64>,
+    /// Whether outbox effects are delivered immediately.
+    auto_deliver: Mutex<bool>,
+    /// Remaining budget of account migration steps.
+    migration_steps: Mutex<usize>,
+}
+
+impl Groups {
+    pub fn new() -> Arc<Self> {
+        let map = Arc::new(ShardMap::initial(&REGIONS.map(str::to_owned), 2));
+        let groups = Mutex::new(map.shards().into_iter().map(|(id, _)| (id, Group::default())).collect());
+        Arc::new(Self {
+            map,
+            groups,
+            changed: watch::Sender::new(0),
+            auto_deliver: Mutex::new(true),
+            migration_steps: Mutex::new(usize::MAX),
+        })
+    }
+
+    /// Publishes each region's keys, as the directory shard's leader would.
+    pub fn make_keys(&self) {
+        let vault = PlaintextVault::default();
+        for (region, named) in (0..).map(RegionIndex).zip(&self.map.regions) {
+            for purpose in Purpose::ALL.repeat(3) {
+                let (id, encrypted) = vault.generate(purpose, &named.name).unwrap();
+                let step = KeyStep::Publish { purpose, region, id, encrypted };
+                self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::RegionKeys(step))]);
+            }
+        }
+    }
+
+    /// Registers [`NODES`], assigned to the regions round-robin.
+    pub fn announce_nodes(&self) {
+        for (id, name) in (0..).zip(NODES) {
+            let site = Site { region: RegionIndex(id % 3), zone: String::new() };
+            let node = Node { id: id.into(), address: format!("{name}:1"), site };
+            let step = RegistryStep::Announce { name: name.into(), node };
+            self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
+        }
+    }
+
+    pub fn region_keys(&self) -> RegionKeys {
+        match self.groups.lock()[&self.map.directory[0]].memory.records.get(&Key::RegionKeys) {
+            Some(Record::RegionKeys(keys)) => keys.clone(),
+            _ => RegionKeys::default(),
+        }
+    }
+
+    /// The ticket keys that this shard's leader would hold.
+    fn ticket_keys(&self, shard: ShardId) -> TicketKeys {
+        let (keys, region) = (self.region_keys(), self.region_of(shard));
+        let opened =
+            keys.of(Purpose::Ticket, region).map(|key| TicketKey(key.encrypted.as_slice().try_into().unwrap()));
+        TicketKeys::new(keys.active(Purpose::Ticket, region).map(|key| key.id), opened)
+    }
+
+    /// A ticket's first QR reference.
+    pub fn reference(&self, ticket: &TicketId) -> Vec<u8> {
+        let (shard, key) = (self.ticket_shard(ticket), Key::Ticket(*ticket));
+        let found = self.groups.lock()[&shard].memory.records.get(&key).cloned();
+        let Some(Record::Ticket(found)) = found else { panic!("there is no such ticket") };
+        self.ticket_keys(shard).of(&found).unwrap().reference(ticket, 0)
+    }
+
+    fn region_of(&self, shard: ShardId) -> RegionIndex {
+        let found = self.map.shards().into_iter().find(|(id, _)| *id == shard).unwrap();
+        found.1.unwrap_or(RegionIndex(0))
+    }
+
+    pub fn account_shard(&self, home: &str, account: &AccountId) -> ShardId {
+        self.map.account(self.map.region(home).unwrap(), account).unwrap()
+    }
+
+    pub fn region(&self, name: &str) -> RegionIndex {
+        self.map.region(name).unwrap()
+    }
+
+    /// Advances the shard's idle clock, as if other sessions had stayed active.
+    pub fn advance_idle_clock(&self, shard: ShardId, ms: u64) {
+        let mut groups = self.groups.lock();
+        if let Some(Record::Shard(clock)) = groups.get_mut(&shard).unwrap().memory.records.get_mut(&Key::Shard) {
+            clock.idle_ms += ms;
+        }
+    }
+
+    pub fn ticket_shard(&self, ticket: &TicketId) -> ShardId {
+        self.map.ticket(ticket).unwrap()
+    }
+
+    pub fn snapshot(&self) -> Vec<(ShardId, Memory)> {
+        self.groups.lock().iter().map(|(id, group)| (*id, group.memory.clone())).collect()
+    }
+
+    pub fn all(&self) -> Vec<ShardId> {
+        self.map.shards().into_iter().map(|(id, _)| id).collect()
+    }
+
+    /// Simulates a disaster recovery: restores `snapshot` and starts the next incarnation.
+    pub fn recover(&self, snapshot: Vec<(ShardId, Memory)>) {
+        let mut groups = self.groups.lock();
+        for (shard, mut memory) in snapshot {
+            let group = groups.get_mut(&shard).unwrap();
+            let is_repairing = match memory.get(&Key::Shard).unwrap() {
+                Some(Record::Shard(shard)) => incarnation::is_in_repair_window(&shard),
+                _ => false,
+            };
+            for record in memory.records.values_mut() {
+                match record {
+                    Record::Account(account) => *account = incarnation::account(account.clone(), is_repairing),
+                    Record::Shard(shard) => {
+                        *shard = incarnation::shard(shard.clone());
+                        group.time_ms = shard.time_ms;
+                    }
+                    _ => {}
+                }
+            }
+            group.index = incarnation::with_incarnation(group.index, incarnation::of(group.index) + 1);
+            group.memory = memory;
+        }
+        drop(groups);
+        self.changed.send_modify(|n| *n += 1);
+    }
+
+    pub fn fail_submits(&self, shard: ShardId, errors: &[(FailAt, ShardError)]) {
+        self.groups.lock().get_mut(&shard).unwrap().submit_errors.extend(errors);
+    }
+
+    pub fn fail_queries(&self, shard: ShardId, error: Option<ShardError>) {
+        self.groups.lock().get_mut(&shard).unwrap().query_error = error;
+    }
+
+    /// Makes the shard leaderless, with local reads of age `for_ms`. `None` restores the leader.
+    pub fn set_leaderless(&self, shard: ShardId, for_ms: Option<u64>) {
+        self.groups.lock().get_mut(&shard).unwrap().leaderless_for_ms = for_ms;
+    }
+
+    /// Freezes the state that local reads see. Linearizable reads still see new writes.
+    pub fn freeze_local_reads(&self, shard: ShardId) {
+        let mut groups = self.groups.lock();
+        let group = groups.get_mut(&shard).unwrap();
+        group.stale = Some(group.memory.clone());
+    }
+
+    pub fn propose_as_leader(&self, shard: ShardId, command: Command) -> CommitResult {
+        self.propose(shard, 0, vec![cluster_envelope(command)]).remove(0)
+    }
+
+    /// Reduces a tombstone to a stub, as happens after 90 days.
+    pub fn reduce_to_stub(&self, account: &AccountId, session: &SessionId) {
+        let shard = self.home_shard(account);
+        let (full, stub) = (Key::Tombstone(account.clone(), *session), Key::Stub(account.clone(), *session));
+        let mut groups = self.groups.lock();
+        let memory = &mut groups.get_mut(&shard).unwrap().memory;
+        let Some(Record::Tombstone(tombstone)) = memory.get(&full).unwrap() else { panic!("no tombstone") };
+        memory.write(&[(full, None), (stub, Some(Record::Stub(Stub::from(&tombstone))))]);
+    }
+
+    pub fn set_auto_deliver(&self, enabled: bool) {
+        *self.auto_deliver.lock() = enabled;
+        if enabled {
+            self.deliver_effects();
+        }
+    }
+
+    /// Advances shard time on all shards and expires due tickets, as leaders would.
+    pub fn advance(&self, ms: u64) {
+        for shard in self.all() {
+            let mut left_ms = ms;
+            while left_ms > 0 {
+                let step_ms = left_ms.min(5_000);
+                left_ms -= step_ms;
+                self.propose(shard, step_ms, vec![cluster_envelope(Command::Tick)]);
+            }
+            let due: Vec<_> = {
+                let groups = self.groups.lock();
+                let group = &groups[&shard];
+                let timers = group.memory.timers(group.time_ms, 100).unwrap();
+                timers
+                    .into_iter()
+                    .filter_map(|(_, timer)| match timer {
+                        kindred_core::state_machine::state::Timer::TicketDeadline(ticket) => Some(ticket),
+                        _ => None,
+                    })
+                    .collect()
+            };
+            self.propose(shard, 0, vec![cluster_envelope(Command::Expire { tickets: due })]);
+        }
+    }
+
+    fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<CommitResult> {
+        let region = self.region_of(shard);
+        let mut groups = self.groups.lock();
+        let group = groups.get_mut(&shard).unwrap();
+        group.index += 1;
+        let entry =
+            Entry { elapsed_ms, wall_ms: 1_700_000_000_000, entropy: [7; 32], assigns_status_indexes: true, commands };
+        let applied = apply(&group.memory, &entry, group.index, region).unwrap();
+        group.memory.write(&applied.changes);
+        group.time_ms = applied.time_ms;
+        let shard_time_ms = applied.time_ms;
+        let committed = applied.replies.into_iter().map(|(reply, log_index)| CommitResult {
+            reply,
+            log_index,
+            shard_time_ms,
+            nonce: Vec::new(),
+            shard: None,
+        });
+        let committed = committed.collect();
+        drop(groups);
+        self.changed.send_modify(|n| *n += 1);
+        committed
+    }
+
+    /// The account's shard. For an unknown account, the directory shard, which ignores the command.
+    fn home_shard(&self, account: &AccountId) -> ShardId {
+        let directory = self.map.directory(account).unwrap();
+        let groups = self.groups.lock();
+        match groups[&directory].memory.get(&Key::Directory(account.clone())).unwrap() {
+            Some(Record::Directory(entry)) => self.map.account(entry.home, account).unwrap(),
+            _ => directory,
+        }
+    }
+
+    /// Lets account migrations run `steps` more steps and then pause. They are unlimited by default.
+    pub fn allow_migration_steps(&self, steps: usize) {
+        *self.migration_steps.lock() = steps;
+        self.deliver_effects();
+    }
+
+    /// Runs an account migration, as the source shard's leader would. Returns true once it is complete.
+    fn run_migration(&self, shard: ShardId, account: &AccountId, home_epoch: u64) -> bool {
+        loop {
+            let left = {
+                let groups = self.groups.lock();
+                pending_steps(&groups[&shard].memory, self.region_of(shard), account, home_epoch).unwrap()
+            };
+            if left.is_empty() {
+                return true;
+            }
+            for (target, step) in left {
+                let Some(steps) = self.migration_steps.lock().checked_sub(1) else { return false };
+                *self.migration_steps.lock() = steps;
+                let at = match target {
+                    StepTarget::Source => shard,
+                    StepTarget::Directory => self.map.directory(account).unwrap(),
+                    StepTarget::Home(home) => self.map.account(home, account).unwrap(),
+                };
+                self.propose(at, 0, vec![cluster_envelope(Command::Move(step))]).remove(0).reply.unwrap();
+            }
+        }
+    }
+
+    /// Delivers all outbox effects, as leaders would.
+    fn deliver_effects(&self) {
+        if !*self.auto_deliver.lock() {
+            return;
+        }
+        for shard in self.all() {
+            let items: Vec<OutboxItem> = self.groups.lock()[&shard].memory.outbox(0, 100).unwrap();
+            for item in items {
+                let (target, command) = match item.effect {
+                    Effect::MoveHome { account, home_epoch } => {
+                        if self.run_migration(shard, &account, home_epoch) {
+                            let ack = Command::AckEffects { effects: vec![item.id] };
+                            self.propose(shard, 0, vec![cluster_envelope(ack)]);
+                        }
+                        continue;
+                    }
+                    Effect::RevokeStatusIndexes { account, home, status_indexes, .. } => {
+                        let at = self.map.account(home, &account).unwrap();
+                        (at, Command::Move(MoveStep::RevokeStatusIndexes { account, status_indexes }))
+                    }
+                    Effect::Settle { ticket, outcome } => {
+                        (self.map.ticket(&ticket).unwrap(), Command::Settle { ticket, outcome })
+                    }
+                    Effect::ConfirmClaim { account, claim, home_epoch } => {
+                        (self.map.directory(&account).unwrap(), Command::ConfirmClaim { account, claim, home_epoch })
+                    }
+                    Effect::MarkDeleted { account, claim } => {
+                        (self.map.directory(&account).unwrap(), Command::MarkDeleted { account, claim })
+                    }
+                    Effect::AttachCode { account, ticket, requester } => {
+                        (self.home_shard(&account), Command::AttachCode { account, ticket, requester })
+                    }
+                    Effect::HoldCode { account, ticket } => {
+                        (self.home_shard(&account), Command::HoldCode { account, ticket })
+                    }
+                    Effect::DetachCode { account, ticket } => {
+                        (self.home_shard(&account), Command::DetachCode { account, ticket })
+                    }
+                };
+                self.propose(target, 0, vec![cluster_envelope(command)]);
+                self.propose(shard, 0, vec![cluster_envelope(Command::AckEffects { effects: vec![item.id] })]);
+            }
+        }
+    }
+}
+
+fn cluster_envelope(command: Command) -> Envelope {
+    Envelope { request: RequestId([0; 16]), policy_version: 0, principal: Principal::Cluster, command }
+}
+
+/// A vault with deterministic, unencrypted keys.
+#[derive(Default)]
+pub struct PlaintextVault(AtomicU64);
+
+impl Vault for PlaintextVault {
+    fn has_region(&self, _: &str) -> bool {
+        true
+    }
+    fn generate(&self, purpose: Purpose, region: &str) -> Option<(RegionKeyId, Vec<u8>)> {
+        let number = self.0.fetch_add(1, Ordering::SeqCst).to_be_bytes();
+        let secret = kindred_core::crypto::canonical::sha256(&[region.as_bytes(), &number]).0;
+        Some((Secret::new(secret).id(purpose), secret.to_vec()))
+    }
+    fn decrypt(&self, _: Purpose, _: &str, _: &RegionKeyId, encrypted: &[u8]) -> Option<Secret> {
+        Some(Secret::new(encrypted.try_into().ok()?))
+    }
+}
+
+/// One node's view of the shards.
+pub struct MemoryShards {
+    groups: Arc<Groups>,
+    region: RegionIndex,
+    gateways: Arc<Subscribers>,
+}
+
+impl MemoryShards {
+    pub fn at(groups: Arc<Groups>, region: RegionIndex) -> Self {
+        Self { groups, region, gateways: Arc::default() }
+    }
+}
+
+impl Shards for MemoryShards {
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(CLUSTER)
+    }
+    fn map(&self) -> Arc<ShardMap> {
+        self.groups.map.clone()
+    }
+    fn region(&self) -> RegionIndex {
+        self.region
+    }
+
+    fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
+        Box::pin(async move {
+            if self.groups.groups.lock()[&shard].leaderless_for_ms.is_some() {
+                return Err(ShardError::Unavailable { retry_after_ms: 1 });
+            }
+            let fault = self.groups.groups.lock().get_mut(&shard).unwrap().submit_errors.pop_front();
+            if let Some((FailAt::Before, error)) = fault {
+                return Err(error);
+            }
+            let keys = self.groups.ticket_keys(shard);
+            let gate = |now_ms| AdmissionContext { cluster: &CLUSTER, shard, keys: &keys, now_ms };
+            let admitted = {
+                let groups = self.groups.groups.lock();
+                let group = &groups[&shard];
+                admit(&group.memory, &gate(group.time_ms), &submission).unwrap()
+            };
+            let committed = match admitted {
+                Ok(envelope) => {
+                    let committed = self.groups.propose(shard, 1, vec![envelope]).remove(0);
+                    let nonce = gate(committed.shard_time_ms).next_nonce(&submission);
+                    CommitResult { nonce, ..committed }
+                }
+                Err(committed) => committed,
+            };
+            self.groups.deliver_effects();
+            match fault {
+                Some((FailAt::After, error)) => Err(error),
+                _ => Ok(committed),
+            }
+        })
+    }
+
+    fn query(&self, shard: ShardId, query: Query, level: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
+        Box::pin(async move {
+            let keys = self.groups.ticket_keys(shard);
+            let groups = self.groups.groups.lock();
+            let group = &groups[&shard];
+            if let Some(error) = group.query_error {
+                return Err(error);
+            }
+            if group.leaderless_for_ms.is_some() && level == Consistency::Linearizable {
+                return Err(ShardError::Unavailable { retry_after_ms: 1 });
+            }
+            let answer = match &query {
+                Query::Sign { key, encrypted, message } => {
+                    let secret = PlaintextVault::default().decrypt(Purpose::Token, "", key, encrypted);
+                    Answer::Signed(secret.map(|secret| secret.signer().sign(message)))
+                }
+                _ => {
+                    let stale = group.stale.as_ref().filter(|_| level == Consistency::Local);
+                    answer(stale.unwrap_or(&group.memory), &keys, group.time_ms, &query).unwrap()
+                }
+            };
+            let age_ms = group.leaderless_for_ms.unwrap_or_default();
+            Ok(ReadResult { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
+        })
+    }
+
+    fn changed(&self, _: ShardId, _: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {
+        let mut changed = self.groups.changed.subscribe();
+        Box::pin(async move {
+            let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), changed.changed()).await;
+        })
+    }
+
+    fn subscribers(&self) -> &Arc<Subscribers> {
+        &self.gateways
+    }
+
+    fn shards_with_suspensions(&self) -> Vec<ShardId> {
+        let groups = self.groups.groups.lock();
+        let holds = |group: &Group| !group.memory.suspensions(None, 1).unwrap().is_empty();
+        groups.iter().filter(|(_, group)| holds(group)).map(|(shard, _)| *shard).collect()
+    }
+
+    fn shard_status(&self, _: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
+        let member = |(id, name): (u16, &str)| membership::Member {
+            replica: id.into(),
+            node: name.into(),
+            region: RegionIndex(id % 3),
+            is_voter: id < 3,
+            is_reachable: true,
+            is_dead: false,
+            lag: 0,
+            lacks_keys: id == 2,
+        };
+        let voters = || NODES[..3].iter().map(|name| (*name).to_owned()).collect();
+        let status = ShardStatus {
+            version: 4,
+            leader: NODES[0].into(),
+            members: (0..).zip(NODES).map(member).collect(),
+            desired_voters: voters(),
+            may_lead: NODES[..2].iter().map(|name| (*name).to_owned()).collect(),
+            blocked_reason: String::new(),
+        };
+        Box::pin(std::future::ready(Some(status)))
+    }
+
+    fn transfer_leader(&self, _: ShardId, to: String) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(to == NODES[1]))
+    }
+}
