@@ -1,7 +1,7 @@
 //! The catalogue of faults: their names, parameters and counters.
 //!
 //! An [`Injection`] is plain data, generated from the seed or read from a scenario file, and the minimiser can drop it.
-//! [`crate::world::World::inject`] applies or rejects it. Only applied faults are counted.
+//! `World::inject` applies or rejects it. Only applied faults are counted.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -33,11 +33,9 @@ macro_rules! faults {
 faults! {
     MessageLoss = "message_loss",
     MessageDelay = "message_delay",
-    /// A message between nodes is delivered twice.
     MessageDuplicate = "message_duplicate",
     /// A message between nodes overtakes earlier ones.
     MessageReorder = "message_reorder",
-    /// A revocation feed message is delivered again.
     FeedReplay = "feed_replay",
     /// A revocation feed message overtakes earlier ones.
     FeedReorder = "feed_reorder",
@@ -57,7 +55,6 @@ faults! {
     /// A process is killed at a failpoint.
     CrashAtPoint = "crash_at_point",
     PowerLoss = "power_loss",
-    /// A power loss discarded unsynced writes.
     UnsyncedLost = "unsynced_lost",
     /// A power loss interrupted a sync.
     TornWrite = "torn_write",
@@ -66,7 +63,6 @@ faults! {
     /// Reads fail although the data is intact.
     ReadError = "read_error",
     DiskFull = "disk_full",
-    /// Syncs are slow.
     SlowDisk = "slow_disk",
     /// Bits flip in the Raft log or the stored vote.
     BitRotLog = "bit_rot_log",
@@ -131,10 +127,9 @@ impl fmt::Display for Fault {
 }
 
 /// A fault with its parameters. Nodes are zero-based indexes, times are simulated milliseconds, and rates are per 1,000
-/// messages. The fault heals after `for_ms`; 0 means that it lasts until [`crate::world::World::heal`].
+/// messages. The fault heals after `for_ms`; 0 means that it lasts until `World::heal`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(tag = "fault", rename_all = "snake_case")]
-#[expect(missing_docs, reason = "each variant's comment describes its fields")]
 pub enum Injection {
     /// Drops messages.
     MessageLoss { per_mille: u32, for_ms: u64 },
@@ -345,7 +340,6 @@ pub const FAILPOINTS: [&str; 16] = [
     "move.entered",
 ];
 
-/// Why a fault was not injected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InjectError {
     /// The network does not support the fault. See `docs/testing/simulation.md`.
@@ -375,6 +369,10 @@ impl FaultCounts {
 
     pub fn get(&self, fault: Fault) -> u64 {
         self.0.get(&fault).copied().unwrap_or(0)
+    }
+
+    pub fn merge(&mut self, other: &Self) {
+        other.iter().for_each(|(fault, times)| self.add_many(fault, times));
     }
 
     /// The kinds that have fired, in declaration order.

@@ -18,7 +18,7 @@
 //! | Power loss, torn writes, full disk, bit rot | [`kindred_store::simulated::SimEngine`] |
 //! | Read errors | `world/read_faults.rs` |
 //! | DNS failures | `world/dns_faults.rs` |
-//! | Clock skew, drift and jumps | `world/clock.rs` |
+//! | Clock skew, drift and jumps | `clock.rs` |
 //! | Permanent loss of a majority | `world/disaster_recovery.rs` |
 
 #[cfg(not(tokio_unstable))]
@@ -26,6 +26,7 @@ compile_error!(
     "simulations need `--cfg tokio_unstable` to seed the runtime; an exported RUSTFLAGS overrides .cargo/config.toml"
 );
 
+pub mod clock;
 pub mod faults;
 pub mod mutants;
 pub mod net;
@@ -37,3 +38,6 @@ pub mod tool;
 pub mod trace;
 pub mod workload;
 pub mod world;
+
+/// An error that ends a simulated client or a run early.
+pub type SimError = Box<dyn std::error::Error>;

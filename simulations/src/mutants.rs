@@ -6,11 +6,10 @@ use anyhow::Context as _;
 use serde::{Deserialize, Serialize};
 
 /// A deliberate bug that the checkers must detect.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Mutant {
     pub name: String,
-    /// One-line description.
     pub bug: String,
     /// The entry of the required-bug list that this mutant implements, if any. A test holds that list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -19,7 +18,6 @@ pub struct Mutant {
     pub breaks: Vec<String>,
     /// Source files that contain it, relative to the workspace root.
     pub sites: Vec<String>,
-    /// The scenario that exposes it.
     pub scenario: String,
     /// Conditions that a run must reach to trigger it.
     pub needs: Vec<String>,
@@ -44,7 +42,6 @@ pub struct PendingMutant {
     pub stand_in: Option<String>,
 }
 
-/// The merged contents of all registry files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registry {
@@ -83,9 +80,6 @@ pub fn directory() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("mutants")
 }
 
-/// Whether this build contains mutants.
-pub const COMPILED_IN: bool = cfg!(kindred_mutants);
-
 /// Activates the named mutant for this process. Call it before anything else runs. Fails if the name is unknown or
 /// another mutant is active.
 #[cfg(kindred_mutants)]
@@ -96,5 +90,5 @@ pub fn activate(name: &str) -> Result<(), String> {
 /// Always fails, because this build contains no mutants.
 #[cfg(not(kindred_mutants))]
 pub fn activate(name: &str) -> Result<(), String> {
-    Err(format!("cannot activate {name}: this build has no mutants; build with --cfg kindred_mutants"))
+    Err(format!("cannot activate {name}: this build has no mutants; `sim mutants` builds one that has"))
 }

@@ -31,10 +31,10 @@ mod tests {
     fn detached_task_panic_is_reported_once() -> std::io::Result<()> {
         let runtime = tokio::runtime::Builder::new_current_thread().build()?;
         let ((), message) = capture(|| {
-            runtime.spawn(async { panic!("unheard") });
+            runtime.spawn(async { panic!("detached") });
             runtime.block_on(tokio::task::yield_now());
         });
-        assert!(message.is_some_and(|message| message.contains("panics.rs") && message.ends_with("unheard")));
+        assert!(message.is_some_and(|message| message.contains("panics.rs") && message.ends_with("detached")));
         assert_eq!(capture(|| 1), (1, None));
         Ok(())
     }

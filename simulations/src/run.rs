@@ -10,18 +10,16 @@ use anyhow::Context as _;
 use kindred_check::{Body, Event, Note, Operation, Outcome};
 use kindred_machine::SimulatedClock;
 
-use crate::scenarios;
 use crate::scenarios::file::Scenario;
-use crate::summary::{self, OutcomeCounts, Summary, Violation};
+use crate::summary::{OutcomeCounts, PlannedFaultSummary, Summary, Violation};
 use crate::workload::checks::log_checks::LogObserver;
 use crate::workload::plan::{self, ClientFault, Filter, PlannedFault};
 use crate::workload::run_state::RunState;
 use crate::workload::runner::Runner;
 use crate::workload::spec::WorkloadSpec;
-use crate::workload::{self, NodeClients};
-use crate::world::{SimError, World};
-
-pub use crate::world::Network;
+use crate::workload::{self, clients::NodeClients};
+use crate::world::{Network, World};
+use crate::{SimError, scenarios};
 
 #[derive(Clone, Debug)]
 pub struct Args {
@@ -41,7 +39,7 @@ pub struct Args {
     pub until_ms: Option<u64>,
 }
 
-fn summarize(planned: &PlannedFault) -> summary::PlannedFaultSummary {
+fn summarize(planned: &PlannedFault) -> PlannedFaultSummary {
     let detail = match &planned.event {
         plan::Event::World(injection) => serde_json::to_string(injection).unwrap_or_default(),
         plan::Event::Clients(ClientFault { account, amount, for_ms, .. }) => {
@@ -49,12 +47,7 @@ fn summarize(planned: &PlannedFault) -> summary::PlannedFaultSummary {
         }
     };
     let fault = planned.fault().as_str().to_owned();
-    summary::PlannedFaultSummary {
-        index: Some(planned.index as u64),
-        at_ms: planned.at_ms,
-        fault,
-        detail: Some(detail),
-    }
+    PlannedFaultSummary { index: Some(planned.index as u64), at_ms: planned.at_ms, fault, detail: Some(detail) }
 }
 
 /// Runs the seed in this process. Call it at most once per process.
@@ -62,30 +55,32 @@ pub fn run(args: &Args) -> Summary {
     // Libraries read the system clock (h2 expires streams by it), which must not reveal the machine's speed.
     let _clocks = SimulatedClock::begin();
     let (result, panic) = crate::panics::capture(|| run_scenario(args));
-    let mut outcome = match result {
-        Ok(outcome) => Summary { broken: panic.or(outcome.broken), ..outcome },
+    let mut summary = match result {
+        Ok(summary) => Summary { broken: panic.or(summary.broken), ..summary },
         Err(error) => Summary { misuse: Some(format!("{error:#}")), ..Summary::default() },
     };
-    outcome.scenario.clone_from(&args.scenario);
-    (outcome.seed, outcome.network) = (args.seed, args.network.as_str().to_owned());
-    outcome.mutant.clone_from(&args.mutant);
-    outcome.ok = outcome.exit_code() == 0;
-    if let Err(error) = write_summary(args, &outcome) {
-        outcome.broken.get_or_insert(format!("{error:#}"));
-        outcome.ok = false;
+    summary.scenario.clone_from(&args.scenario);
+    (summary.seed, summary.network) = (args.seed, args.network.as_str().to_owned());
+    summary.mutant.clone_from(&args.mutant);
+    summary.ok = summary.exit_code() == 0;
+    if let Err(error) = write_summary(args, &summary) {
+        summary.broken.get_or_insert(format!("{error:#}"));
+        summary.ok = false;
     }
-    outcome
+    summary
 }
 
-fn write_summary(args: &Args, outcome: &Summary) -> anyhow::Result<()> {
-    let Some(out) = args.out.as_ref().filter(|_| outcome.misuse.is_none()) else { return Ok(()) };
+fn write_summary(args: &Args, summary: &Summary) -> anyhow::Result<()> {
+    let Some(out) = args.out.as_ref().filter(|_| summary.misuse.is_none()) else { return Ok(()) };
     let path = out.join("summary.json");
-    let text = serde_json::to_string_pretty(outcome)?;
+    let text = serde_json::to_string_pretty(summary)?;
     std::fs::write(&path, text + "\n").with_context(|| format!("cannot write {}", path.display()))
 }
 
 fn run_scenario(args: &Args) -> anyhow::Result<Summary> {
-    activate_mutant(args)?;
+    if let Some(name) = &args.mutant {
+        crate::mutants::activate(name).map_err(anyhow::Error::msg)?;
+    }
     let filter =
         Filter { only: args.only_faults.clone(), without: args.without_faults.clone(), until_ms: args.until_ms };
     if let Some(word) = filter.unknown().first() {
@@ -99,20 +94,6 @@ fn run_scenario(args: &Args) -> anyhow::Result<Summary> {
         Some(script) => run_rust_scenario(script, args, history.as_deref()),
         None => run_file_scenario(args, &filter, history.as_deref()),
     }
-}
-
-#[cfg(kindred_mutants)]
-fn activate_mutant(args: &Args) -> anyhow::Result<()> {
-    match &args.mutant {
-        Some(name) => kindred_core::mutants::choose(name).map_err(|error| anyhow::anyhow!("{error}")),
-        None => Ok(()),
-    }
-}
-
-#[cfg(not(kindred_mutants))]
-fn activate_mutant(args: &Args) -> anyhow::Result<()> {
-    anyhow::ensure!(args.mutant.is_none(), "this build has no mutants; `sim mutants` builds one that has");
-    Ok(())
 }
 
 /// Runs a scenario written in Rust. It checks its own results and records no history.
@@ -132,44 +113,42 @@ fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> an
     let scenario = Scenario::find(&args.scenario)?;
     let spec = Rc::new(scenario.workload_spec(args.seed, filter)?);
     let mut world = scenario.build((args.seed, args.network), filter)?;
-    let stage = RunState::new(history)?;
-    start_cluster_and_clients(&mut world, &stage, &spec).map_err(|error| anyhow::anyhow!("{error}"))?;
+    let run_state = RunState::new(history)?;
+    start_cluster_and_clients(&mut world, &run_state, &spec).map_err(|error| anyhow::anyhow!("{error}"))?;
     let mut log_checker = LogObserver::new(&mut world);
-    let result = Runner { world: &mut world, run_state: &stage, observer: &mut log_checker }.run(&spec);
-    log_checker.finish(&mut world, &stage);
-    stage.recorder.finish()?;
+    let result = Runner { world: &mut world, run_state: &run_state, observer: &mut log_checker }.run(&spec);
+    log_checker.finish(&mut world, &run_state);
+    run_state.recorder.finish()?;
     let plan = spec.plan.iter().map(summarize).collect();
-    let summary = check_run(&world, &stage, &spec);
+    let summary = check_run(&world, &run_state, &spec);
     // A scripted scenario checks the result of each step, so it is not vacuous however many calls failed.
     let vacuous = summary.vacuous && spec.script.is_empty();
     Ok(Summary { broken: result.err().map(|error| error.to_string()), plan, vacuous, ..summary })
 }
 
-/// Starts the nodes, and the workload on its own host.
 fn start_cluster_and_clients(
     world: &mut World,
-    stage: &Arc<RunState>,
+    run_state: &Arc<RunState>,
     spec: &Rc<WorkloadSpec>,
 ) -> Result<(), SimError> {
     let all: Vec<usize> = (0..world.setup().nodes).collect();
     let nodes = all.iter().map(|node| world.connector(CLIENT_HOST, &[*node])).collect();
     let clients = NodeClients { nodes, any_node: world.connector(CLIENT_HOST, &all) };
-    let (stage, spec, env) = (stage.clone(), spec.clone(), world.env(CLIENT_RNG_STREAM));
+    let (run_state, spec, env) = (run_state.clone(), spec.clone(), world.env(CLIENT_RNG_STREAM));
     world.start_all()?;
-    stage.set_members(world.members());
-    world.client(CLIENT_HOST, async move { workload::main(stage, env, clients, spec).await });
+    run_state.set_members(world.members());
+    world.client(CLIENT_HOST, async move { workload::main(run_state, env, clients, spec).await });
     Ok(())
 }
 
-/// Host name of the clients.
 const CLIENT_HOST: &str = "devices";
 /// The clients' random stream, distinct from every node's.
 const CLIENT_RNG_STREAM: u64 = 100;
 
-fn check_run(world: &World, stage: &RunState, spec: &WorkloadSpec) -> Summary {
-    let events = stage.recorder.events();
+fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summary {
+    let events = run_state.recorder.events();
     let report = kindred_check::check_history(&events);
-    let mut violations = stage.violations();
+    let mut violations = run_state.violations();
     violations.extend(report.violations.iter().map(|violation| convert_violation(violation, &events)));
     let operations = count_operations(&events);
     // Checks that a gateway answers locally succeed during any outage, so they do not count.
@@ -177,14 +156,12 @@ fn check_run(world: &World, stage: &RunState, spec: &WorkloadSpec) -> Summary {
     let calls: u64 = node_operations().map(|(_, tally)| tally.total()).sum();
     let answered: u64 = node_operations().map(|(_, tally)| tally.ok).sum();
     let mut counts = world.fault_counts();
-    for (fault, times) in stage.faults().iter() {
-        counts.add_many(fault, times);
-    }
+    counts.merge(&run_state.faults());
     let steps = |word| {
         events.iter().filter(|event| matches!(&event.body, Body::Note(Note::Step { name, .. }) if name == word)).count()
     };
     let topology_events = spec.topology_events.iter().map(|kind| (kind.name().to_owned(), steps(kind.name()) as u64));
-    let figures = world.stats();
+    let stats = world.stats();
     Summary {
         vacuous: answered * 2 < calls,
         violations,
@@ -192,10 +169,10 @@ fn check_run(world: &World, stage: &RunState, spec: &WorkloadSpec) -> Summary {
         operations,
         faults: counts.iter().map(|(fault, times)| (fault.as_str().to_owned(), times)).chain(topology_events).collect(),
         points: world.failpoint_crashes().clone(),
-        leader_changes: figures.leader_changes,
-        snapshots_installed: figures.snapshots_installed,
-        restarts: figures.restarts,
-        entries_applied: figures.entries_applied,
+        leader_changes: stats.leader_changes,
+        snapshots_installed: stats.snapshots_installed,
+        restarts: stats.restarts,
+        entries_applied: stats.entries_applied,
         digest: digest(&world.digest(), &events),
         ..Summary::default()
     }
@@ -247,15 +224,15 @@ mod tests {
 
     #[test]
     fn call_without_return_counts_as_unknown() {
-        let stage = RunState::new(None).unwrap_or_else(|error| panic!("{error}"));
+        let run_state = RunState::new(None).unwrap();
         let op = || kindred_check::Operation::Cancel { ticket: "t".into() };
-        drop(stage.recorder.call("a", op()));
-        let answered = stage.recorder.call("b", op());
-        stage.recorder.ok(answered, kindred_check::Answer::default());
-        let refused = stage.recorder.call("c", op());
-        stage.recorder.refused(refused, "TICKET_EXPIRED", None);
+        drop(run_state.recorder.call("a", op()));
+        let answered = run_state.recorder.call("b", op());
+        run_state.recorder.ok(answered, kindred_check::Answer::default());
+        let refused = run_state.recorder.call("c", op());
+        run_state.recorder.refused(refused, "TICKET_EXPIRED", None);
         assert_eq!(
-            count_operations(&stage.recorder.events())["cancel"],
+            count_operations(&run_state.recorder.events())["cancel"],
             OutcomeCounts { ok: 1, refused: 1, unknown: 1 }
         );
     }

@@ -12,7 +12,6 @@ pub struct Summary {
     pub seed: u64,
     /// `tonic` or `messages`.
     pub network: String,
-    /// The active mutant.
     pub mutant: Option<String>,
     /// Whether the run completed without a violation.
     pub ok: bool,
@@ -26,7 +25,6 @@ pub struct Summary {
     pub broken: Option<String>,
     pub violations: Vec<Violation>,
     pub simulated_ms: u64,
-    /// Outcomes by operation name.
     pub operations: BTreeMap<String, OutcomeCounts>,
     /// How often each kind of fault fired.
     pub faults: BTreeMap<String, u64>,
@@ -63,13 +61,11 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// A violation with no account, session or time.
     pub fn new(rule: &str, detail: impl Into<String>) -> Self {
         Self { rule: rule.to_owned(), detail: detail.into(), ..Self::default() }
     }
 }
 
-/// Outcome counts for one kind of operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct OutcomeCounts {
@@ -134,7 +130,6 @@ impl Summary {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -8,11 +8,13 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::time::FormatTime;
 
+use crate::clock;
+
 struct VirtualTime;
 
 impl FormatTime for VirtualTime {
     fn format_time(&self, writer: &mut Writer<'_>) -> fmt::Result {
-        let elapsed = crate::world::now();
+        let elapsed = clock::now();
         write!(writer, "{:>9.3}", elapsed.as_secs_f64())
     }
 }
@@ -34,6 +36,6 @@ pub fn init(filter: &str) {
 /// Prints a line with the simulated time, if tracing is enabled.
 pub fn line(text: impl fmt::Display) {
     if ENABLED.load(Ordering::Relaxed) {
-        let _ = writeln!(std::io::stdout(), "{:>9.3} {text}", crate::world::now().as_secs_f64());
+        let _ = writeln!(std::io::stdout(), "{:>9.3} {text}", clock::now().as_secs_f64());
     }
 }

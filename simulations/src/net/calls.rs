@@ -112,7 +112,6 @@ fn unavailable(message: &'static str) -> BoxError {
     Box::new(Status::unavailable(message))
 }
 
-/// Performs the client side of a call.
 async fn call(
     fabric: Arc<Fabric>,
     from: Host,
@@ -202,7 +201,7 @@ impl Fabric {
         let request = Request::from_parts(*head, Body::new(Incoming { receiver, guard: None }));
         let fabric = self.clone();
         let task = tokio::spawn(async move {
-            // `ServedCalls` is infallible.
+            // `DirectServer` is infallible.
             let Ok(response) = service.oneshot(request).await;
             let (head, mut body) = response.into_parts();
             let (ready, end) = take_ready(&mut body);
@@ -275,7 +274,6 @@ fn split_messages(mut data: Bytes) -> Vec<Bytes> {
     found
 }
 
-/// A request or response body that is being received.
 struct Incoming {
     receiver: UnboundedReceiver<Item>,
     /// On the client, keeps the call open until the response is fully read or dropped.

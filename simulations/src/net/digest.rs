@@ -22,7 +22,6 @@ impl TrafficDigest {
         parts.iter().for_each(|part| hasher.update(part));
     }
 
-    /// Number of messages recorded.
     pub fn messages(&self) -> u64 {
         self.0.lock().1
     }

@@ -16,16 +16,15 @@ use rand::{RngExt as _, rngs::StdRng};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::task::AbortHandle;
 
+use crate::clock;
 use crate::faults::Fault;
 use crate::net::digest::TrafficDigest;
 use crate::net::rules::{Host, NetworkFaults};
-use crate::world::clock;
 
 /// Range of µs after which an endpoint notices a broken stream: soon through a reset, or late through a keepalive.
 const RESET_DELAY_US: (u64, u64) = (50_000, 2_000_000);
 const KEEPALIVE_DELAY_US: (u64, u64) = (2_000_000, 30_000_000);
 
-/// A message in flight.
 pub struct Packet {
     pub(super) to: Host,
     pub(super) stream: u64,
@@ -42,7 +41,6 @@ pub(super) enum Kind {
     Reset,
 }
 
-/// An event that an endpoint receives.
 pub(super) enum Item {
     Head(Box<http::response::Parts>),
     Data(Bytes),
@@ -104,12 +102,12 @@ struct Core {
 /// The network of one world. It runs on one thread; the lock exists because production code requires `Send`.
 pub struct Fabric {
     core: Mutex<Core>,
-    trace: Arc<TrafficDigest>,
+    traffic: Arc<TrafficDigest>,
 }
 
 impl Fabric {
     /// Creates an empty network. The first `nodes` hosts added are cluster nodes.
-    pub fn new(rng: StdRng, nodes: usize, trace: Arc<TrafficDigest>) -> Arc<Self> {
+    pub fn new(rng: StdRng, nodes: usize, traffic: Arc<TrafficDigest>) -> Arc<Self> {
         let core = Core {
             machines: Vec::new(),
             names: BTreeMap::new(),
@@ -120,7 +118,7 @@ impl Fabric {
             rules: NetworkFaults { nodes, ..NetworkFaults::default() },
             rng,
         };
-        Arc::new(Self { core: Mutex::new(core), trace })
+        Arc::new(Self { core: Mutex::new(core), traffic })
     }
 
     /// Adds a host whose tasks run in the runtime of `group`.
@@ -151,7 +149,6 @@ impl Fabric {
         self.core.lock().machines.len()
     }
 
-    /// Gives access to the active network faults.
     pub fn rules<T>(&self, change: impl FnOnce(&mut NetworkFaults) -> T) -> T {
         change(&mut self.core.lock().rules)
     }
@@ -171,32 +168,23 @@ impl Fabric {
         let ends = std::mem::take(&mut machine.endpoints);
         let group = machine.group;
         core.inboxes[group].clear();
-        for (stream, _) in core.streams_of(host) {
+        for stream in core.streams_of(host) {
             core.break_stream(stream, silent);
         }
         drop(core);
         drop((listeners, ends));
     }
 
-    /// Marks the host's process as started.
     pub fn up(&self, host: Host) {
         let machine = &mut self.core.lock().machines[host];
         (machine.state, machine.muted, machine.replies_to_drop) = (State::Up, false, 0);
     }
 
-    /// Resets all of the host's connections. Returns whether there were any.
-    pub fn reset(&self, host: Host) -> bool {
+    /// Breaks all of the host's connections. With `half_open`, both ends notice late. Returns whether there were any.
+    pub fn break_streams(&self, host: Host, half_open: bool) -> bool {
         let mut core = self.core.lock();
         let streams = core.streams_of(host);
-        streams.iter().for_each(|(stream, _)| core.break_stream(*stream, false));
-        !streams.is_empty()
-    }
-
-    /// Makes all of the host's connections half-open, so that both ends notice late. Returns whether there were any.
-    pub fn half_open(&self, host: Host) -> bool {
-        let mut core = self.core.lock();
-        let streams = core.streams_of(host);
-        streams.iter().for_each(|(stream, _)| core.break_stream(*stream, true));
+        streams.iter().for_each(|stream| core.break_stream(*stream, half_open));
         !streams.is_empty()
     }
 
@@ -205,7 +193,6 @@ impl Fabric {
         self.core.lock().machines[host].replies_to_drop += count;
     }
 
-    /// Cancels all pending reply loss.
     pub fn stop_dropping_replies(&self) {
         self.core.lock().machines.iter_mut().for_each(|machine| machine.replies_to_drop = 0);
     }
@@ -223,11 +210,10 @@ impl Fabric {
         self.core.lock().machines[host].listeners.get(&port).cloned()
     }
 
-    /// Opens a stream and returns its id.
     pub(super) fn open(&self, client: Host, server: Host, path: &str, sender: UnboundedSender<Item>) -> u64 {
         let mut core = self.core.lock();
         core.last_id += 1;
-        let number = core.last_id;
+        let id = core.last_id;
         let stream = Stream {
             client,
             server,
@@ -237,22 +223,21 @@ impl Fabric {
             dead: false,
             last_due_us: [0; 2],
         };
-        core.streams.insert(number, stream);
-        core.machines[client].endpoints.insert((number, false), End { sender, task: None });
-        number
+        core.streams.insert(id, stream);
+        core.machines[client].endpoints.insert((id, false), End { sender, task: None });
+        id
     }
 
     pub(super) fn serve(&self, host: Host, stream: u64, end: End) {
         self.core.lock().machines[host].endpoints.insert((stream, true), end);
     }
 
-    /// Removes an endpoint. Returns whether it existed.
-    pub(super) fn close(&self, host: Host, stream: u64, is_server: bool) -> bool {
+    pub(super) fn close(&self, host: Host, stream: u64, is_server: bool) {
         let mut core = self.core.lock();
         let removed = core.machines[host].endpoints.remove(&(stream, is_server));
         core.remove_if_closed(stream);
         drop(core);
-        removed.is_some()
+        drop(removed);
     }
 
     pub(super) fn send(&self, stream: u64, to_server: bool, kind: Kind) {
@@ -268,17 +253,16 @@ impl Fabric {
         if dead || core.machines[from].muted {
             return;
         }
-        record(&self.trace, at_us, (from, to), &kind);
+        record(&self.traffic, at_us, (from, to), &kind);
         if !to_server && is_mutation && core.machines[from].replies_to_drop > 0 && is_success_head(&kind) {
             core.machines[from].replies_to_drop -= 1;
             core.rules.counts.add(Fault::ReplyLost);
             return core.break_stream(stream, true);
         }
         let is_peer_message = between_nodes && matches!(kind, Kind::Data(_));
-        let delivery = core.draw(|rules, rng| {
-            let delivery = rules.draw_delivery(rng, (from, to), is_peer_message);
-            if is_feed_event { rules.apply_feed_faults(rng, delivery) } else { delivery }
-        });
+        let Core { rules, rng, .. } = &mut *core;
+        let delivery = rules.draw_delivery(rng, (from, to), is_peer_message);
+        let delivery = if is_feed_event { rules.apply_feed_faults(rng, delivery) } else { delivery };
         let Some(after_us) = delivery.after_us else {
             // Between nodes only this message is lost, unless it ends the stream.
             if !between_nodes || matches!(kind, Kind::Reset | Kind::End(_)) {
@@ -308,10 +292,6 @@ impl Fabric {
         core.arrive(now_us);
         let awaited = |packet: &Packet| !matches!(packet.kind, Kind::Reset);
         !core.in_flight.values().any(awaited) && core.inboxes.iter().all(VecDeque::is_empty)
-    }
-
-    pub(super) fn has_packets(&self, group: usize) -> bool {
-        !self.core.lock().inboxes[group].is_empty()
     }
 
     pub(super) fn take_packets(&self, group: usize) -> VecDeque<Packet> {
@@ -345,10 +325,6 @@ impl Fabric {
 }
 
 impl Core {
-    fn draw<T>(&mut self, with: impl FnOnce(&mut NetworkFaults, &mut StdRng) -> T) -> T {
-        with(&mut self.rules, &mut self.rng)
-    }
-
     fn arrive(&mut self, now_us: u64) {
         while let Some(entry) = self.in_flight.first_entry() {
             if entry.key().0 > now_us {
@@ -382,13 +358,9 @@ impl Core {
         self.in_flight.insert((due_us, self.last_id), packet);
     }
 
-    fn streams_of(&self, host: Host) -> Vec<(u64, Host)> {
-        let of = |(number, stream): (&u64, &Stream)| match stream {
-            Stream { client, server, .. } if *client == host => Some((*number, *server)),
-            Stream { client, server, .. } if *server == host => Some((*number, *client)),
-            _ => None,
-        };
-        self.streams.iter().filter_map(of).collect()
+    fn streams_of(&self, host: Host) -> Vec<u64> {
+        let open = self.streams.iter().filter(|(_, stream)| stream.client == host || stream.server == host);
+        open.map(|(id, _)| *id).collect()
     }
 
     /// Stops delivery on the stream and schedules a reset for both ends. `late` forces the keepalive delay.
@@ -398,10 +370,10 @@ impl Core {
             return;
         }
         let (client, server) = (found.client, found.server);
-        let late = late || self.draw(|_, rng| rng.random_bool(0.3));
+        let late = late || self.rng.random_bool(0.3);
         for (to, to_server) in [(client, false), (server, true)] {
             let (min, max) = if late { KEEPALIVE_DELAY_US } else { RESET_DELAY_US };
-            let due_us = clock::now_us() + self.draw(|_, rng| rng.random_range(min..=max));
+            let due_us = clock::now_us() + self.rng.random_range(min..=max);
             self.schedule(due_us, Packet { to, stream, to_server, kind: Kind::Reset });
         }
     }
@@ -429,18 +401,18 @@ fn is_success_head(kind: &Kind) -> bool {
     matches!(kind, Kind::Head { head, .. } if !head.headers.contains_key("grpc-status"))
 }
 
-fn record(trace: &TrafficDigest, at_us: u64, (from, to): (Host, Host), kind: &Kind) {
+fn record(traffic: &TrafficDigest, at_us: u64, (from, to): (Host, Host), kind: &Kind) {
     let (from, to) = (from as u64, to as u64);
     match kind {
         Kind::Open { head, body, .. } => {
             let path = head.uri.path().as_bytes();
-            trace.record(at_us, from, to, &[path, &body.concat()]);
+            traffic.record(at_us, from, to, &[path, &body.concat()]);
         }
         Kind::Head { head, body, .. } => {
-            trace.record(at_us, from, to, &[head.status.as_str().as_bytes(), &body.concat()]);
+            traffic.record(at_us, from, to, &[head.status.as_str().as_bytes(), &body.concat()]);
         }
-        Kind::Data(data) => trace.record(at_us, from, to, &[data]),
-        Kind::End(_) => trace.record(at_us, from, to, &[b"end"]),
-        Kind::Reset => trace.record(at_us, from, to, &[b"reset"]),
+        Kind::Data(data) => traffic.record(at_us, from, to, &[data]),
+        Kind::End(_) => traffic.record(at_us, from, to, &[b"end"]),
+        Kind::Reset => traffic.record(at_us, from, to, &[b"reset"]),
     }
 }

@@ -7,7 +7,6 @@
 //!
 //! A crash drops the runtime and all its tasks. A pause skips the runtime, and its clock jumps when it resumes.
 
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,17 +14,15 @@ use tokio::runtime::{Builder, RngSeed, Runtime};
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
+use crate::clock;
 use crate::net::fabric::Fabric;
 use crate::net::rules::LATENCY_US;
-use crate::world::clock;
 
-/// Length of a normal step.
 pub const TICK: Duration = Duration::from_micros(LATENCY_US.0);
 /// Length of a step that starts with an idle network, which cuts the cost of idle time to a third. A message sent in it
 /// arrives no earlier than its end, so latency may be higher but causality holds.
 pub const IDLE_TICK: Duration = Duration::from_micros(3 * LATENCY_US.0);
 
-/// The runtimes of one world.
 pub struct Lockstep {
     fabric: Arc<Fabric>,
     groups: Vec<Option<Group>>,
@@ -70,7 +67,6 @@ impl Lockstep {
         Ok(())
     }
 
-    /// Adds a task to a running group.
     pub fn spawn(&mut self, group: usize, task: impl Future<Output = ()> + 'static) {
         if let Some(Some(group)) = self.groups.get(group) {
             group.local.spawn_local(task);
@@ -88,7 +84,6 @@ impl Lockstep {
         matches!(self.groups.get(group), Some(Some(_)))
     }
 
-    /// Pauses or resumes the group.
     pub fn pause(&mut self, group: usize, paused: bool) {
         if let Some(Some(group)) = self.groups.get_mut(group) {
             group.paused = paused;
@@ -115,7 +110,7 @@ impl Group {
         // After a pause, jump over the missed time as a stopped process would, so that timers fire late.
         let missed = from.saturating_sub(self.at);
         let end = self.started + until.saturating_sub(self.base);
-        let packets = if fabric.has_packets(number) { fabric.take_packets(number) } else { Default::default() };
+        let packets = fabric.take_packets(number);
         self.runtime.block_on(self.local.run_until(async {
             if missed > Duration::ZERO {
                 tokio::time::advance(missed).await;

@@ -1,10 +1,10 @@
-//! Latency and per-message faults of the message-level network.
+//! Network conditions under faults, and their effect on each message of the message-level network.
 
 use std::collections::BTreeSet;
 
 use rand::{RngExt as _, rngs::StdRng};
 
-use crate::faults::{Fault, FaultCounts};
+use crate::faults::{Fault, FaultCounts, Injection};
 
 /// Index of a host: nodes first, in order, then clients.
 pub type Host = usize;
@@ -12,11 +12,9 @@ pub type Host = usize;
 /// Minimum and maximum latency, µs. The minimum is one tick, so no message arrives in the tick in which it was sent.
 pub const LATENCY_US: (u64, u64) = (10_000, 25_000);
 
-/// The active network faults. Rates are per 1,000 messages.
+/// The combined effect of all active faults on the network. Rates are per 1,000 messages.
 #[derive(Default)]
-pub struct NetworkFaults {
-    /// Number of nodes. Hosts with a higher index are clients.
-    pub nodes: usize,
+pub struct NetworkConditions {
     pub loss: u32,
     /// Rate, and maximum extra delay in µs.
     pub delay: (u32, u64),
@@ -26,15 +24,63 @@ pub struct NetworkFaults {
     pub reorder: u32,
     /// Replay rate and reorder rate on revocation feeds.
     pub feed: (u32, u32),
-    /// Blocked (from, to) pairs.
+    /// Blocked (from, to) pairs of nodes.
     pub blocked: BTreeSet<(Host, Host)>,
     /// Blocked directions between a node and all clients: (node, whether towards the node).
     pub cut_off: BTreeSet<(Host, bool)>,
-    /// How often each fault fired.
+}
+
+impl NetworkConditions {
+    /// Of two faults of one kind, the higher rate applies.
+    pub fn from_faults<'a>(active: impl Iterator<Item = &'a Injection>, nodes: usize) -> Self {
+        let mut conditions = Self::default();
+        for injection in active {
+            match injection {
+                Injection::MessageLoss { per_mille, .. } => conditions.loss = conditions.loss.max(*per_mille),
+                Injection::MessageDelay { per_mille, extra_ms, .. } => {
+                    conditions.delay = (conditions.delay.0.max(*per_mille), conditions.delay.1.max(extra_ms * 1_000));
+                }
+                Injection::MessageDuplicate { per_mille, .. } => {
+                    conditions.duplicate = conditions.duplicate.max(*per_mille);
+                }
+                Injection::MessageReorder { per_mille, .. } => conditions.reorder = conditions.reorder.max(*per_mille),
+                Injection::FeedReplay { per_mille, .. } => conditions.feed.0 = conditions.feed.0.max(*per_mille),
+                Injection::FeedReorder { per_mille, .. } => conditions.feed.1 = conditions.feed.1.max(*per_mille),
+                Injection::Partition { nodes: isolated, clients, .. } => {
+                    conditions.partition(isolated, nodes, (true, true), *clients);
+                }
+                Injection::OneWayPartition { nodes: isolated, clients, .. } => {
+                    conditions.partition(isolated, nodes, (true, false), *clients);
+                }
+                Injection::PartialPartition { a, b, .. } => conditions.blocked.extend([(*a, *b), (*b, *a)]),
+                _ => {}
+            }
+        }
+        conditions
+    }
+
+    fn partition(&mut self, isolated: &[usize], nodes: usize, (out, back): (bool, bool), clients: bool) {
+        for node in isolated {
+            for other in (0..nodes).filter(|other| !isolated.contains(other)) {
+                self.blocked.extend(out.then_some((*node, other)));
+                self.blocked.extend(back.then_some((other, *node)));
+            }
+            if clients {
+                self.cut_off.extend(out.then_some((*node, false)));
+                self.cut_off.extend(back.then_some((*node, true)));
+            }
+        }
+    }
+}
+
+#[derive(Default)]
+pub struct NetworkFaults {
+    /// Number of nodes. Hosts with a higher index are clients.
+    pub nodes: usize,
+    pub conditions: NetworkConditions,
     pub counts: FaultCounts,
 }
 
-/// How one message is delivered.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Delivery {
     /// Latency in µs, or `None` if the message is lost.
@@ -56,19 +102,19 @@ impl NetworkFaults {
         if self.is_blocked(from, to) {
             return Delivery { after_us: None, ..delivery };
         }
-        if fires(rng, self.loss) {
+        if fires(rng, self.conditions.loss) {
             self.counts.add(Fault::MessageLoss);
             return Delivery { after_us: None, ..delivery };
         }
-        if fires(rng, self.delay.0) {
+        if fires(rng, self.conditions.delay.0) {
             self.counts.add(Fault::MessageDelay);
-            delivery.after_us = delivery.after_us.map(|us| us + rng.random_range(0..=self.delay.1));
+            delivery.after_us = delivery.after_us.map(|us| us + rng.random_range(0..=self.conditions.delay.1));
         }
-        if is_peer_message && fires(rng, self.duplicate) {
+        if is_peer_message && fires(rng, self.conditions.duplicate) {
             self.counts.add(Fault::MessageDuplicate);
             delivery.duplicate_after_us = Some(latency(rng) + rng.random_range(0..200_000));
         }
-        if is_peer_message && fires(rng, self.reorder) {
+        if is_peer_message && fires(rng, self.conditions.reorder) {
             self.counts.add(Fault::MessageReorder);
             delivery.is_reordered = true;
             delivery.after_us = delivery.after_us.map(|us| us + rng.random_range(0..100_000));
@@ -80,11 +126,11 @@ impl NetworkFaults {
     pub fn apply_feed_faults(&mut self, rng: &mut StdRng, delivery: Delivery) -> Delivery {
         let Some(after_us) = delivery.after_us else { return delivery };
         let mut faulted = delivery;
-        if fires(rng, self.feed.0) {
+        if fires(rng, self.conditions.feed.0) {
             self.counts.add(Fault::FeedReplay);
             faulted.duplicate_after_us = Some(after_us + rng.random_range(0..3_000_000));
         }
-        if fires(rng, self.feed.1) {
+        if fires(rng, self.conditions.feed.1) {
             self.counts.add(Fault::FeedReorder);
             faulted.is_reordered = true;
             faulted.after_us = Some(after_us + rng.random_range(0..1_500_000));
@@ -93,13 +139,11 @@ impl NetworkFaults {
     }
 
     pub fn is_blocked(&self, from: Host, to: Host) -> bool {
-        if self.blocked.is_empty() && self.cut_off.is_empty() {
-            return false;
-        }
+        let NetworkConditions { blocked, cut_off, .. } = &self.conditions;
         let is_client = |host: Host| host >= self.nodes;
-        self.blocked.contains(&(from, to))
-            || (is_client(from) && self.cut_off.contains(&(to, true)))
-            || (is_client(to) && self.cut_off.contains(&(from, false)))
+        blocked.contains(&(from, to))
+            || (is_client(from) && cut_off.contains(&(to, true)))
+            || (is_client(to) && cut_off.contains(&(from, false)))
     }
 }
 

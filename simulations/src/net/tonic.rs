@@ -15,8 +15,8 @@ use kindred_wire::shards::BoxFuture;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use crate::clock;
 use crate::net::digest::TrafficDigest;
-use crate::world::clock;
 
 /// Minimum size of a write that counts as a reply. HTTP/2 settings, pings and window updates are smaller.
 const REPLY_BYTES_MIN: usize = 80;
@@ -32,10 +32,9 @@ pub struct Streams {
     open: Mutex<BTreeMap<u64, Weak<Endpoint>>>,
     last_id: Mutex<u64>,
     hosts: Mutex<BTreeMap<String, Arc<Process>>>,
-    trace: Arc<TrafficDigest>,
+    traffic: Arc<TrafficDigest>,
 }
 
-/// Fault state of one host's process.
 #[derive(Default)]
 struct Process {
     muted: AtomicBool,
@@ -43,7 +42,6 @@ struct Process {
     replies_dropped: AtomicU32,
 }
 
-/// One end of a stream.
 struct Endpoint {
     host: String,
     state: Mutex<EndpointState>,
@@ -57,8 +55,8 @@ struct EndpointState {
 }
 
 impl Streams {
-    pub fn new(trace: Arc<TrafficDigest>) -> Arc<Self> {
-        Arc::new(Self { trace, ..Self::default() })
+    pub fn new(traffic: Arc<TrafficDigest>) -> Arc<Self> {
+        Arc::new(Self { traffic, ..Self::default() })
     }
 
     fn process(&self, host: &str) -> Arc<Process> {
@@ -76,13 +74,11 @@ impl Streams {
         self.process(host).replies_to_drop.fetch_add(count, Ordering::Relaxed);
     }
 
-    /// Cancels all pending reply loss.
     pub fn stop_dropping_replies(&self) {
         let hosts = self.hosts.lock();
         hosts.values().for_each(|process| process.replies_to_drop.store(0, Ordering::Relaxed));
     }
 
-    /// Number of the host's replies that were dropped.
     pub fn replies_dropped(&self, host: &str) -> u32 {
         self.process(host).replies_dropped.load(Ordering::Relaxed)
     }
@@ -120,7 +116,7 @@ impl Streams {
             gateway,
             endpoint,
             process: self.process(host),
-            trace: self.trace.clone(),
+            traffic: self.traffic.clone(),
         })
     }
 }
@@ -181,7 +177,7 @@ impl Listener for SimListener {
     }
 }
 
-/// A TCP stream that applies injected faults and records every write in the digest and the trace.
+/// A TCP stream that applies injected faults and records every write in the digest and the traffic.
 struct FaultyStream {
     stream: turmoil::net::TcpStream,
     label: String,
@@ -189,7 +185,7 @@ struct FaultyStream {
     gateway: bool,
     endpoint: Arc<Endpoint>,
     process: Arc<Process>,
-    trace: Arc<TrafficDigest>,
+    traffic: Arc<TrafficDigest>,
 }
 
 enum StreamStatus {
@@ -252,7 +248,7 @@ impl AsyncWrite for FaultyStream {
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
         if let Poll::Ready(Ok(n)) = &written {
             let digest = sha256(&[&buf[..*n]]);
-            self.trace.record(clock::now_us(), self.number, 0, &[digest.as_bytes()]);
+            self.traffic.record(clock::now_us(), self.number, 0, &[digest.as_bytes()]);
             tracing::trace!(ends = self.label, bytes = n, digest = hex(&digest.0[..4]), "wrote");
         }
         written

@@ -9,8 +9,7 @@ use toml::{Table, Value};
 
 use crate::faults::{FAILPOINTS, Fault, Injection};
 use crate::workload::clients::mix::Mix;
-use crate::workload::plan::topology_events::TopologyEvent;
-use crate::workload::plan::{ClientFault, Event, Filter, PlannedFault, numbered};
+use crate::workload::plan::{ClientFault, Event, Filter, PlannedFault, TopologyEvent, numbered};
 use crate::workload::script::steps::{Step, Verb};
 use crate::workload::spec::{LoadProfile, WorkloadSpec};
 use crate::world::setup::REGION_NAMES;
@@ -79,7 +78,6 @@ built_in! {
 /// Limit on the simulated time of a run.
 const RUN_TIME_MAX: Duration = Duration::from_secs(3 * 3_600);
 
-/// A parsed scenario file.
 #[derive(Clone, Debug, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Scenario {
@@ -109,7 +107,6 @@ struct RawWorld {
     /// Not counting the directory shard.
     shards_per_region: u32,
     snapshot_every_entries: u64,
-    /// Networks that the scenario supports.
     networks: Vec<Network>,
     /// Whether the seed chooses the Raft settings.
     knobs: bool,
@@ -157,14 +154,13 @@ struct RawRun {
 
 impl Default for RawRun {
     fn default() -> Self {
-        let breath = "800ms".into();
         Self {
             storm: "90s".into(),
             accounts: 0,
             swarm: false,
             sparse: false,
             patient: false,
-            breath,
+            breath: "800ms".into(),
             hasty_per_mille: 0,
             upheavals: Vec::new(),
         }
@@ -259,7 +255,6 @@ impl Scenario {
         self.run.swarm
     }
 
-    /// Networks that the scenario supports.
     pub fn networks(&self) -> &[Network] {
         &self.world.networks
     }
@@ -301,12 +296,11 @@ impl Scenario {
         Ok(world)
     }
 
-    /// Builds the workload and the fault plan.
     pub fn workload_spec(&self, seed: u64, filter: &Filter) -> anyhow::Result<WorkloadSpec> {
         let (setup, fault_phase_ms) = (self.setup(seed, Network::default())?, parse_ms(&self.run.storm)?);
         let nodes: Vec<String> = (0..setup.nodes).map(|node| setup.name(node)).collect();
-        let crowd = if self.run.sparse { LoadProfile::SPARSE } else { LoadProfile::BUSY };
-        let mut spec = WorkloadSpec::draw(seed, (nodes.clone(), crowd), fault_phase_ms, filter);
+        let profile = if self.run.sparse { LoadProfile::SPARSE } else { LoadProfile::BUSY };
+        let mut spec = WorkloadSpec::draw(seed, (nodes.clone(), profile), fault_phase_ms, filter);
         if !self.run.swarm {
             let think_time_ms = parse_ms(&self.run.breath)?.max(2);
             spec.accounts = self.run.accounts;
@@ -326,7 +320,6 @@ impl Scenario {
         }
         spec.topology_events.clone_from(&self.run.upheavals);
         spec.script = self.step.iter().map(|step| parse_step(step, &nodes)).collect::<anyhow::Result<_>>()?;
-        spec.ends_with_script = !spec.script.is_empty();
         Ok(spec)
     }
 }
@@ -350,9 +343,9 @@ fn parse_step(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
         Some(Expect::Any(words)) => words.clone(),
     };
     let event = raw.fault.as_ref().map(|fault| parse_fault(fault.clone(), nodes)).transpose()?;
-    let is_fault = matches!(event, Some(Event::World(_)));
+    let injection = if let Some(Event::World(injection)) = event { Some(injection) } else { None };
     anyhow::ensure!(
-        is_fault == (raw.verb == Verb::Fault),
+        injection.is_some() == (raw.verb == Verb::Fault),
         "a step must have a `fault` table if and only if it has do = \"fault\""
     );
     Ok(Step {
@@ -369,7 +362,7 @@ fn parse_step(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
         times: raw.times,
         keep: raw.keep,
         for_ms: raw.lasts.as_deref().map(parse_ms).transpose()?.unwrap_or(0),
-        event,
+        injection,
         expect,
     })
 }
@@ -394,13 +387,13 @@ fn parse_planned_fault(table: &Table, spec: &WorkloadSpec) -> anyhow::Result<Pla
 
 /// Parses a fault table. Node names become indexes, and durations become milliseconds in the matching `_ms` field.
 fn parse_fault(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
-    let word = table
+    let kind = table
         .get("fault")
         .and_then(Value::as_str)
         .context("a fault needs the key `fault`, which names its kind")?
         .to_owned();
-    let fault = Fault::from_name(&word).with_context(|| format!("unknown fault `{word}`"))?;
-    let mut plain = Table::new();
+    let fault = Fault::from_name(&kind).with_context(|| format!("unknown fault `{kind}`"))?;
+    let mut fields = Table::new();
     for (key, value) in table {
         let (key, value) = match (key.as_str(), value) {
             ("node" | "a" | "b" | "to", Value::String(name)) => {
@@ -419,20 +412,20 @@ fn parse_fault(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
             }
             (_, value) => (key, value),
         };
-        plain.insert(key, value);
+        fields.insert(key, value);
     }
     if fault.is_client_fault() {
-        let number = |key: &str| plain.get(key).and_then(Value::as_integer).map(u64::try_from).transpose();
+        let number = |key: &str| fields.get(key).and_then(Value::as_integer).map(u64::try_from).transpose();
         let account = usize::try_from(number("account")?.unwrap_or(0))?;
         let (amount, for_ms) = (number("amount")?.unwrap_or(1), number("for_ms")?.unwrap_or(0));
         return Ok(Event::Clients(ClientFault { fault, account, amount, for_ms }));
     }
-    let given: Vec<String> = plain.keys().cloned().collect();
-    let injection = Injection::deserialize(Value::Table(plain)).with_context(|| format!("fault {word}"))?;
-    let Value::Table(known) = Value::try_from(&injection)? else { bail!("fault {word}") };
+    let given: Vec<String> = fields.keys().cloned().collect();
+    let injection = Injection::deserialize(Value::Table(fields)).with_context(|| format!("fault {kind}"))?;
+    let Value::Table(known) = Value::try_from(&injection)? else { bail!("fault {kind}") };
     if let Some(unknown) = given.iter().find(|key| !known.contains_key(*key)) {
         bail!(
-            "fault {word} has no key `{unknown}`; valid keys: {}",
+            "fault {kind} has no key `{unknown}`; valid keys: {}",
             known.keys().cloned().collect::<Vec<_>>().join(", ")
         );
     }
@@ -471,7 +464,6 @@ fn parse_signed_ms(text: &str) -> anyhow::Result<i64> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

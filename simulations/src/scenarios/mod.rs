@@ -16,9 +16,10 @@ use kindred_wire::caller::Role;
 use self::owner::Owner;
 use self::recovery::{lag, recovered, rot, two_wiped, wipe};
 use self::typed_code::code;
+use crate::SimError;
 use crate::trace::line;
 use crate::world::setup::REGION_NAMES;
-use crate::world::{ClientConnector, EventKind, Network, Setup, SimError, World};
+use crate::world::{ClientConnector, EventKind, Network, Setup, World};
 
 /// The scripts run on three nodes, one per region.
 const NODES: [usize; 3] = [0, 1, 2];
@@ -51,16 +52,16 @@ pub fn find_script(name: &str) -> Option<Script> {
 struct Progress(Rc<Cell<u32>>);
 
 impl Progress {
-    fn reach(&self, progress: u32) {
-        self.0.set(progress);
+    fn reach(&self, stage: u32) {
+        self.0.set(stage);
     }
 
     fn current(&self) -> u32 {
         self.0.get()
     }
 
-    async fn wait(&self, progress: u32) {
-        while self.0.get() < progress {
+    async fn wait(&self, stage: u32) {
+        while self.0.get() < stage {
             tokio::time::sleep(Duration::from_millis(10)).await;
         }
     }

@@ -8,11 +8,10 @@ use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::session::v1 as pb;
 
+use crate::SimError;
 use crate::trace::line;
-use crate::world::SimError;
 
 pub struct Owner {
-    /// The primary.
     pub phone: LinkedDevice,
     /// Every session that the account has had.
     pub sessions: Vec<SessionId>,

@@ -13,8 +13,9 @@ use kindred_store::simulated::SimEngine;
 
 use super::owner::Owner;
 use super::{CLIENT_RNG_STREAM, NODES, Progress, check, cut_power, link_and_check, run_script, setup};
+use crate::SimError;
 use crate::trace::line;
-use crate::world::{ClientConnector, Setup, SimError, World};
+use crate::world::{ClientConnector, Setup, World};
 
 /// The node that fails. It must not be the bootstrap node, which leads at first.
 const VICTIM: usize = 2;
@@ -79,8 +80,8 @@ fn votes_everywhere(world: &World, node: usize) -> bool {
 pub(super) fn lag(seed: u64) -> Result<(), SimError> {
     let mut setup = setup(seed);
     setup.raft_settings.snapshot_every_entries = 4;
-    let world = link_around_faults(setup, |world, progress| {
-        if progress == 1 {
+    let world = link_around_faults(setup, |world, stage| {
+        if stage == 1 {
             cut_power(world, VICTIM)?;
             return Ok(true);
         }
@@ -98,8 +99,8 @@ pub(super) fn lag(seed: u64) -> Result<(), SimError> {
 /// One node loses its data directory. It rejoins under new replica ids and becomes a voter again.
 pub(super) fn wipe(seed: u64) -> Result<(), SimError> {
     let mut before = None;
-    let world = link_around_faults(setup(seed), |world, progress| {
-        if progress == 1 {
+    let world = link_around_faults(setup(seed), |world, stage| {
+        if stage == 1 {
             before = world.replica_id(VICTIM, HOME);
             world.wipe(VICTIM)?;
             world.start(VICTIM)?;
@@ -123,8 +124,8 @@ pub(super) fn wipe(seed: u64) -> Result<(), SimError> {
 /// its caches. The shard record stays intact, so that the replica opens and finds the corruption while applying.
 pub(super) fn rot(seed: u64) -> Result<(), SimError> {
     let mut before = None;
-    let result = link_around_faults(setup(seed), |world, progress| {
-        if progress == 1 {
+    let result = link_around_faults(setup(seed), |world, stage| {
+        if stage == 1 {
             before = world.replica_id(VICTIM, HOME);
             cut_power(world, VICTIM)?;
             let disk = disk(world, VICTIM)?;

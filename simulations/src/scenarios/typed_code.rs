@@ -14,7 +14,8 @@ use super::owner::Owner;
 use super::{CLIENT_RNG_STREAM, Progress, check, client, cut_power, run_script, setup};
 use crate::trace::line;
 use crate::workload::operations::codes;
-use crate::world::{ClientConnector, SimError, World, env};
+use crate::world::{ClientConnector, World};
+use crate::{SimError, clock};
 
 /// The node in the tickets' region. It leads the shard that counts attempts.
 const TICKET_NODE: usize = 0;
@@ -24,7 +25,7 @@ const TICKET_NODE: usize = 0;
 pub(super) fn code(seed: u64) -> Result<(), SimError> {
     let devices = async move |owner: &mut Owner, nodes: &ClientConnector, progress: &Progress| {
         // A separate random stream, so that no request id repeats.
-        let env = env(seed, CLIENT_RNG_STREAM + 1);
+        let env = clock::env(seed, CLIENT_RNG_STREAM + 1);
         let phone = client(nodes, 1)?;
         let mut notices = phone.watch_account(&owner.phone.account, 1, "");
 
@@ -52,10 +53,11 @@ pub(super) fn code(seed: u64) -> Result<(), SimError> {
         while next_link_request(&mut notices).await? != linked.ticket {}
         let scanned = phone.scan_code(&mut owner.phone, &linked.code, request_id(&env)).await?;
         let key = DeviceKey::from_slice(&scanned.device_key).ok_or("the scan reply has no device key")?;
-        let what = Approve { ticket: linked.ticket, device_key: key, replaces: None, envelope: b"for you".to_vec() };
-        expect_refusal(phone.approve(&owner.phone, &what, request_id(&env)).await, Reason::StepUpRequired)?;
+        let approval =
+            Approve { ticket: linked.ticket, device_key: key, replaces: None, envelope: b"for you".to_vec() };
+        expect_refusal(phone.approve(&owner.phone, &approval, request_id(&env)).await, Reason::StepUpRequired)?;
         let number = MatchNumber::of(&key, &linked.ticket);
-        let receipt = phone.approve_with_number(&owner.phone, &what, number, request_id(&env)).await?;
+        let receipt = phone.approve_with_number(&owner.phone, &approval, number, request_id(&env)).await?;
         linked.expect_outcome(&env, nodes, &receipt.session.to_string()).await?;
         line(format_args!("linked {} at index {}", receipt.session, receipt.log_index));
         owner.sessions.push(receipt.session);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use super::exit;
+use super::output::{Exit, exit};
 use super::summary::Summary;
 
 /// Bytes read from the end of a crashed run's standard error.
@@ -27,7 +27,6 @@ pub const NONE: &str = "none";
 /// The parameters that determine a run.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Job {
-    /// A scenario name or file.
     pub scenario: String,
     pub seed: u64,
     /// `tonic` or `messages`.
@@ -71,21 +70,17 @@ impl Job {
     pub fn command(&self) -> String {
         let mut line = "sim".to_owned();
         for argument in self.arguments() {
-            let plain = !argument.is_empty()
-                && argument
-                    .chars()
-                    .all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_' | '.' | '/' | ',' | '=' | ':'));
+            let is_safe = |c: char| c.is_ascii_alphanumeric() || "-_./,=:".contains(c);
+            let plain = !argument.is_empty() && argument.chars().all(is_safe);
             let _ = if plain { write!(line, " {argument}") } else { write!(line, " '{argument}'") };
         }
         line
     }
 }
 
-/// How a run ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum RunStatus {
-    /// No invariant was violated.
     Ok,
     Violated,
     /// The child rejected its arguments.
@@ -96,7 +91,6 @@ pub enum RunStatus {
     TimedOut,
 }
 
-/// The result of a finished run.
 #[derive(Debug)]
 pub struct RunResult {
     pub job: Job,
@@ -108,8 +102,9 @@ pub struct RunResult {
 }
 
 impl RunResult {
-    pub fn stderr_tail(&self) -> String {
-        tail(&self.dir.join(ERRORS_FILE)).unwrap_or_default()
+    /// The error to report for [`RunStatus::Refused`].
+    pub fn usage_error(&self) -> anyhow::Error {
+        Exit::usage(self.failure_message().trim_start_matches("sim: "))
     }
 
     /// A one-line description of the failure; empty if the run passed.
@@ -122,12 +117,10 @@ impl RunResult {
                 [first, rest @ ..] => format!("{}: {} (and {} more)", first.rule, first.detail, rest.len()),
             },
             (RunStatus::TimedOut, _) => format!("timed out after {} s of wall-clock time", self.wall.as_secs()),
-            _ => self
-                .stderr_tail()
-                .lines()
-                .rfind(|line| !line.trim().is_empty())
-                .unwrap_or("the run wrote no summary")
-                .to_owned(),
+            _ => {
+                let errors = tail(&self.dir.join(ERRORS_FILE)).unwrap_or_default();
+                errors.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("the run wrote no summary").to_owned()
+            }
         }
     }
 }
@@ -179,7 +172,6 @@ pub fn current_exe() -> anyhow::Result<PathBuf> {
     std::env::current_exe().map_err(|error| anyhow::anyhow!("cannot locate the current executable: {error}"))
 }
 
-/// The default number of parallel processes.
 pub fn cores() -> usize {
     std::thread::available_parallelism().map_or(1, usize::from)
 }

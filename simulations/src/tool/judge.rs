@@ -6,7 +6,6 @@ use kindred_check::{Report, check_history, read_file};
 
 use super::output::{self, Exit, Output, exit, fields, print, thousands};
 
-/// Arguments of `sim judge`.
 #[derive(clap::Args)]
 pub struct Args {
     /// History file with one JSON object per line (docs/testing/history-format.md).
@@ -28,25 +27,17 @@ pub fn run(args: &Args, output: Output) -> anyhow::Result<u8> {
 }
 
 fn text(report: &Report, events: usize) -> String {
-    let figure = |figure: u64| thousands(figure);
+    let counts = [report.operations, report.answered, report.refused, report.unknown];
+    let [operations, answered, refused, unknown] = counts.map(thousands);
     let mut text = fields(&[
-        ("events", figure(events as u64)),
-        (
-            "operations",
-            format!(
-                "{} ({} answered, {} refused, {} unknown)",
-                figure(report.operations),
-                figure(report.answered),
-                figure(report.refused),
-                figure(report.unknown)
-            ),
-        ),
-        ("links", format!("{} of {} completed", figure(report.links_completed), figure(report.links_attempted))),
-        ("siblings lost", figure(report.siblings_lost)),
-        ("signed out without tombstone", figure(report.signed_out_without_tombstone)),
-        ("duplicate sessions", figure(report.duplicate_sessions)),
-        ("durability lost", figure(report.durability_lost)),
-        ("version conflicts", figure(report.version_conflicts)),
+        ("events", thousands(events as u64)),
+        ("operations", format!("{operations} ({answered} answered, {refused} refused, {unknown} unknown)")),
+        ("links", format!("{} of {} completed", thousands(report.links_completed), thousands(report.links_attempted))),
+        ("siblings lost", thousands(report.siblings_lost)),
+        ("signed out without tombstone", thousands(report.signed_out_without_tombstone)),
+        ("duplicate sessions", thousands(report.duplicate_sessions)),
+        ("durability lost", thousands(report.durability_lost)),
+        ("version conflicts", thousands(report.version_conflicts)),
     ]);
     for violation in &report.violations {
         let events: Vec<_> = violation.events.iter().map(u64::to_string).collect();

@@ -5,10 +5,9 @@ use std::path::PathBuf;
 use serde::Serialize;
 
 use crate::faults::Fault;
-use crate::run::Network;
 use crate::scenarios;
 use crate::scenarios::file::{self, BUILT_IN};
-use crate::world::UNSUPPORTED_OVER_TONIC;
+use crate::world::{Network, UNSUPPORTED_OVER_TONIC};
 
 use super::output::{self, Output, exit, lines, print, table};
 
@@ -17,14 +16,12 @@ use super::output::{self, Output, exit, lines, print, table};
 pub struct Scenario {
     pub name: String,
     pub about: String,
-    /// The networks that it supports.
     pub networks: Vec<Network>,
     /// Path relative to the repository root; `None` for scenarios written in Rust.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<PathBuf>,
 }
 
-/// Descriptions of the scenarios written in Rust.
 const RUST_SCENARIOS: [(&str, &str); 9] = [
     ("link", "Three companions link from three regions, without faults."),
     ("abroad", "The account, primary and companion are in three different regions, without faults."),
@@ -67,9 +64,9 @@ pub fn can_run(scenario: &str, network: Network) -> bool {
     file::Scenario::find(scenario).map_or(true, |scenario| scenario.networks().contains(&network))
 }
 
-/// The faster network, if the scenario supports it.
-pub fn default_network(scenario: &str) -> Network {
-    if can_run(scenario, Network::Messages) { Network::Messages } else { Network::Tonic }
+/// The requested network, or else the faster one if the scenario supports it.
+pub fn network(scenario: &str, requested: Option<Network>) -> Network {
+    requested.unwrap_or_else(|| if can_run(scenario, Network::Messages) { Network::Messages } else { Network::Tonic })
 }
 
 /// The fault kinds that a sweep on `network` must trigger.

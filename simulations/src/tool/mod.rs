@@ -17,6 +17,7 @@ pub mod child;
 pub mod explain;
 #[cfg(test)]
 mod fake;
+pub mod format;
 pub mod judge;
 pub mod list;
 pub mod mutants;
@@ -32,13 +33,13 @@ use std::process::ExitCode;
 
 use clap::{Parser, Subcommand};
 
-pub use output::{Exit, Output, exit};
+use output::Output;
 
 /// Deterministic simulation of Kindred clusters: the production node code runs in simulated time with network, disk and
 /// clock faults. All randomness comes from the seed, so every failure can be replayed.
 ///
-/// Exit codes: 0 success · 1 invariant violation, non-determinism or surviving mutant · 2 invalid arguments or file · 3
-/// a run panicked or timed out · 4 a sweep failed a coverage gate.
+/// Exit codes: 0 success · 1 invariant violation, non-determinism or surviving mutant · 2 invalid arguments or file ·
+/// 3 a run panicked or timed out · 4 a sweep failed a coverage gate.
 #[derive(Parser)]
 #[command(name = "sim", version, max_term_width = 110)]
 pub struct Cli {
@@ -82,6 +83,6 @@ pub fn main() -> ExitCode {
 }
 
 /// Runs a subcommand that waits for child processes. `sim run` does not use it, because a world has its own runtimes.
-fn block_on(command: impl Future<Output = anyhow::Result<u8>>) -> anyhow::Result<u8> {
+fn block_on<T>(command: impl Future<Output = anyhow::Result<T>>) -> anyhow::Result<T> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(command)
 }

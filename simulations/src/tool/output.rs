@@ -8,44 +8,40 @@ use serde::Serialize;
 
 /// Exit codes of every command.
 pub mod exit {
-    /// All is well.
     pub const OK: u8 = 0;
-    /// A promise was broken: a violation, two runs that differ, a mutant that nobody found.
+    /// A violation, two runs that differ, or a surviving mutant.
     pub const VIOLATION: u8 = 1;
-    /// The command line or a file is wrong.
+    /// Invalid arguments or input file.
     pub const USAGE: u8 = 2;
-    /// A run broke: it panicked, was killed, or did not end in its time.
+    /// A run panicked, was killed or timed out.
     pub const BROKEN: u8 = 3;
-    /// A sweep proves nothing: too little happened in it.
+    /// A sweep failed a coverage gate.
     pub const VACUOUS: u8 = 4;
 }
 
-/// A failure that carries its exit code.
+/// An error with one of the [`exit`] codes.
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Exit {
-    /// One of [`exit`].
     pub code: u8,
-    /// What happened and what to do next.
     pub message: String,
 }
 
 impl Exit {
-    /// The caller's mistake; the message says what to do instead.
+    /// A usage error. The message should say what to do instead.
     pub fn usage(message: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self { code: exit::USAGE, message: message.into() })
     }
 
-    /// Something broke that is no verdict on Kindred.
+    /// A failure of the simulator or the machine, as opposed to a violation.
     pub fn broken(message: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self { code: exit::BROKEN, message: message.into() })
     }
 }
 
-/// Ends the program: an error is one line on standard error. What carries no code of its own is wrong use or a broken
-/// machine, never a verdict.
-pub fn finish(done: anyhow::Result<u8>) -> ExitCode {
-    match done {
+/// Prints an error as one line on standard error. An error without its own code exits with [`exit::BROKEN`].
+pub fn finish(result: anyhow::Result<u8>) -> ExitCode {
+    match result {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
             eprintln!("sim: {error:#}");
@@ -54,18 +50,17 @@ pub fn finish(done: anyhow::Result<u8>) -> ExitCode {
     }
 }
 
-/// Prints to standard output. Whoever reads it may have gone (`sim … | head`); that is no failure.
+/// Prints to standard output, ignoring a closed pipe (`sim … | head`).
 pub fn print(text: impl std::fmt::Display) {
     let _ = write!(std::io::stdout(), "{text}");
 }
 
-/// Prints one JSON document.
 pub fn json(value: &impl Serialize) -> anyhow::Result<()> {
     print(format_args!("{}\n", serde_json::to_string(value)?));
     Ok(())
 }
 
-/// How this program was called, its directory left out.
+/// The command line, without the program's directory.
 pub fn command_line() -> String {
     let mut words = std::env::args();
     let program = words.next().unwrap_or_default();
@@ -73,11 +68,11 @@ pub fn command_line() -> String {
     std::iter::once(name).chain(words).collect::<Vec<_>>().join(" ")
 }
 
-/// The commit that is checked out where this program was called, with a `+` if files differ from it.
+/// The commit checked out in the current directory, followed by `+` if there are local changes.
 pub fn commit() -> Option<String> {
     let git = |words: &[&str]| {
-        let said = std::process::Command::new("git").args(words).output().ok()?;
-        said.status.success().then(|| String::from_utf8_lossy(&said.stdout).trim().to_owned())
+        let output = std::process::Command::new("git").args(words).output().ok()?;
+        output.status.success().then(|| String::from_utf8_lossy(&output.stdout).trim().to_owned())
     };
     let commit = git(&["rev-parse", "--short", "HEAD"])?;
     let differs = !git(&["status", "--porcelain", "--untracked-files=no"])?.is_empty();

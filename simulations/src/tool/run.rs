@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::run::{self, Network};
-use crate::trace;
+use crate::world::Network;
+use crate::{run, trace};
 
 use super::child::{Job, NONE};
 use super::list;
@@ -14,7 +14,6 @@ use super::summary::Summary;
 pub const TRACE_DEFAULT: &str =
     "off,kindred_node=debug,kindred_replica=debug,kindred_frontend=debug,kindred_simulations=trace";
 
-/// Arguments of `sim run`.
 #[derive(clap::Args)]
 pub struct Args {
     /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
@@ -48,18 +47,26 @@ pub struct FaultArgs {
     only_faults: Option<Vec<String>>,
     /// Do not inject these faults.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
-    pub without_faults: Vec<String>,
+    without_faults: Vec<String>,
     /// Inject no faults after this simulated time.
     #[arg(long, value_name = "MS")]
-    pub until_ms: Option<u64>,
+    until_ms: Option<u64>,
 }
 
 impl FaultArgs {
-    /// The `--only-faults` list. An empty list disables all faults.
-    pub fn only(&self) -> Option<Vec<String>> {
+    /// A run with these faults. An empty `--only-faults` list disables all faults.
+    pub fn job(&self, scenario: &str, seed: u64, network: Network) -> Job {
         let chosen =
             |list: &Vec<String>| list.iter().filter(|word| !word.is_empty() && *word != NONE).cloned().collect();
-        self.only_faults.as_ref().map(chosen)
+        Job {
+            scenario: scenario.to_owned(),
+            seed,
+            network: network.as_str().to_owned(),
+            only_faults: self.only_faults.as_ref().map(chosen),
+            without_faults: self.without_faults.clone(),
+            until_ms: self.until_ms,
+            ..Job::default()
+        }
     }
 }
 
@@ -67,30 +74,13 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     if args.trace.is_some() && output == Output::Json {
         return Err(Exit::usage("--trace and --output json both write to standard output; choose one"));
     }
-    let network = args.network.unwrap_or_else(|| list::default_network(&args.scenario));
-    let job = Job {
-        scenario: args.scenario.clone(),
-        seed: args.seed,
-        network: network.as_str().to_owned(),
-        mutant: args.mutant.clone(),
-        only_faults: args.faults.only(),
-        without_faults: args.faults.without_faults.clone(),
-        until_ms: args.faults.until_ms,
-        trace: None,
-    };
+    let network = list::network(&args.scenario, args.network);
+    let job = Job { mutant: args.mutant, ..args.faults.job(&args.scenario, args.seed, network) };
     if let Some(filter) = &args.trace {
         trace::init(filter);
     }
-    let run_args = run::Args {
-        scenario: args.scenario,
-        seed: args.seed,
-        network,
-        out: args.out,
-        mutant: args.mutant,
-        only_faults: args.faults.only(),
-        without_faults: args.faults.without_faults,
-        until_ms: args.faults.until_ms,
-    };
+    let Job { scenario, seed, mutant, only_faults, without_faults, until_ms, .. } = job.clone();
+    let run_args = run::Args { scenario, seed, network, out: args.out, mutant, only_faults, without_faults, until_ms };
     // The panic message is already on standard error. The exit code distinguishes a panic from a violation.
     let Ok(summary) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run::run(&run_args))) else {
         return Err(Exit::broken(format!("the run panicked; replay: {}", job.command())));

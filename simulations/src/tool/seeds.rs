@@ -4,7 +4,6 @@ use std::str::FromStr;
 
 pub const SEEDS_MAX: u64 = 10_000_000;
 
-/// An inclusive range of seeds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Seeds {
     pub first: u64,

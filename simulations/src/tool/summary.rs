@@ -2,14 +2,13 @@
 
 use std::path::Path;
 
-use super::explain::format;
+use super::format;
 pub use crate::summary::{OutcomeCounts, PlannedFaultSummary, Summary, Violation};
 
 pub const FILE: &str = "summary.json";
 pub const HISTORY: &str = "history.jsonl";
 
 impl Summary {
-    /// Reads `summary.json` from a run's output directory.
     pub fn read(dir: &Path) -> anyhow::Result<Self> {
         let path = dir.join(FILE);
         let text = std::fs::read(&path).map_err(|error| anyhow::anyhow!("{}: {error}", path.display()))?;

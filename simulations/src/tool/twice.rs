@@ -10,7 +10,7 @@ use clap::ValueEnum;
 use futures::StreamExt as _;
 use serde::Serialize;
 
-use crate::run::Network;
+use crate::world::Network;
 
 use super::child::{self, Job, RunResult, RunStatus, TRACE_FILE};
 use super::output::{self, Exit, Output, exit, print};
@@ -25,7 +25,6 @@ const CONTEXT_LINES: usize = 3;
 /// Longer lines are truncated for display.
 const LINE_BYTES_MAX: usize = 300;
 
-/// Arguments of `sim twice`.
 #[derive(clap::Args)]
 pub struct Args {
     /// Scenario names (see `sim scenarios`) or files, or `all`.
@@ -71,7 +70,6 @@ impl Networks {
     }
 }
 
-/// The comparison of two runs of one seed.
 #[derive(Debug, Serialize)]
 struct Pair {
     scenario: String,
@@ -80,18 +78,15 @@ struct Pair {
     identical: bool,
     /// The worse status of the two runs.
     ended: RunStatus,
-    /// Lines compared.
     lines: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     difference: Option<Difference>,
-    /// The command that replays one run.
     replay: String,
     /// The failure message, if a run failed.
     #[serde(skip_serializing_if = "String::is_empty")]
     trouble: String,
 }
 
-/// The first difference between two files.
 #[derive(Debug, PartialEq, Eq, Serialize)]
 struct Difference {
     file: String,
@@ -133,18 +128,14 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         Output::Json => output::json(&pairs)?,
         Output::Table => print(text(&pairs)),
     }
-    Ok(
-        if pairs
-            .iter()
-            .any(|pair| (!pair.identical && pair.ended != RunStatus::TimedOut) || pair.ended == RunStatus::Violated)
-        {
-            exit::VIOLATION
-        } else if pairs.iter().any(|pair| pair.ended != RunStatus::Ok) {
-            exit::BROKEN
-        } else {
-            exit::OK
-        },
-    )
+    let differs = |pair: &Pair| !pair.identical && pair.ended != RunStatus::TimedOut;
+    Ok(if pairs.iter().any(|pair| differs(pair) || pair.ended == RunStatus::Violated) {
+        exit::VIOLATION
+    } else if pairs.iter().any(|pair| pair.ended != RunStatus::Ok) {
+        exit::BROKEN
+    } else {
+        exit::OK
+    })
 }
 
 fn jobs(args: &Args) -> anyhow::Result<Vec<Job>> {
@@ -177,7 +168,7 @@ fn jobs(args: &Args) -> anyhow::Result<Vec<Job>> {
 async fn pair(program: &Path, job: Job, dir: PathBuf, limit: Duration, keep: Option<&Path>) -> anyhow::Result<Pair> {
     let first = child::run(program, job.clone(), dir.join("first"), limit).await?;
     if first.status == RunStatus::Refused {
-        return Err(Exit::usage(first.failure_message().trim_start_matches("sim: ").to_owned()));
+        return Err(first.usage_error());
     }
     let second = child::run(program, job.clone(), dir.join("second"), limit).await?;
     // The output of a timed-out run depends on the machine's speed, so it is not compared.
@@ -298,8 +289,8 @@ fn text(pairs: &[Pair]) -> String {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::tool::{block_on, fake};
 
     fn compare_text(first: &str, second: Option<&str>) -> (u64, Option<Difference>) {
         let dir = tempfile::tempdir().unwrap();
@@ -314,14 +305,7 @@ mod tests {
     fn pair_fake(scenario: &str) -> Pair {
         let dir = tempfile::tempdir().unwrap();
         let job = Job { scenario: scenario.into(), seed: 3, network: "messages".into(), ..Job::default() };
-        let (program, limit) = (super::super::fake::program(), Duration::from_secs(20));
-        let mut found = None;
-        super::super::block_on(async {
-            found = Some(pair(&program, job, dir.path().join("0"), limit, None).await?);
-            Ok(0)
-        })
-        .unwrap();
-        found.unwrap()
+        block_on(pair(&fake::program(), job, dir.path().join("0"), Duration::from_secs(20), None)).unwrap()
     }
 
     #[test]

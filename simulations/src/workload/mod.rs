@@ -17,6 +17,8 @@
 
 pub mod checks;
 pub mod clients;
+mod injectors;
+mod load;
 pub mod operations;
 pub mod plan;
 pub mod run_state;
@@ -32,20 +34,13 @@ use kindred_check::Note;
 use kindred_check::checkers::cluster::liveness::SERVE;
 use kindred_core::env::Env;
 
-use self::clients::Clients;
+use self::checks::final_checks;
 use self::clients::account::SimAccount;
+use self::clients::{Clients, NodeClients};
 use self::run_state::{Phase, RunState};
 use self::spec::WorkloadSpec;
+use crate::SimError;
 use crate::summary::Violation;
-use crate::world::{ClientConnector, SimError};
-
-/// The clients' connectors to the nodes.
-pub struct NodeClients {
-    /// One per node, by index.
-    pub nodes: Vec<ClientConnector>,
-    /// Tries each node in turn.
-    pub any_node: ClientConnector,
-}
 
 /// Runs all clients, from the first registration to the final checks. Must run on a simulated host.
 pub async fn main(
@@ -89,15 +84,15 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
                 .report_violation(Violation::new("liveness", format!("account {name} could not be registered"))),
         }
     }
-    clients::load::run(clients, spec).await;
+    load::run(clients, spec).await;
     run_state.wait(Phase::Heal).await;
-    checks::final_checks::prepare_accounts(clients).await;
+    final_checks::prepare_accounts(clients).await;
     run_state.advance_to(Phase::Quiet);
     run_state.wait(Phase::Serve).await;
     run_state.recorder.note("world", Note::Step { name: SERVE.into(), ms: 0 });
-    checks::final_checks::check_links(clients).await;
-    checks::final_checks::check_sessions(clients).await;
+    final_checks::check_links(clients).await;
+    final_checks::check_sessions(clients).await;
     if spec.waits_for_tickets {
-        checks::final_checks::check_ticket_expiry(clients).await;
+        final_checks::check_ticket_expiry(clients).await;
     }
 }

@@ -2,13 +2,12 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU8, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use kindred_check::Recorder;
+use kindred_check::{Note, Recorder};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use super::plan::ClientFault;
 use crate::faults::{Fault, FaultCounts, Injection};
@@ -16,28 +15,22 @@ use crate::summary::Violation;
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[repr(u8)]
 pub enum Phase {
     /// Faults are injected under load.
-    Faults = 0,
+    Faults,
     /// Set by the world once all faults are healed. Clients finish and resolve their requests.
-    Heal = 1,
+    Heal,
     /// Set by the clients once they stop writing, so that replicas can be compared.
-    Quiet = 2,
+    Quiet,
     /// Set by the world once the replicas have converged. Clients run the final checks.
-    Serve = 3,
+    Serve,
     /// Set by the clients after the final checks.
-    Done = 4,
-}
-
-impl Phase {
-    const ALL: [Self; 5] = [Self::Faults, Self::Heal, Self::Quiet, Self::Serve, Self::Done];
+    Done,
 }
 
 pub struct RunState {
-    phase: AtomicU8,
+    phase: Mutex<Phase>,
     now_us: Arc<AtomicU64>,
-    /// Records the history.
     pub recorder: Arc<Recorder>,
     violations: Mutex<Vec<Violation>>,
     faults: Mutex<FaultCounts>,
@@ -49,7 +42,6 @@ pub struct RunState {
 #[derive(Default)]
 struct CommandQueue {
     pending: Vec<(WorldCommand, oneshot::Sender<bool>)>,
-    /// Whether the script has finished.
     is_script_done: bool,
 }
 
@@ -57,7 +49,6 @@ struct CommandQueue {
 #[derive(Clone, Debug, PartialEq)]
 pub enum WorldCommand {
     Inject(Injection),
-    /// Heals all faults.
     Heal,
     /// Starts the node so that it joins the cluster.
     AddNode(usize),
@@ -80,7 +71,7 @@ impl RunState {
             None => Recorder::in_memory(read),
         };
         Ok(Arc::new(Self {
-            phase: AtomicU8::new(0),
+            phase: Mutex::new(Phase::Faults),
             now_us,
             recorder: Arc::new(recorder),
             violations: Mutex::default(),
@@ -92,15 +83,15 @@ impl RunState {
     }
 
     pub fn phase(&self) -> Phase {
-        Phase::ALL[usize::from(self.phase.load(Ordering::Relaxed)).min(Phase::ALL.len() - 1)]
+        *self.phase.lock()
     }
 
     /// Advances to `phase`. The phase never goes back.
     pub fn advance_to(&self, phase: Phase) {
-        self.phase.fetch_max(phase as u8, Ordering::Relaxed);
+        let mut current = self.phase.lock();
+        *current = phase.max(*current);
     }
 
-    /// Waits until the run reaches `phase`.
     pub async fn wait(&self, phase: Phase) {
         while self.phase() < phase {
             tokio::time::sleep(Duration::from_millis(20)).await;
@@ -113,6 +104,11 @@ impl RunState {
         self.violations.lock().push(violation);
     }
 
+    pub fn record_step(&self, actor: &str, name: &str, took: Duration) {
+        let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
+        self.recorder.note(actor, Note::Step { name: name.into(), ms });
+    }
+
     pub fn violations(&self) -> Vec<Violation> {
         self.violations.lock().clone()
     }
@@ -122,7 +118,6 @@ impl RunState {
         self.faults.lock().add(fault);
     }
 
-    /// Counts of the faults that clients injected.
     pub fn faults(&self) -> FaultCounts {
         self.faults.lock().clone()
     }
@@ -132,7 +127,6 @@ impl RunState {
         self.client_faults.lock().push((index, fault));
     }
 
-    /// Takes the next queued fault of an account.
     pub fn take_client_fault(&self, account: usize) -> Option<(usize, ClientFault)> {
         let mut queue = self.client_faults.lock();
         let at = queue.iter().position(|(_, fault)| fault.account == account)?;
@@ -159,7 +153,6 @@ impl RunState {
         is_done.await.unwrap_or(false)
     }
 
-    /// Takes the queued commands, each with the channel for its result.
     pub fn take_commands(&self) -> Vec<(WorldCommand, oneshot::Sender<bool>)> {
         std::mem::take(&mut self.commands.lock().pending)
     }

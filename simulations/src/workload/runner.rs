@@ -3,14 +3,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kindred_check::Note;
-
 use super::plan::Event;
 use super::run_state::{Phase, RunState, WorldCommand};
 use super::spec::WorkloadSpec;
 use crate::summary::Violation;
-use crate::world::SimError;
 use crate::world::{EventKind, World};
+use crate::{SimError, trace};
 
 /// Simulated time after healing in which clients must resolve their pending requests.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(240);
@@ -21,16 +19,13 @@ const FINAL_CHECKS_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often replicas are compared while they converge.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Observes the entries that the world applies.
 pub trait StepObserver {
-    /// Called after each step.
     fn after_step(&mut self, world: &mut World, run_state: &RunState);
 
     /// Called before a disaster recovery, which may lose the most recently applied entries.
     fn before_recovery(&mut self) {}
 }
 
-/// Executes a [`WorkloadSpec`] in a world.
 pub struct Runner<'a> {
     pub world: &'a mut World,
     pub run_state: &'a RunState,
@@ -41,8 +36,8 @@ impl Runner<'_> {
     /// Runs all phases. An error means that the simulation itself failed; violations are reported to the [`RunState`].
     pub fn run(&mut self, spec: &WorkloadSpec) -> Result<(), SimError> {
         let mut plan = spec.plan.iter().peekable();
-        let fault_phase = Duration::from_millis(spec.fault_phase_ms);
-        while self.world.elapsed() < fault_phase && !(spec.ends_with_script && self.run_state.is_script_done()) {
+        let (fault_phase, is_scripted) = (Duration::from_millis(spec.fault_phase_ms), !spec.script.is_empty());
+        while self.world.elapsed() < fault_phase && !(is_scripted && self.run_state.is_script_done()) {
             while let Some(planned) = plan.next_if(|next| Duration::from_millis(next.at_ms) <= self.world.elapsed()) {
                 let mut event = planned.event.clone();
                 if let (Event::World(injection), false) = (&mut event, spec.topology_events.is_empty()) {
@@ -66,9 +61,9 @@ impl Runner<'_> {
         match event {
             Event::Clients(fault) => self.run_state.queue_client_fault(index, *fault),
             Event::World(injection) => match self.world.inject(injection) {
-                Ok(()) => crate::trace::line(format_args!("#{index}: {injection:?}")),
+                Ok(()) => trace::line(format_args!("#{index}: {injection:?}")),
                 Err(error) => {
-                    crate::trace::line(format_args!("#{index}: {error}"));
+                    trace::line(format_args!("#{index}: {error}"));
                     return false;
                 }
             },
@@ -90,10 +85,8 @@ impl Runner<'_> {
                 self.world.recover(node)?;
             }
             WorldCommand::RecoverUpToDate => {
-                return self
-                    .world
-                    .up_to_date_node()
-                    .map_or(Ok(false), |node| self.execute(WorldCommand::Recover(node)));
+                let Some(node) = self.world.up_to_date_node() else { return Ok(false) };
+                return self.execute(WorldCommand::Recover(node));
             }
         }
         self.run_state.set_members(self.world.members());
@@ -151,8 +144,7 @@ impl Runner<'_> {
             }
             self.step()?;
         }
-        let ms = u64::try_from((self.world.elapsed() - began).as_millis()).unwrap_or(u64::MAX);
-        self.run_state.recorder.note("world", Note::Step { name: "converged".into(), ms });
+        self.run_state.record_step("world", "converged", self.world.elapsed() - began);
         Ok(())
     }
 

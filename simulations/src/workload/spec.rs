@@ -6,8 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::clients::mix::Mix;
-use super::plan::topology_events::TopologyEvent;
-use super::plan::{self, Filter, PlanBounds, PlannedFault};
+use super::plan::{self, Filter, PlanBounds, PlannedFault, TopologyEvent};
 use super::script::steps::Step;
 
 /// Simulated time before the first fault of a drawn plan, by which the cluster has bootstrapped.
@@ -28,7 +27,6 @@ impl LoadProfile {
     pub const SPARSE: Self = Self { accounts: 2..4, slowdown: 3 };
 }
 
-/// The workload and fault plan of one run.
 #[derive(Clone, Debug)]
 pub struct WorkloadSpec {
     pub seed: u64,
@@ -48,10 +46,8 @@ pub struct WorkloadSpec {
     pub plan: Vec<PlannedFault>,
     /// Kinds of topology events to draw from.
     pub topology_events: Vec<TopologyEvent>,
-    /// Scripted steps, run in order.
+    /// Scripted steps. The fault phase ends when they do.
     pub script: Vec<Step>,
-    /// Whether the fault phase ends when the script does.
-    pub ends_with_script: bool,
     /// Node names, by index.
     pub nodes: Vec<String>,
 }
@@ -75,14 +71,8 @@ impl WorkloadSpec {
             plan: filter.apply(plan::draw(seed, bounds)),
             script: Vec::new(),
             topology_events: Vec::new(),
-            ends_with_script: false,
             nodes,
         }
-    }
-
-    /// Returns the index of the named node.
-    pub fn node(&self, name: &str) -> Option<usize> {
-        self.nodes.iter().position(|node| node == name)
     }
 
     /// Returns an independent RNG for one part of the run.

@@ -3,6 +3,8 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
+use kindred_check::Tombstone;
+use kindred_check::log::{AppliedState, LiveSession};
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, Digest, SessionId, ShardId, TicketId};
 use kindred_core::migration::slots::SlotMigrationStep;
@@ -14,93 +16,11 @@ use kindred_store::codec::{decode_entry, verify_checksum};
 use kindred_store::engine::{Column, Read};
 use kindred_store::keys;
 use kindred_store::state::StateView;
-use serde::Serialize;
 
-pub type SessionIds = Vec<SessionId>;
+pub(super) type SessionIds = Vec<SessionId>;
 
 /// Most tombstones, and most stubs, read per account.
 const ENDED_MAX: usize = 100_000;
-
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub struct AppliedAccount {
-    pub node: String,
-    pub replica: u64,
-    pub shard: u32,
-    pub log_index: u64,
-    pub term: u64,
-    /// Simulated time at which the replica applied the entry.
-    pub at_us: u64,
-    pub account: String,
-    /// 0 if the account was deleted or has migrated away.
-    pub set_version: u64,
-    /// 0 if the account is not in this shard.
-    pub home_epoch: u64,
-    /// The account has migrated to another shard.
-    pub is_away: bool,
-    /// A slot migration has copied the account here, but this shard does not own it yet.
-    pub is_brought: bool,
-    /// Live sessions, ordered by `seq`.
-    pub sessions: Vec<LiveSession>,
-    /// Tombstones and stubs, ordered by session id.
-    pub ended: Vec<EndedSession>,
-    /// SHA-256 of the stored account record, tombstones and stubs.
-    pub digest: String,
-    /// Another replica already reported the same state for this entry, so sessions and commands are omitted.
-    pub is_repeat: bool,
-    /// Sessions that the entry's commands may have created.
-    pub linked: Vec<String>,
-    /// Sessions that the entry's commands name for removal, whether or not they were removed.
-    pub named: Vec<String>,
-    /// Sessions that the entry's commands may modify without ending them: a pin, key rotation or connection.
-    pub touched: Vec<String>,
-    /// False if the entry's commands are unavailable. `linked` and `named` are then meaningless.
-    pub commands_known: bool,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct LiveSession {
-    pub id: String,
-    pub seq: u64,
-    /// SHA-256 of the session record. A link must not change a sibling's digest.
-    pub digest: String,
-}
-
-/// A tombstone or its stub.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct EndedSession {
-    pub session: String,
-    pub seq: u64,
-    /// The end reason in `Debug` format.
-    pub reason: String,
-    pub log_index: u64,
-    /// The set version after the removal. `None` for a stub.
-    pub set_version: Option<u64>,
-    /// Request id of the command that ended the session. `None` for a stub.
-    pub command: Option<String>,
-}
-
-impl AppliedAccount {
-    /// Copies the fields that identify the replica, entry and account, and the digest, from `head`.
-    pub(super) fn with_header(self, head: Self) -> Self {
-        Self {
-            node: head.node,
-            replica: head.replica,
-            shard: head.shard,
-            log_index: head.log_index,
-            term: head.term,
-            at_us: head.at_us,
-            account: head.account,
-            digest: head.digest,
-            ..self
-        }
-    }
-
-    /// Ids of the live sessions.
-    pub(super) fn ids(&self) -> SessionIds {
-        let id = |member: &LiveSession| SessionId::from_slice(&kindred_core::id::unhex(&member.id)?);
-        self.sessions.iter().filter_map(id).collect()
-    }
-}
 
 /// SHA-256 of the account's record, tombstones and stubs. `None` if they cannot be read.
 pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id: &AccountId) -> Option<Digest> {
@@ -115,49 +35,47 @@ pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id
     records.iter().all(|record| verify_checksum(record).is_ok()).then(|| sha256(&parts))
 }
 
-/// Reads the account's state from `visible`, leaving the header fields empty. `None` if a read fails.
+/// Completes the header fields in `found` with the account's state from `visible`. `None` if a read fails.
 pub(super) fn read_account(
     visible: &dyn Read,
     (shard, generation): (ShardId, u32),
     id: &AccountId,
     entry: Option<&Bytes>,
     versions: &VecDeque<(u64, SessionIds)>,
-) -> Option<AppliedAccount> {
+    mut found: AppliedState,
+) -> Option<AppliedState> {
     let view = StateView::new(visible, shard, generation);
     let account = match view.get(&Key::Account(id.clone())).ok()? {
         Some(Record::Account(account)) => Some(account),
         _ => None,
     };
-    let mut found = AppliedAccount::default();
     if let Some(account) = &account {
         (found.set_version, found.home_epoch) = (account.set_version, account.home_epoch);
         found.sessions = account.sessions.iter().map(live_session).collect();
     }
     let is_unowned = Shard::of(&view).ok()?.ownership.is_some_and(|ownership| !ownership.owned.contains(id.slot()));
-    found.is_away = account.is_none() && (is_unowned || view.get(&Key::Moved(id.clone())).ok()?.is_some());
+    found.is_moved_out = account.is_none() && (is_unowned || view.get(&Key::Moved(id.clone())).ok()?.is_some());
     for tombstone in view.tombstones(id, ENDED_MAX).ok()? {
-        found.ended.push(EndedSession {
+        found.tombstones.push(Tombstone {
             session: tombstone.session.id.to_string(),
-            seq: tombstone.session.seq,
             reason: format!("{:?}", tombstone.reason),
             log_index: tombstone.log_index,
-            set_version: Some(tombstone.set_version),
-            command: Some(tombstone.command.to_string()),
+            set_version: tombstone.set_version,
+            command: tombstone.command.to_string(),
         });
     }
     for stub in view.stubs(id, ENDED_MAX).ok()? {
-        found.ended.push(EndedSession {
+        found.tombstones.push(Tombstone {
             session: stub.session.to_string(),
-            seq: stub.seq,
             reason: format!("{:?}", stub.reason),
             log_index: stub.log_index,
-            set_version: None,
-            command: None,
+            set_version: 0,
+            command: String::new(),
         });
     }
-    found.ended.sort_by(|a, b| a.session.cmp(&b.session));
+    found.tombstones.sort_by(|a, b| a.session.cmp(&b.session));
     if let Some(entry) = entry.and_then(|entry| decode_entry(entry).ok()) {
-        found.commands_known = true;
+        found.has_unknown_commands = false;
         let sessions = account.map(|account| account.sessions).unwrap_or_default();
         for envelope in &entry.commands {
             let (linked, named) = linked_and_named(&envelope.command, id, &sessions, versions);
@@ -171,9 +89,10 @@ pub(super) fn read_account(
                 found.touched.push(session.to_string());
             }
             if let Command::Transfer(SlotMigrationStep::Stage(batch)) = &envelope.command {
-                found.is_brought |= batch.records.iter().any(|(key, _)| matches!(key, Key::Account(of) if of == id));
+                found.is_slot_import |=
+                    batch.records.iter().any(|(key, _)| matches!(key, Key::Account(of) if of == id));
             }
-            if let Command::Recall(Repair::Readmit(readmission)) = &envelope.command {
+            if let Command::Repair(Repair::Readmit(readmission)) = &envelope.command {
                 // The session may still exist and have lost only its latest key.
                 found.touched.push(readmission.session.to_string());
             }
@@ -202,40 +121,37 @@ fn linked_and_named(
     let of = |account: &AccountId| account == id;
     match command {
         Command::Register { account, device_key, .. } if of(account) => {
-            (ids(after, |session| session.device_key == *device_key), SessionIds::new())
+            (ids(after, |session| session.device_key == *device_key), Vec::new())
         }
         Command::Link { ticket, approval, .. } | Command::Approve { ticket, approval, .. } if of(&approval.account) => {
             let named = match approval.kind {
                 ApprovalKind::LinkReplacing(victim) => vec![victim],
-                ApprovalKind::Link => SessionIds::new(),
+                ApprovalKind::Link => Vec::new(),
             };
             (by_ticket(ticket), named)
         }
         Command::Unlink { account, session } | Command::Revoke { account, session } if of(account) => {
-            (SessionIds::new(), vec![*session])
+            (Vec::new(), vec![*session])
         }
         Command::UnlinkOthers { account, keep, set_version } if of(account) => {
             let mut named = at(*set_version).unwrap_or_default();
             named.retain(|session| session != keep);
-            (SessionIds::new(), named)
+            (Vec::new(), named)
         }
         Command::ReplacePrimary { account, device_key, ends, .. } if of(account) => {
             (ids(after, |session| session.device_key == *device_key), ends.clone())
         }
-        Command::Delete { account, set_version } if of(account) => {
-            (SessionIds::new(), at(*set_version).unwrap_or_default())
+        Command::Delete { account, set_version } if of(account) => (Vec::new(), at(*set_version).unwrap_or_default()),
+        Command::Repair(Repair::Readmit(readmission)) if of(&readmission.account) => {
+            (vec![readmission.session], Vec::new())
         }
-        Command::Recall(Repair::Readmit(readmission)) if of(&readmission.account) => {
-            (vec![readmission.session], SessionIds::new())
+        Command::Repair(Repair::Revoke { sessions, .. }) => {
+            (Vec::new(), sessions.iter().filter(|(account, _)| of(account)).map(|(_, session)| *session).collect())
         }
-        Command::Recall(Repair::Revoke { sessions, .. }) => (
-            SessionIds::new(),
-            sessions.iter().filter(|(account, _)| of(account)).map(|(_, session)| *session).collect(),
-        ),
         Command::Install { bundle, .. } if of(&bundle.account.id) => {
-            (bundle.account.sessions.iter().map(|session| session.id).collect(), SessionIds::new())
+            (bundle.account.sessions.iter().map(|session| session.id).collect(), Vec::new())
         }
-        _ => (SessionIds::new(), SessionIds::new()),
+        _ => (Vec::new(), Vec::new()),
     }
 }
 

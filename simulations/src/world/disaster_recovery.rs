@@ -17,7 +17,8 @@ use openraft::EntryPayload;
 
 use crate::world::final_state::state;
 use crate::world::node::SimNode;
-use crate::world::{EventKind, SimError, World};
+use crate::world::{EventKind, World};
+use crate::{SimError, trace};
 
 /// The first random stream used by recoveries.
 const RECOVERY_RNG_STREAM: u64 = 300;
@@ -40,10 +41,7 @@ impl World {
         let (disk, env) = (sim_node.disk(), self.env(RECOVERY_RNG_STREAM + self.restarts % RECOVERY_RNG_STREAMS));
         let report = recovery::recover(&[&*disk], &map, &env, &mut |_| {})?;
         self.map = recovery::latest_map(&[&*disk], &map)?.into();
-        crate::trace::line(format_args!(
-            "recovered {} accounts in incarnation {}",
-            report.accounts, report.incarnation
-        ));
+        trace::line(format_args!("recovered {} accounts in incarnation {}", report.accounts, report.incarnation));
         for (shard, (log_index, tickets)) in shards.into_iter().zip(prefixes) {
             let accounts = accounts(&sim_node, shard);
             self.emit(EventKind::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
@@ -99,7 +97,6 @@ fn opened_tickets(entry: &LogEntry) -> Vec<String> {
     tickets.collect()
 }
 
-/// The shard's accounts on the node's disk.
 fn accounts(sim_node: &SimNode, shard: ShardId) -> Vec<RecoveredAccount> {
     let pairs = state(sim_node, shard).map(|(_, pairs)| pairs).unwrap_or_default();
     let accounts = pairs.iter().filter_map(|(key, value)| {

@@ -17,7 +17,6 @@ pub struct Event {
 pub enum EventKind {
     Started {
         node: usize,
-        /// True for a restart.
         is_restart: bool,
     },
     /// The simulator killed a process or cut its machine's power.
@@ -52,7 +51,6 @@ pub enum EventKind {
         node: usize,
         cluster: String,
     },
-    /// A replica installed a snapshot.
     Installed {
         shard: u32,
         node: usize,

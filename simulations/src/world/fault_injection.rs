@@ -10,11 +10,11 @@ use kindred_core::id::ShardId;
 use kindred_store::engine::{Column, Read as _};
 use kindred_store::keys::{self, MetaKey};
 
+use crate::SimError;
 use crate::faults::{Fault, InjectError, Injection};
+use crate::net::rules::NetworkConditions;
+use crate::world::World;
 use crate::world::event::{Event, EventKind};
-use crate::world::network::NetworkConditions;
-use crate::world::node::{NodeCommand, SimNode};
-use crate::world::{SimError, World};
 
 #[derive(Clone, Debug)]
 pub(super) enum ScheduledAction {
@@ -113,7 +113,6 @@ impl World {
         self.schedule.insert((self.now_us() + after_ms * 1_000, id), action);
     }
 
-    /// Runs the scheduled actions that are due.
     pub(super) fn run_due_actions(&mut self) -> Result<(), SimError> {
         while let Some(entry) = self.schedule.first_entry() {
             if entry.key().0 > self.network.elapsed().as_micros() as u64 {
@@ -136,15 +135,12 @@ impl World {
     /// Schedules the restart of a process that died, after the downtime that its injection specified.
     pub(super) fn schedule_restart(&mut self, node: usize) {
         let down_ms = self.down_ms.remove(&node).unwrap_or(DEFAULT_DOWN_MS);
-        if down_ms > 0 {
-            self.schedule_after(down_ms, ScheduledAction::Start(node));
-        }
+        self.restart_after(node, down_ms);
     }
 
-    /// Updates the network to match the active faults.
     pub(super) fn update_network(&mut self) {
         let conditions = NetworkConditions::from_faults(self.active_faults.values(), self.setup.nodes);
-        self.network.set_conditions(&conditions);
+        self.network.set_conditions(conditions);
     }
 
     fn heal_fault(&mut self, id: u64) -> Result<(), SimError> {
@@ -259,7 +255,7 @@ impl World {
             Injection::BadConfig { node, .. } => self.set_misconfigured(*node, true)?,
             Injection::LeaderTransfer { node, to } => {
                 let to = self.setup.name(*to);
-                self.node(*node)?.send_command(NodeCommand::TransferLeadership(to));
+                self.node(*node)?.transfer_leadership(to);
             }
             Injection::ReplyLost { node, answers } => {
                 let sim_node = self.node(*node)?;
@@ -270,7 +266,6 @@ impl World {
         Ok(())
     }
 
-    /// Applies disk and clock faults.
     fn apply_disk_or_clock_fault(&mut self, injection: &Injection) -> Result<(), SimError> {
         match injection {
             Injection::ReadError { node, reads } => self.node(*node)?.read_faults.fail_next(*reads),
@@ -278,14 +273,8 @@ impl World {
                 self.node(*node)?.disk().set_free_bytes(Some(*free_bytes));
             }
             Injection::SlowDisk { node, sync_ms_max, .. } => self.node(*node)?.set_sync_delay(*sync_ms_max),
-            Injection::BitRotLog { node, records } => {
-                let sim_node = self.node(*node)?;
-                self.corrupt_records(&sim_node, Column::Log, *records)?;
-            }
-            Injection::BitRotState { node, records } => {
-                let sim_node = self.node(*node)?;
-                self.corrupt_records(&sim_node, Column::State, *records)?;
-            }
+            Injection::BitRotLog { node, records } => self.corrupt_records(*node, Column::Log, *records)?,
+            Injection::BitRotState { node, records } => self.corrupt_records(*node, Column::State, *records)?,
             Injection::ClockSkew { node, skew_ms } => self.node(*node)?.clock.skew(*skew_ms),
             Injection::ClockDrift { node, ppm } => self.node(*node)?.clock.drift(*ppm),
             Injection::ClockJump { node, by_ms, monotonic } => self.node(*node)?.clock.jump(*by_ms, *monotonic),
@@ -313,8 +302,8 @@ impl World {
 
     /// Flips one bit in each of `records` random records of a random shard. For the log, the vote is a candidate too.
     /// The node counts as impaired until that replica has been replaced.
-    fn corrupt_records(&mut self, sim_node: &SimNode, column: Column, records: u32) -> Result<(), SimError> {
-        let disk = sim_node.disk();
+    fn corrupt_records(&mut self, node: usize, column: Column, records: u32) -> Result<(), SimError> {
+        let disk = self.node(node)?.disk();
         let shards: Vec<ShardId> = self.map.shards().into_iter().map(|(shard, _)| shard).collect();
         let shard = *shards.iter().choose(&mut self.rng).ok_or("no shard")?;
         let (from, to) = match column {
@@ -333,23 +322,19 @@ impl World {
         if !applied {
             return Err("no record to corrupt".into());
         }
-        if let Some(replica) = self.replica_id(sim_node.index, shard) {
-            self.corrupt_replicas.insert((sim_node.index, shard), replica);
-            self.impaired.insert(sim_node.index);
+        if let Some(replica) = self.replica_id(node, shard) {
+            self.corrupt_replicas.insert((node, shard), replica);
+            self.impaired.insert(node);
         }
         Ok(())
     }
 
     /// Clears the impaired mark of repaired nodes, so that further data loss may be injected.
     pub(super) fn clear_repaired_nodes(&mut self) {
-        let rebuilt: Vec<_> = self
-            .corrupt_replicas
-            .iter()
-            .filter(|((node, shard), replica)| self.replica_id(*node, *shard) != Some(**replica))
-            .map(|(at, _)| *at)
-            .collect();
-        for at in rebuilt {
-            self.corrupt_replicas.remove(&at);
+        for ((node, shard), replica) in self.corrupt_replicas.clone() {
+            if self.replica_id(node, shard) != Some(replica) {
+                self.corrupt_replicas.remove(&(node, shard));
+            }
         }
         for node in self.impaired.clone() {
             if self.is_ready(node) && !self.corrupt_replicas.keys().any(|(corrupt_node, _)| *corrupt_node == node) {
@@ -359,9 +344,7 @@ impl World {
     }
 }
 
-/// Voters per shard.
 pub(super) const VOTERS: usize = kindred_core::limits::VOTERS_DEFAULT as usize;
-/// Default downtime before a restart.
 const DEFAULT_DOWN_MS: u64 = 500;
 
 fn is_lasting(injection: &Injection) -> bool {

@@ -15,7 +15,6 @@ use crate::world::World;
 use crate::world::applied_state::digest;
 use crate::world::node::SimNode;
 
-/// A summary of one replica's stored state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
     pub node: usize,
@@ -35,7 +34,7 @@ impl World {
         all.filter_map(|(sim_node, shard)| replica_state(sim_node, shard)).collect()
     }
 
-    /// The digest of each account of a replica, as in [`crate::world::applied_state::Applied::digest`].
+    /// The digest of each account of a replica, as in [`kindred_check::log::AppliedState::digest`].
     pub fn account_digests(&self, replica: &ReplicaState) -> BTreeMap<String, String> {
         let Some((sim_node, ((generation, _), pairs))) =
             self.nodes.get(replica.node).and_then(|sim_node| Some((sim_node, state(sim_node, replica.shard)?)))

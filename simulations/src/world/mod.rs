@@ -10,8 +10,7 @@
 //! The API is the same on both networks. Call [`World::new`], [`World::start_all`] and [`World::client`], then
 //! [`World::step`] until all clients are done, with [`World::inject`] between steps. Read [`setup`] first.
 
-pub mod applied_state;
-pub mod clock;
+mod applied_state;
 mod disaster_recovery;
 mod dns_faults;
 pub mod event;
@@ -26,7 +25,6 @@ pub mod setup;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -40,9 +38,8 @@ use kindred_replica::Replicas;
 use kindred_store::engine::{Column, Read as _};
 use kindred_store::simulated::SimEngine;
 use kindred_wire::net::Net;
-use rand::rngs::StdRng;
+use rand::{RngExt as _, rngs::StdRng};
 
-pub use clock::{EPOCH_MS, env, now};
 pub use event::{Event, EventKind};
 pub use network::UNSUPPORTED_OVER_TONIC;
 pub use node::ExitCause;
@@ -54,12 +51,10 @@ use crate::world::fault_injection::ScheduledAction;
 use crate::world::network::SimNetwork;
 use crate::world::node::SimNode;
 use crate::world::observer::WorldObserver;
+use crate::{SimError, clock};
 
 /// Random stream for the backoff jitter of all clients.
 const JITTER_RNG_STREAM: u64 = 200;
-
-/// An error that ends a simulated client or a run early.
-pub type SimError = Box<dyn std::error::Error>;
 
 pub struct World {
     setup: Setup,
@@ -67,7 +62,6 @@ pub struct World {
     map: Arc<ShardMap>,
     network: SimNetwork,
     nodes: Vec<Arc<SimNode>>,
-    /// Cluster members, running or not.
     members: BTreeSet<usize>,
     paused: BTreeSet<usize>,
     clients: Rc<RefCell<Clients>>,
@@ -78,7 +72,6 @@ pub struct World {
     active_faults: BTreeMap<u64, Injection>,
     schedule: BTreeMap<(u64, u64), ScheduledAction>,
     last_id: u64,
-    /// Nodes that lost or corrupted data and have not been repaired yet.
     impaired: BTreeSet<usize>,
     /// The node from which the cluster was last recovered.
     survivor: Option<usize>,
@@ -88,7 +81,6 @@ pub struct World {
     down_ms: BTreeMap<usize, u64>,
     observer: WorldObserver,
     restarts: u64,
-    /// Crashes per failpoint.
     failpoint_crashes: BTreeMap<String, u64>,
 }
 
@@ -108,14 +100,9 @@ impl World {
         let mut sim_nodes = Vec::new();
         for node in 0..setup.nodes {
             let name = setup.name(node);
-            let (wire, net) = network.add_node(&name);
-            sim_nodes.push(SimNode::new(
-                node,
-                name,
-                wire,
-                net,
-                clock::rng(setup.seed, setup::DISK_RNG_STREAM + node as u64),
-            ));
+            let (handle, net) = network.add_node(&name);
+            let rng = clock::rng(setup.seed, setup::DISK_RNG_STREAM + node as u64);
+            sim_nodes.push(SimNode::new(node, name, handle, net, rng));
         }
         // The hosts of nodes that join later exist already and refuse connections.
         sim_nodes.iter().skip(setup.bootstrap_nodes()).for_each(|sim_node| network.stop(sim_node, false));
@@ -144,7 +131,6 @@ impl World {
         })
     }
 
-    /// Crashes per failpoint.
     pub fn failpoint_crashes(&self) -> &BTreeMap<String, u64> {
         &self.failpoint_crashes
     }
@@ -162,7 +148,6 @@ impl World {
         u64::try_from(self.elapsed().as_micros()).unwrap_or(u64::MAX)
     }
 
-    /// Starts every cluster member.
     pub fn start_all(&mut self) -> Result<(), SimError> {
         self.members().into_iter().try_for_each(|node| self.start(node))
     }
@@ -188,7 +173,7 @@ impl World {
         self.kill(node, "crash", 0, false)?;
         self.members.remove(&node);
         self.impaired.remove(&node);
-        self.corrupt_replicas.retain(|(rotten, _), _| *rotten != node);
+        self.corrupt_replicas.retain(|(corrupt, _), _| *corrupt != node);
         Ok(())
     }
 
@@ -264,7 +249,7 @@ impl World {
         let sim_node = self.node(node)?;
         sim_node.replace_disk(disk);
         self.observer.attach(&sim_node);
-        self.corrupt_replicas.retain(|(rotten, _), _| *rotten != node);
+        self.corrupt_replicas.retain(|(corrupt, _), _| *corrupt != node);
         self.impaired.insert(node);
         Ok(())
     }
@@ -337,24 +322,15 @@ impl World {
         self.update_network();
     }
 
-    /// The network as the named client host sees it, for [`kindred_client::Client::connect`]. The client need not exist
-    /// yet.
-    pub fn net(&mut self, client: &str) -> Arc<dyn Net> {
-        self.network.net(client)
-    }
-
-    pub fn gateways(&self, nodes: &[usize]) -> Vec<String> {
-        nodes.iter().map(|node| self.setup.gateway(*node)).collect()
-    }
-
     /// A connector from the named client host to `nodes`, in order of preference.
     pub fn connector(&mut self, client: &str, nodes: &[usize]) -> ClientConnector {
-        ClientConnector { net: self.net(client), addresses: self.gateways(nodes), env: self.env(JITTER_RNG_STREAM) }
+        let addresses = nodes.iter().map(|node| self.setup.gateway(*node)).collect();
+        ClientConnector { net: self.network.net(client), addresses, env: self.env(JITTER_RNG_STREAM) }
     }
 
     /// An environment for a client: an accurate clock and the random stream `number`. Nodes use 1,000 and above.
     pub fn env(&self, number: u64) -> Env {
-        env(self.setup.seed, number)
+        clock::env(self.setup.seed, number)
     }
 
     /// Advances one tick: 10 ms (30 ms when idle), or 2 ms over tonic. Returns true once there has been a client and
@@ -393,7 +369,7 @@ impl World {
             let disk = sim_node.disk();
             if disk.is_torn() {
                 self.fault_counts.add(Fault::TornWrite);
-                let lose_per_mille = rand::RngExt::random_range(&mut self.rng, 0..=1_000);
+                let lose_per_mille = self.rng.random_range(0..=1_000);
                 self.kill(node, "torn_write", lose_per_mille, true)?;
             } else if let Some(death) = sim_node.kill_switch.take_death() {
                 match &death {
@@ -407,18 +383,15 @@ impl World {
                 self.emit(EventKind::Died { node, death: death.clone() });
                 // After a failed sync the kernel may have dropped its dirty pages, so only synced data survives.
                 let lose = if matches!(death, ExitCause::Storage(_)) { 1_000 } else { 0 };
-                self.kill_without_event(node, lose)?;
+                // Marked as down first, so that `kill` emits no second event.
+                sim_node.up.store(false, Ordering::Relaxed);
+                self.kill(node, "crash", lose, false)?;
             } else {
                 continue;
             }
             self.schedule_restart(node);
         }
         Ok(())
-    }
-
-    fn kill_without_event(&mut self, node: usize, lose_per_mille: u32) -> Result<(), SimError> {
-        self.node(node)?.up.store(false, Ordering::Relaxed);
-        self.kill(node, "crash", lose_per_mille, false)
     }
 
     fn emit(&mut self, kind: EventKind) {
@@ -431,12 +404,9 @@ impl World {
         std::mem::take(&mut self.observer.events)
     }
 
-    /// How often each fault has fired.
     pub fn fault_counts(&self) -> FaultCounts {
         let mut counts = self.fault_counts.clone();
-        for (fault, times) in self.network.fault_counts().iter() {
-            counts.add_many(fault, times);
-        }
+        counts.merge(&self.network.fault_counts());
         counts.add_many(Fault::ReadError, self.nodes.iter().map(|sim_node| sim_node.read_faults.failed()).sum());
         counts.add_many(Fault::NamesGone, self.nodes.iter().map(|sim_node| sim_node.resolver.failed_lookups()).sum());
         counts
@@ -484,7 +454,6 @@ impl ClientConnector {
     }
 }
 
-/// Counters for the run so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, serde::Serialize)]
 pub struct RunStats {
     /// Observed changes of a shard's leader or of its term.

@@ -1,84 +1,25 @@
 //! A common interface to the two simulated networks, and the translation of active faults into network conditions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_wire::net::Net;
 
-use crate::faults::{Fault, FaultCounts, Injection};
+use crate::faults::{Fault, FaultCounts};
 use crate::net::calls::MessageNet;
 use crate::net::digest::TrafficDigest;
 use crate::net::fabric::Fabric;
 use crate::net::lockstep::Lockstep;
+use crate::net::rules::NetworkConditions;
 use crate::net::tonic::{LATENCY, SimNet, Streams};
-use crate::world::SimError;
-use crate::world::clock;
 use crate::world::node::{NetworkHandle, SimNode};
 use crate::world::setup::{GATEWAY_PORT, NETWORK_RNG_STREAM, Network, Setup};
+use crate::{SimError, clock};
 
 /// Faults that TCP or a turmoil host cannot reproduce.
 pub const UNSUPPORTED_OVER_TONIC: [Fault; 5] =
     [Fault::MessageDuplicate, Fault::MessageReorder, Fault::FeedReplay, Fault::FeedReorder, Fault::Pause];
-
-/// The combined effect of all active faults on the network.
-#[derive(Clone, Debug, Default, PartialEq)]
-pub(super) struct NetworkConditions {
-    pub(super) loss: u32,
-    pub(super) delay: (u32, u64),
-    pub(super) duplicate: u32,
-    pub(super) reorder: u32,
-    /// Replay and reorder rates of the revocation feed.
-    pub(super) feed: (u32, u32),
-    /// Blocked directions between nodes: (from, to).
-    pub(super) blocked: BTreeSet<(usize, usize)>,
-    /// Blocked directions between a node and all clients: (node, is inbound).
-    pub(super) cut_off: BTreeSet<(usize, bool)>,
-}
-
-impl NetworkConditions {
-    /// Of two faults of one kind, the higher rate applies.
-    pub(super) fn from_faults<'a>(active: impl Iterator<Item = &'a Injection>, nodes: usize) -> Self {
-        let mut conditions = Self::default();
-        for injection in active {
-            match injection {
-                Injection::MessageLoss { per_mille, .. } => conditions.loss = conditions.loss.max(*per_mille),
-                Injection::MessageDelay { per_mille, extra_ms, .. } => {
-                    conditions.delay = (conditions.delay.0.max(*per_mille), conditions.delay.1.max(extra_ms * 1_000));
-                }
-                Injection::MessageDuplicate { per_mille, .. } => {
-                    conditions.duplicate = conditions.duplicate.max(*per_mille);
-                }
-                Injection::MessageReorder { per_mille, .. } => conditions.reorder = conditions.reorder.max(*per_mille),
-                Injection::FeedReplay { per_mille, .. } => conditions.feed.0 = conditions.feed.0.max(*per_mille),
-                Injection::FeedReorder { per_mille, .. } => conditions.feed.1 = conditions.feed.1.max(*per_mille),
-                Injection::Partition { nodes: isolated, clients, .. } => {
-                    conditions.partition(isolated, nodes, (true, true), *clients);
-                }
-                Injection::OneWayPartition { nodes: isolated, clients, .. } => {
-                    conditions.partition(isolated, nodes, (true, false), *clients);
-                }
-                Injection::PartialPartition { a, b, .. } => conditions.blocked.extend([(*a, *b), (*b, *a)]),
-                _ => {}
-            }
-        }
-        conditions
-    }
-
-    fn partition(&mut self, isolated: &[usize], nodes: usize, (out, back): (bool, bool), clients: bool) {
-        for node in isolated {
-            for other in (0..nodes).filter(|other| !isolated.contains(other)) {
-                self.blocked.extend(out.then_some((*node, other)));
-                self.blocked.extend(back.then_some((other, *node)));
-            }
-            if clients {
-                self.cut_off.extend(out.then_some((*node, false)));
-                self.cut_off.extend(back.then_some((*node, true)));
-            }
-        }
-    }
-}
 
 pub(super) enum SimNetwork {
     Tonic(Box<Tonic>),
@@ -102,13 +43,13 @@ pub(super) struct Messages {
 }
 
 impl SimNetwork {
-    pub(super) fn new(setup: &Setup, trace: &Arc<TrafficDigest>) -> Self {
+    pub(super) fn new(setup: &Setup, traffic: &Arc<TrafficDigest>) -> Self {
         match setup.network {
             Network::Tonic => {
                 clock::follow_turmoil();
                 Self::Tonic(Box::new(Tonic {
                     sim: sim(setup.seed),
-                    streams: Streams::new(trace.clone()),
+                    streams: Streams::new(traffic.clone()),
                     nodes: Vec::new(),
                     clients: Vec::new(),
                     started: BTreeSet::new(),
@@ -116,7 +57,7 @@ impl SimNetwork {
                 }))
             }
             Network::Messages => {
-                let fabric = Fabric::new(clock::rng(setup.seed, NETWORK_RNG_STREAM), setup.nodes, trace.clone());
+                let fabric = Fabric::new(clock::rng(setup.seed, NETWORK_RNG_STREAM), setup.nodes, traffic.clone());
                 let lockstep = Lockstep::new(fabric.clone());
                 Self::Messages(Messages { fabric, lockstep, nodes: setup.nodes, starts: BTreeMap::new() })
             }
@@ -139,8 +80,7 @@ impl SimNetwork {
                 (NetworkHandle::Tonic(tonic.streams.clone(), name.to_owned()), Arc::new(net))
             }
             Self::Messages(messages) => {
-                let next = messages.nodes_added();
-                let host = messages.fabric.add(name, next);
+                let host = messages.fabric.add(name, messages.fabric.host_count());
                 let net = MessageNet::new(messages.fabric.clone(), host);
                 (NetworkHandle::Messages(messages.fabric.clone(), host), Arc::new(net))
             }
@@ -273,8 +213,7 @@ impl SimNetwork {
     pub(super) fn break_connections(&mut self, sim_node: &SimNode, dead: bool) -> bool {
         match self {
             Self::Tonic(tonic) => tonic.streams.break_streams(&sim_node.name, dead),
-            Self::Messages(messages) if dead => messages.fabric.half_open(sim_node.index),
-            Self::Messages(messages) => messages.fabric.reset(sim_node.index),
+            Self::Messages(messages) => messages.fabric.break_streams(sim_node.index, dead),
         }
     }
 
@@ -292,30 +231,17 @@ impl SimNetwork {
         }
     }
 
-    pub(super) fn set_conditions(&mut self, conditions: &NetworkConditions) {
+    pub(super) fn set_conditions(&mut self, conditions: NetworkConditions) {
         match self {
-            Self::Tonic(tonic) => tonic.set_conditions(conditions),
-            Self::Messages(messages) => messages.fabric.rules(|rules| {
-                rules.loss = conditions.loss;
-                rules.delay = conditions.delay;
-                rules.duplicate = conditions.duplicate;
-                rules.reorder = conditions.reorder;
-                rules.feed = conditions.feed;
-                rules.blocked.clone_from(&conditions.blocked);
-                rules.cut_off.clone_from(&conditions.cut_off);
-            }),
+            Self::Tonic(tonic) => tonic.set_conditions(&conditions),
+            Self::Messages(messages) => messages.fabric.rules(|rules| rules.conditions = conditions),
         }
     }
 }
 
 impl Messages {
-    fn nodes_added(&self) -> usize {
-        self.fabric.host_count()
-    }
-
     fn client_host(&mut self, name: &str) -> usize {
-        let known = self.fabric.host(name);
-        known.unwrap_or_else(|| self.fabric.add(name, self.nodes))
+        self.fabric.host(name).unwrap_or_else(|| self.fabric.add(name, self.nodes))
     }
 }
 

@@ -1,6 +1,6 @@
 //! One simulated node: the state that outlives its processes, and how a process starts and dies.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -17,10 +17,10 @@ use parking_lot::Mutex;
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
+use crate::clock::{self, NodeClock, env_with};
 use crate::net::fabric::Fabric;
 use crate::net::rules::Host;
 use crate::net::tonic::Streams;
-use crate::world::clock::{self, NodeClock, env_with};
 use crate::world::dns_faults::{Resolver, ResolvingNet};
 use crate::world::read_faults::{FaultyEngine, ReadFaults};
 use crate::world::setup::{GATEWAY_PORT, NODE_PORT, Setup};
@@ -28,18 +28,13 @@ use crate::world::setup::{GATEWAY_PORT, NODE_PORT, Setup};
 /// Why a process died during a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExitCause {
-    /// It reached an armed failpoint.
-    Failpoint { point: String, log_index: u64 },
+    Failpoint {
+        point: String,
+        log_index: u64,
+    },
     /// The log writer failed.
     Storage(String),
-    /// Startup failed.
     Start(String),
-}
-
-/// A command from the simulator to a running process.
-pub(super) enum NodeCommand {
-    /// Transfers leadership of every shard that the node leads to the named node.
-    TransferLeadership(String),
 }
 
 /// Mutes a process on the network at the instant it dies.
@@ -119,13 +114,13 @@ pub(super) struct SimNode {
     pub(super) read_faults: Arc<ReadFaults>,
     pub(super) resolver: Arc<Resolver>,
     /// Whether the next process starts with the wrong configuration.
-    pub(super) misconfigured: std::sync::atomic::AtomicBool,
-    pub(super) up: std::sync::atomic::AtomicBool,
+    pub(super) misconfigured: AtomicBool,
+    pub(super) up: AtomicBool,
     starts: AtomicU64,
     sync_ms_max: Arc<AtomicU64>,
     rng: Arc<Mutex<StdRng>>,
     replicas: Mutex<Weak<Replicas>>,
-    commands: Mutex<Option<UnboundedSender<NodeCommand>>>,
+    transfers: Mutex<Option<UnboundedSender<String>>>,
 }
 
 impl SimNode {
@@ -151,7 +146,7 @@ impl SimNode {
             sync_ms_max: Arc::default(),
             rng: Arc::new(Mutex::new(rng)),
             replicas: Mutex::default(),
-            commands: Mutex::default(),
+            transfers: Mutex::default(),
         })
     }
 
@@ -172,33 +167,34 @@ impl SimNode {
         self.kill_switch.disk.lock().is_torn() || self.kill_switch.death.lock().is_some()
     }
 
-    /// Delays each sync by up to `sync_ms_max`.
     pub(super) fn set_sync_delay(&self, sync_ms_max: u64) {
         self.sync_ms_max.store(sync_ms_max, Ordering::Relaxed);
     }
 
-    /// The replicas of the running process.
     pub(super) fn replicas(&self) -> Option<Arc<Replicas>> {
         self.replicas.lock().upgrade()
     }
 
-    pub(super) fn send_command(&self, command: NodeCommand) -> bool {
-        self.commands.lock().as_ref().is_some_and(|commands| commands.send(command).is_ok())
+    /// Transfers leadership of every shard that the node leads to the named node.
+    pub(super) fn transfer_leadership(&self, to: String) {
+        if let Some(transfers) = &*self.transfers.lock() {
+            let _ = transfers.send(to);
+        }
     }
 
     /// Clears the state of a dead process. Call it before starting the next one.
     pub(super) fn clear_process(&self) {
         self.up.store(false, Ordering::Relaxed);
         *self.replicas.lock() = Weak::new();
-        *self.commands.lock() = None;
+        *self.transfers.lock() = None;
         self.kill_switch.disarm();
         let _ = self.kill_switch.take_death();
     }
 
     /// Runs one process until its runtime is dropped.
     pub(super) async fn run(self: Arc<Self>, setup: Setup) {
-        let (sender, mut commands) = unbounded_channel();
-        *self.commands.lock() = Some(sender);
+        let (sender, mut transfers) = unbounded_channel();
+        *self.transfers.lock() = Some(sender);
         let node = match Node::start(self.options(&setup)).await {
             Ok(node) => node,
             Err(error) => {
@@ -207,12 +203,12 @@ impl SimNode {
             }
         };
         *self.replicas.lock() = Arc::downgrade(node.replicas());
-        self.handle_commands(node.replicas(), &mut commands).await;
+        self.handle_transfers(node.replicas(), &mut transfers).await;
         std::future::pending().await
     }
 
-    async fn handle_commands(&self, replicas: &Arc<Replicas>, commands: &mut UnboundedReceiver<NodeCommand>) {
-        while let Some(NodeCommand::TransferLeadership(to)) = commands.recv().await {
+    async fn handle_transfers(&self, replicas: &Arc<Replicas>, transfers: &mut UnboundedReceiver<String>) {
+        while let Some(to) = transfers.recv().await {
             for replica in replicas.all().into_iter().filter(|replica| replica.is_leader()) {
                 let successor = {
                     let metrics = replica.raft.metrics();
@@ -250,7 +246,7 @@ impl SimNode {
             keks: setup.keks(self.index, self.misconfigured.load(Ordering::Relaxed)),
             listen_gateway: format!("0.0.0.0:{GATEWAY_PORT}"),
             listen_node: format!("0.0.0.0:{NODE_PORT}"),
-            raft: setup.raft_settings(self.index).raft(),
+            raft: setup.raft_settings.raft(),
             failpoints: FailpointMode::Injected(self.kill_switch.clone()),
             limits: kindred_node::Limits::default(),
             plaintext: Some(kindred_node::Plaintext { gateway: setup.client_role }),

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kindred_core::id::{AccountId, ClusterId, Digest, ShardId};
+use kindred_check::log::AppliedState;
+use kindred_core::id::{AccountId, ClusterId, Digest, SessionId, ShardId, unhex};
 use kindred_core::state_machine::state::Key;
 use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::LogEntry;
@@ -17,24 +18,24 @@ use kindred_store::codec::{self, Kind};
 use kindred_store::engine::{Column, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::simulated::Observer;
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::{FailpointHook as _, Shards as _};
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 
-use crate::world::applied_state::{AppliedAccount, SessionIds, digest, read_account};
-use crate::world::clock;
+use crate::clock;
+use crate::world::applied_state::{SessionIds, digest, read_account};
 use crate::world::event::{Event, EventKind};
 use crate::world::node::{KillSwitch, SimNode};
 use crate::world::{RunStats, World};
 
-/// How often leaders are polled.
 const POLL_INTERVAL_US: u64 = 50_000;
 /// How many entries behind the newest one stay cached, per shard.
 const ENTRIES_KEPT: u64 = 4_096;
 /// Session sets cached per account, for commands that name a set version.
 const VERSIONS_KEPT: usize = 16;
 
+#[derive(Default)]
 pub(super) struct WorldObserver {
     pub(super) events: Vec<Event>,
     tap_state: Arc<Mutex<TapState>>,
@@ -54,26 +55,18 @@ pub(super) struct TapState {
     /// Account digests already reported, by shard, index and term.
     reported: BTreeMap<(u32, u64, u64), Vec<(AccountId, Digest)>>,
     generations: BTreeMap<(usize, u32), u32>,
-    applied: Vec<AppliedAccount>,
+    applied: Vec<AppliedState>,
     installed: Vec<Event>,
     stats: RunStats,
 }
 
 impl WorldObserver {
     pub(super) fn new(sim_nodes: &[Arc<SimNode>]) -> Self {
-        let observer = Self {
-            events: Vec::new(),
-            tap_state: Arc::default(),
-            leaders: BTreeMap::new(),
-            clusters: BTreeSet::new(),
-            leader_changes: 0,
-            polled_at_us: 0,
-        };
+        let observer = Self::default();
         sim_nodes.iter().for_each(|sim_node| observer.attach(sim_node));
         observer
     }
 
-    /// Attaches a tap to the node's current disk.
     pub(super) fn attach(&self, sim_node: &SimNode) {
         self.tap_state.lock().generations.retain(|(node, _), _| *node != sim_node.index);
         let tap = Tap {
@@ -108,13 +101,13 @@ impl WorldObserver {
 }
 
 impl World {
-    /// Starts recording applied entries for [`Self::applied`].
+    /// Starts recording applied entries for [`Self::take_applied`].
     pub fn record_applied(&mut self) {
         self.observer.tap_state.lock().is_recording = true;
     }
 
     /// Takes the records since the last call: one per replica, entry and affected account.
-    pub fn take_applied(&mut self) -> Vec<AppliedAccount> {
+    pub fn take_applied(&mut self) -> Vec<AppliedState> {
         std::mem::take(&mut self.observer.tap_state.lock().applied)
     }
 
@@ -164,13 +157,11 @@ impl World {
     }
 }
 
-/// The shard's replica id on a disk.
 pub(super) fn read_replica_id(disk: &dyn Read, shard: ShardId) -> Option<u64> {
     let record = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Replica)).ok()??;
     u64::decode(codec::unwrap_record(Kind::Replica, &record).ok()?).ok()
 }
 
-/// Observes the writes to one node's disk.
 struct Tap {
     node: usize,
     name: String,
@@ -180,7 +171,7 @@ struct Tap {
 
 impl Observer for Tap {
     fn committing(&self, batch: &[Write]) {
-        if kindred_wire::shards::FailpointHook::is_armed(self.kill_switch.as_ref()) {
+        if self.kill_switch.is_armed() {
             self.check_failpoints(batch);
         }
     }
@@ -237,9 +228,9 @@ impl Tap {
         (shard, log_index, term): (ShardId, u64, u64),
         (account, generation): (&AccountId, u32),
         visible: &dyn Read,
-    ) -> Option<AppliedAccount> {
+    ) -> Option<AppliedState> {
         let digest = digest(visible, (shard, generation), account)?;
-        let head = AppliedAccount {
+        let head = AppliedState {
             node: self.name.clone(),
             replica: read_replica_id(visible, shard).unwrap_or_default(),
             shard: shard.0,
@@ -248,23 +239,25 @@ impl Tap {
             at_us: clock::now_us(),
             account: account.to_string(),
             digest: digest.to_string(),
-            ..AppliedAccount::default()
+            has_unknown_commands: true,
+            ..AppliedState::default()
         };
         let account_digest = (account.clone(), digest);
         if state.reported.get(&(shard.0, log_index, term)).is_some_and(|reported| reported.contains(&account_digest)) {
-            return Some(AppliedAccount { is_repeat: true, ..head });
+            return Some(AppliedState { is_digest_only: true, ..head });
         }
         let data = state.entry(shard, log_index, term);
         let versions = state.versions.entry((shard.0, account.clone())).or_default();
-        let found = read_account(visible, (shard, generation), account, data.as_ref(), versions)?;
+        let found = read_account(visible, (shard, generation), account, data.as_ref(), versions, head)?;
         if versions.back().is_none_or(|(version, _)| *version < found.set_version) {
-            versions.push_back((found.set_version, found.ids()));
+            let ids = found.sessions.iter().filter_map(|live| SessionId::from_slice(&unhex(&live.id)?));
+            versions.push_back((found.set_version, ids.collect()));
         }
         while versions.len() > VERSIONS_KEPT {
             versions.pop_front();
         }
         state.reported.entry((shard.0, log_index, term)).or_default().push(account_digest);
-        Some(found.with_header(head))
+        Some(found)
     }
 
     /// Triggers the disk failpoints, each just before the matching batch is written.

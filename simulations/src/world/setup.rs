@@ -10,7 +10,7 @@ use kindred_wire::caller::Role;
 use rand::RngExt as _;
 use serde::{Deserialize, Serialize};
 
-use crate::world::clock;
+use crate::clock;
 
 pub const REGION_NAMES: [&str; 9] =
     ["amsterdam", "boston", "chennai", "dublin", "edmonton", "fukuoka", "geneva", "helsinki", "istanbul"];
@@ -48,7 +48,6 @@ impl std::str::FromStr for Network {
     }
 }
 
-/// Raft settings. They may differ between runs and, except for the timings, between nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RaftSettings {
     pub heartbeat_ms: u64,
@@ -92,12 +91,8 @@ impl RaftSettings {
     }
 
     pub(crate) fn raft(&self) -> RaftOptions {
-        RaftOptions {
-            heartbeat_ms: self.heartbeat_ms,
-            election_min_ms: self.election_min_ms,
-            election_max_ms: self.election_max_ms,
-            snapshot_every_entries: self.snapshot_every_entries,
-        }
+        let Self { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = *self;
+        RaftOptions { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries }
     }
 }
 
@@ -126,11 +121,9 @@ pub struct Setup {
     pub replace_after: Duration,
     /// Not counting the directory shard.
     pub shards_per_region: u32,
-    /// Simulated time after which [`crate::world::World::step`] fails.
+    /// Simulated time after which `World::step` fails.
     pub time_limit: Duration,
     pub raft_settings: RaftSettings,
-    /// Per-node overrides.
-    pub raft_overrides: BTreeMap<usize, RaftSettings>,
     /// Per node, the regions whose secret keys it can decrypt. A node without an entry can decrypt all.
     pub key_regions: BTreeMap<usize, Vec<usize>>,
     /// The role that nodes grant to every client.
@@ -152,7 +145,6 @@ impl Setup {
             shards_per_region: 1,
             time_limit: Duration::from_secs(120),
             raft_settings: RaftSettings::default(),
-            raft_overrides: BTreeMap::new(),
             key_regions: BTreeMap::new(),
             client_role: Role::Operator,
         }
@@ -190,7 +182,6 @@ impl Setup {
         format!("{}:{GATEWAY_PORT}", self.name(node))
     }
 
-    /// The initial shard map.
     pub fn map(&self) -> ShardMap {
         ShardMap::initial(&self.region_names(), self.shards_per_region)
     }
@@ -204,9 +195,5 @@ impl Setup {
         };
         let keks: Vec<_> = (0..self.regions).filter(has).map(|region| (region, [region as u8 + 1; 32])).collect();
         Keks::new(keks.iter().map(|(region, kek)| (REGION_NAMES[*region], kek)))
-    }
-
-    pub(crate) fn raft_settings(&self, node: usize) -> RaftSettings {
-        self.raft_overrides.get(&node).copied().unwrap_or(self.raft_settings)
     }
 }

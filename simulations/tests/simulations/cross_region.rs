@@ -1,7 +1,5 @@
 //! Counts the cross-region round trips of a link.
 
-use std::process::Command;
-
 /// A request between nodes, excluding Raft traffic.
 #[derive(Debug, PartialEq, Eq)]
 struct PeerRequest {
@@ -11,11 +9,7 @@ struct PeerRequest {
 
 /// For each link of a run, the requests between the primary's approval and its receipt. Each region has one node.
 fn links(seed: u64) -> Vec<Vec<PeerRequest>> {
-    let (seed, filter) = (seed.to_string(), "off,kindred_replica::transport::client=trace");
-    let args = ["run", "abroad", "--seed", &seed, "--trace", filter];
-    let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(args).output().unwrap();
-    let (trace, error) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
-    assert!(output.status.success(), "sim run abroad --seed {seed}\n{error}");
+    let trace = crate::trace("abroad", seed, Some("off,kindred_replica::transport::client=trace"));
     let (mut links, mut link) = (Vec::new(), None);
     for line in trace.lines() {
         if line.ends_with("the phone approves") {
@@ -40,12 +34,12 @@ fn link_across_three_regions_takes_two_round_trips() {
         let links = links(seed);
         assert_eq!(links.len(), 3, "seed {seed}");
         for requests in links {
-            let by_frontend = requests.iter().filter(|requests| requests.from == "amsterdam-0").count();
+            let by_frontend = requests.iter().filter(|request| request.from == "amsterdam-0").count();
             assert!(by_frontend <= 2, "seed {seed}: {requests:?}");
             // No shard makes a nested request before it replies. The account's shard notifies the ticket's shard
             // afterwards, off the critical path.
             assert!(
-                requests.iter().take(by_frontend).all(|requests| requests.from == "amsterdam-0"),
+                requests.iter().take(by_frontend).all(|request| request.from == "amsterdam-0"),
                 "seed {seed}: {requests:?}"
             );
             both += usize::from(requests.starts_with(&[request_to("chennai-0"), request_to("boston-0")]));

@@ -2,24 +2,12 @@
 
 use std::process::Command;
 
-fn run(scenario: &str, seed: u64) -> Vec<u8> {
-    let seed = seed.to_string();
-    let output =
-        Command::new(env!("CARGO_BIN_EXE_sim")).args(["run", scenario, "--seed", &seed, "--trace"]).output().unwrap();
-    let tail = String::from_utf8_lossy(&output.stdout).lines().rev().take(30).collect::<Vec<_>>().join("\n");
-    assert!(
-        output.status.success(),
-        "sim run {scenario} --seed {seed}\n{tail}\n{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    output.stdout
-}
+use crate::trace;
 
 fn assert_deterministic(scenario: &str, seed: u64) {
-    let (first, second) = (run(scenario, seed), run(scenario, seed));
+    let (first, second) = (trace(scenario, seed, None), trace(scenario, seed, None));
     assert!(first.len() > 10_000, "the trace is too short to include network traffic");
     if first != second {
-        let (first, second) = (String::from_utf8_lossy(&first), String::from_utf8_lossy(&second));
         let at = first.lines().zip(second.lines()).position(|(a, b)| a != b);
         panic!("sim run {scenario} --seed {seed}: two processes differ from line {at:?}");
     }
@@ -44,7 +32,7 @@ fn link_by_typed_code_is_deterministic() {
 
 #[test]
 fn different_seeds_give_different_runs() {
-    assert_ne!(run("link", 1), run("link", 2));
+    assert_ne!(trace("link", 1, None), trace("link", 2, None));
 }
 
 /// Without `tokio_unstable` the runtime cannot be seeded, and runs would silently become nondeterministic.

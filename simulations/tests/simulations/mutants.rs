@@ -131,7 +131,7 @@ fn listed() -> BTreeMap<String, String> {
     let entries = lines.lines().filter_map(|line| line.trim().strip_prefix("mutant(\"")?.strip_suffix("\"),"));
     entries
         .map(|entry| {
-            let (name, bug) = entry.split_once("a name and a description").expect("a name and a line");
+            let (name, bug) = entry.split_once("\", \"").expect("a name and a description");
             (name.to_owned(), bug.to_owned())
         })
         .collect()

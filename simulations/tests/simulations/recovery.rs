@@ -1,16 +1,8 @@
 //! Runs the scripted scenarios in which nodes crash, lag or lose data.
 
-use std::process::Command;
-
 fn assert_passes(scenario: &str, seeds: std::ops::RangeInclusive<u64>) {
     for seed in seeds {
-        let seed = seed.to_string();
-        let args = ["run", scenario, "--seed", &seed, "--trace", "off,kindred_replica=info"];
-        let output = Command::new(env!("CARGO_BIN_EXE_sim")).args(args).output().unwrap();
-        let out = String::from_utf8_lossy(&output.stdout);
-        let tail = out.lines().rev().take(40).collect::<Vec<_>>().into_iter().rev().collect::<Vec<_>>().join("\n");
-        let error = String::from_utf8_lossy(&output.stderr);
-        assert!(output.status.success(), "sim run {scenario} --seed {seed}\n{tail}\n{error}");
+        crate::trace(scenario, seed, Some("off,kindred_replica=info"));
     }
 }
 

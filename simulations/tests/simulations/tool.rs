@@ -27,15 +27,20 @@ fn run_json(line: &str, dir: &Path, code: i32) -> Value {
 }
 
 /// A history in which a link removes a sibling that no command named.
-const BAD_HISTORY: &str = r#"{"id":1,"client":"phone","at_us":1000,"kind":"call","op":"register","account":"alice","device_key":"k0"}
-{"id":1,"client":"phone","at_us":2000,"kind":"return","op":"register","outcome":"ok","session":"s0","seq":0,"set_version":1}
+const BAD_HISTORY: &str = concat!(
+    r#"{"id":1,"client":"phone","at_us":1000,"kind":"call","op":"register","account":"alice","device_key":"k0"}
+{"id":1,"client":"phone","at_us":2000,"kind":"return","op":"register","#,
+    r#""outcome":"ok","session":"s0","seq":0,"set_version":1}
 {"id":2,"client":"world","at_us":2500,"kind":"note","note":"fault","fault":"partition","node":"boston-0"}
 {"id":3,"client":"web","at_us":3000,"kind":"call","op":"open","device_key":"k1"}
 {"id":3,"client":"web","at_us":4000,"kind":"return","op":"open","outcome":"ok","ticket":"t1"}
-{"id":4,"client":"phone","at_us":5000,"kind":"call","op":"approve","account":"alice","ticket":"t1","device_key":"k1","request":"r1"}
-{"id":4,"client":"phone","at_us":9000,"kind":"return","op":"approve","outcome":"ok","session":"s1","seq":1,"sessions":[{"id":"s1"}],"set_version":2}
+{"id":4,"client":"phone","at_us":5000,"kind":"call","op":"approve","account":"alice","#,
+    r#""ticket":"t1","device_key":"k1","request":"r1"}
+{"id":4,"client":"phone","at_us":9000,"kind":"return","op":"approve","outcome":"ok","#,
+    r#""session":"s1","seq":1,"sessions":[{"id":"s1"}],"set_version":2}
 {"id":5,"client":"world","at_us":9500,"kind":"note","note":"healed","fault":"partition","node":"boston-0"}
-"#;
+"#
+);
 
 #[test]
 fn every_command_has_help() {

@@ -8,7 +8,8 @@ use kindred_client::{Client, request_id};
 use kindred_core::id::ShardId;
 use kindred_simulations::faults::{Fault, InjectError, Injection};
 use kindred_simulations::scenarios::owner::Owner;
-use kindred_simulations::world::{EventKind, ExitCause, Network, Setup, SimError, World};
+use kindred_simulations::world::{EventKind, ExitCause, Network, Setup, World};
+use kindred_simulations::{SimError, clock};
 use kindred_wire::pb::error::v1::Reason;
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -23,6 +24,12 @@ fn world(network: Network) -> World {
     world.record_applied();
     let (connector, env) = (world.connector("devices", &[0, 1, 2]), world.env(1));
     world.client("devices", async move { load(&connector.connect()?, env).await });
+    world
+}
+
+fn world_after(network: Network, seconds: u64) -> World {
+    let mut world = world(network);
+    world.run_for(Duration::from_secs(seconds)).unwrap();
     world
 }
 
@@ -54,19 +61,13 @@ fn finish(world: &mut World) -> Vec<EventKind> {
 }
 
 /// Injects the fault after eight seconds, runs to the end and heals.
-fn run_with_fault(network: Network, injection: &Injection) -> (World, Vec<EventKind>) {
-    let mut world = world(network);
-    world.run_for(Duration::from_secs(8)).unwrap();
+#[track_caller]
+fn assert_fires(network: Network, injection: &Injection) -> (World, Vec<EventKind>) {
+    let mut world = world_after(network, 8);
     world.inject(injection).unwrap();
     let mut events = finish(&mut world);
     world.heal().unwrap();
     events.extend(world.take_events().into_iter().map(|event| event.kind));
-    (world, events)
-}
-
-#[track_caller]
-fn assert_fires(network: Network, injection: &Injection) -> (World, Vec<EventKind>) {
-    let (world, events) = run_with_fault(network, injection);
     assert!(world.fault_counts().get(injection.fault()) > 0, "{} never fired", injection.fault());
     (world, events)
 }
@@ -81,11 +82,11 @@ fn replicas_agree_without_faults() {
         let applied = world.take_applied();
         let latest = applied.iter().map(|one| one.set_version).max().unwrap();
         let last = applied.iter().find(|one| one.set_version == latest).unwrap();
-        assert!(last.sessions.len() == 5 && last.ended.is_empty(), "{last:?}");
+        assert!(last.sessions.len() == 5 && last.tombstones.is_empty(), "{last:?}");
         let same = applied.iter().filter(|one| (one.log_index, &one.digest) == (last.log_index, &last.digest));
         assert_eq!(same.map(|one| &one.node).collect::<std::collections::BTreeSet<_>>().len(), 3);
         assert!(
-            applied.iter().all(|one| one.commands_known || one.is_repeat),
+            applied.iter().all(|one| !one.has_unknown_commands || one.is_digest_only),
             "the commands of some entry were not captured"
         );
         assert!(world.stats().leader_changes < 20);
@@ -96,8 +97,7 @@ fn replicas_agree_without_faults() {
 #[test]
 fn partitioned_leader_is_replaced() {
     for network in NETWORKS {
-        let mut world = world(network);
-        world.run_for(Duration::from_secs(8)).unwrap();
+        let mut world = world_after(network, 8);
         let (leader, term) = world.leader(ShardId(200)).unwrap();
         world.inject(&Injection::Partition { nodes: vec![leader], clients: false, for_ms: 5_000 }).unwrap();
         world.run_for(Duration::from_secs(4)).unwrap();
@@ -147,8 +147,7 @@ fn feed_survives_replay_and_reordering() {
 
 #[test]
 fn tonic_rejects_unsupported_faults() {
-    let mut world = world(Network::Tonic);
-    world.run_for(Duration::from_secs(1)).unwrap();
+    let mut world = world_after(Network::Tonic, 1);
     for injection in [
         Injection::MessageDuplicate { per_mille: 1, for_ms: 0 },
         Injection::MessageReorder { per_mille: 1, for_ms: 0 },
@@ -162,8 +161,7 @@ fn tonic_rejects_unsupported_faults() {
 
 #[test]
 fn leader_paused_beyond_its_lease_is_replaced() {
-    let mut world = world(Network::Messages);
-    world.run_for(Duration::from_secs(8)).unwrap();
+    let mut world = world_after(Network::Messages, 8);
     let (leader, term) = world.leader(ShardId(200)).unwrap();
     world.inject(&Injection::Pause { node: leader, for_ms: 4_000 }).unwrap();
     world.run_for(Duration::from_secs(4)).unwrap();
@@ -184,7 +182,10 @@ fn process_dies_at_armed_failpoint() {
                 world.inject(&injection).unwrap();
             }
             let events = finish(&mut world);
-            let died = |kind: &EventKind| matches!(kind, EventKind::Died { death: ExitCause::Failpoint { point: at, .. }, .. } if at == point);
+            let died = |kind: &EventKind| match kind {
+                EventKind::Died { death: ExitCause::Failpoint { point: at, .. }, .. } => at == point,
+                _ => false,
+            };
             assert!(events.iter().any(died), "{point} over {}: {events:?}", network.as_str());
             assert!(world.fault_counts().get(Fault::CrashAtPoint) > 0);
         }
@@ -212,8 +213,7 @@ fn data_loss_is_limited_to_a_minority_and_repaired() {
         Injection::BitRotLog { node: 2, records: 1_000 },
         Injection::Wipe { node: 2, down_ms: 500 },
     ] {
-        let mut world = world(Network::Messages);
-        world.run_for(Duration::from_secs(8)).unwrap();
+        let mut world = world_after(Network::Messages, 8);
         world.inject(&injection).unwrap();
         let another = Injection::Wipe { node: 1, down_ms: 500 };
         assert_eq!(world.inject(&another), Err(InjectError::Majority(Fault::Wipe)));
@@ -229,8 +229,7 @@ fn data_loss_is_limited_to_a_minority_and_repaired() {
 
 #[test]
 fn clock_faults_end_no_session() {
-    let mut world = world(Network::Messages);
-    world.run_for(Duration::from_secs(5)).unwrap();
+    let mut world = world_after(Network::Messages, 5);
     for injection in [
         Injection::ClockSkew { node: 0, skew_ms: -2_000 },
         Injection::ClockDrift { node: 1, ppm: 200 },
@@ -246,9 +245,8 @@ fn clock_faults_end_no_session() {
 #[test]
 fn world_time_is_available_between_steps() {
     for network in NETWORKS {
-        let mut world = world(network);
-        world.run_for(Duration::from_secs(1)).unwrap();
-        assert_eq!(kindred_simulations::world::now(), world.elapsed(), "over {}", network.as_str());
+        let world = world_after(network, 1);
+        assert_eq!(clock::now(), world.elapsed(), "over {}", network.as_str());
     }
 }
 
@@ -268,8 +266,7 @@ fn connection_faults_fire() {
 #[test]
 fn node_reconnects_after_dns_failure() {
     for network in NETWORKS {
-        let mut world = world(network);
-        world.run_for(Duration::from_secs(8)).unwrap();
+        let mut world = world_after(network, 8);
         world.inject(&Injection::NamesGone { node: 1, for_ms: 6_000 }).unwrap();
         world.inject(&Injection::ConnectionReset { node: 1 }).unwrap();
         world.run_for(Duration::from_secs(5)).unwrap();
@@ -320,8 +317,7 @@ fn restart_storm_and_leader_transfer_fire() {
             &Injection::RestartStorm { nodes: vec![0, 1, 2], times: 2, every_ms: 2_000, down_ms: 300 },
         );
         assert!(world.stats().restarts >= 6, "{events:?}");
-        let mut world = self::world(network);
-        world.run_for(Duration::from_secs(8)).unwrap();
+        let mut world = world_after(network, 8);
         let (leader, term) = world.leader(ShardId(1)).unwrap();
         world.inject(&Injection::LeaderTransfer { node: leader, to: (leader + 1) % 3 }).unwrap();
         world.run_for(Duration::from_secs(2)).unwrap();

@@ -32,7 +32,6 @@ pub struct Node {
     pub installed: Vec<Span>,
 }
 
-/// The spans of all nodes and of cluster-wide faults.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Lanes {
     /// Sorted by name.
@@ -180,7 +179,6 @@ fn span(row: &Row, label: &str) -> Span {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use kindred_check::Event;
 
     use super::*;

@@ -9,7 +9,6 @@
 //! It treats history events as generic JSON (docs/testing/history-format.md), so new operations and notes need no
 //! change here.
 
-pub mod format;
 pub mod lanes;
 pub mod page;
 pub mod record;
@@ -20,16 +19,15 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::run::Network;
+use super::list;
+use crate::world::Network;
 
 use super::child::{self, Job, RunStatus};
-use super::list;
 use super::output::{self, Exit, Output, exit, print};
 use super::run::FaultArgs;
 use record::{Row, RunRecord};
 use table::Filter;
 
-/// Arguments of `sim explain`.
 #[derive(clap::Args)]
 pub struct Args {
     /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
@@ -47,7 +45,8 @@ pub struct Args {
     #[command(flatten)]
     faults: FaultArgs,
     /// Explain an earlier run: a directory written by `--out`, or a history file.
-    #[arg(long, value_name = "PATH", conflicts_with_all = ["seed", "network", "mutant", "only_faults", "without_faults", "until_ms"])]
+    #[arg(long, value_name = "PATH", conflicts_with_all = ["seed", "network", "mutant"])]
+    #[arg(conflicts_with_all = ["only_faults", "without_faults", "until_ms"])]
     dir: Option<PathBuf>,
     /// Save the run's history and summary in this directory.
     #[arg(long, value_name = "DIR", conflicts_with = "dir")]
@@ -114,20 +113,12 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
 
 /// Runs the seed. Returns the reason if the run did not complete.
 async fn run_seed(args: &Args, dir: PathBuf) -> anyhow::Result<Option<String>> {
-    let job = Job {
-        scenario: args.scenario.clone(),
-        seed: args.seed,
-        network: args.network.unwrap_or_else(|| list::default_network(&args.scenario)).as_str().to_owned(),
-        mutant: args.mutant.clone(),
-        only_faults: args.faults.only(),
-        without_faults: args.faults.without_faults.clone(),
-        until_ms: args.faults.until_ms,
-        trace: None,
-    };
+    let network = list::network(&args.scenario, args.network);
+    let job = Job { mutant: args.mutant.clone(), ..args.faults.job(&args.scenario, args.seed, network) };
     let result = child::run(&child::current_exe()?, job, dir, Duration::from_secs(args.seed_limit)).await?;
     match result.status {
         RunStatus::Ok | RunStatus::Violated => Ok(None),
-        RunStatus::Refused => Err(Exit::usage(result.failure_message().trim_start_matches("sim: ").to_owned())),
+        RunStatus::Refused => Err(result.usage_error()),
         // The partial history is the best clue to the cause.
         _ if result.dir.join(super::summary::HISTORY).exists() => Ok(Some(result.failure_message())),
         _ => Err(Exit::broken(format!(

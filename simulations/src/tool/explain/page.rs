@@ -2,9 +2,9 @@
 
 use serde::Serialize;
 
-use super::super::summary::{PlannedFaultSummary, Violation};
 use super::lanes::Lanes;
 use super::record::{Row, RunRecord};
+use crate::tool::summary::{PlannedFaultSummary, Violation};
 
 const TEMPLATE: &str = include_str!("timeline/page.html");
 const STYLE: &str = include_str!("timeline/style.css");
@@ -67,7 +67,6 @@ pub fn html(record: &RunRecord) -> anyhow::Result<String> {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use kindred_check::Event;
 
     use super::*;

@@ -7,14 +7,13 @@ use kindred_check::{Body, Event};
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-use super::super::output::Exit;
-use super::super::summary::{HISTORY, Summary, Violation};
-use super::format;
+use crate::tool::format;
+use crate::tool::output::Exit;
+use crate::tool::summary::{HISTORY, Summary, Violation};
 
 /// Maximum number of violations kept. A buggy build may produce one per operation.
 const VIOLATIONS_MAX: usize = 200;
 
-/// A recorded run, prepared for display.
 #[derive(Debug)]
 pub struct RunRecord {
     /// The contents of summary.json, or the default for a bare history file.
@@ -22,31 +21,26 @@ pub struct RunRecord {
     pub rows: Vec<Row>,
     /// Violations from the summary and from checking the history again, earliest first.
     pub violations: Vec<Violation>,
-    /// Time of the last event.
     pub end_us: u64,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Kind {
-    /// A client call.
+    #[default]
     Operation,
     /// A fault was injected or healed.
     Fault,
     /// A node was killed, restarted, frozen, thawed or recovered.
     Node,
-    /// A shard elected a leader.
     Leader,
-    /// A replica installed a snapshot.
     Snapshot,
     /// Any other note.
     Step,
 }
 
-/// One operation or note.
-#[derive(Clone, Debug, Serialize)]
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Row {
-    /// Event id in the history.
     pub id: u64,
     pub at_us: u64,
     /// When the reply arrived; `None` for notes and unanswered calls.
@@ -54,14 +48,11 @@ pub struct Row {
     pub done_us: Option<u64>,
     /// The client, or the affected node.
     pub who: String,
-    /// Name of the operation or note.
     pub what: String,
-    /// The arguments as text.
     pub about: String,
     pub kind: Kind,
     /// `ok`, `refused`, `unknown`; empty for notes.
     pub outcome: String,
-    /// The reply as text.
     pub answer: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
@@ -158,22 +149,8 @@ fn operation(event: &Event, json: Map<String, Value>) -> Row {
     let mut sessions = Vec::new();
     format::sessions(&json, &mut sessions);
     let call = if let Value::Object(json) = json { json } else { Map::new() };
-    Row {
-        id: event.id,
-        at_us: event.at_us,
-        done_us: None,
-        who: event.client.clone(),
-        what,
-        about,
-        kind: Kind::Operation,
-        outcome: "unknown".to_owned(),
-        answer: String::new(),
-        account,
-        sessions,
-        proves: Vec::new(),
-        call,
-        reply: None,
-    }
+    let (id, at_us, who, outcome) = (event.id, event.at_us, event.client.clone(), "unknown".to_owned());
+    Row { id, at_us, who, what, about, outcome, account, sessions, call, ..Row::default() }
 }
 
 fn note(event: &Event, json: Map<String, Value>) -> Row {
@@ -191,22 +168,9 @@ fn note(event: &Event, json: Map<String, Value>) -> Row {
         (Kind::Fault, Some(fault)) => fault,
         _ => name,
     };
-    Row {
-        id: event.id,
-        at_us: event.at_us,
-        done_us: None,
-        who: text("node").unwrap_or_else(|| event.client.clone()),
-        what,
-        about: format::fields(&json, &["note", "node", "fault", "account"]),
-        kind,
-        outcome: String::new(),
-        answer: String::new(),
-        account: text("account"),
-        sessions: Vec::new(),
-        proves: Vec::new(),
-        call: json,
-        reply: None,
-    }
+    let (who, account) = (text("node").unwrap_or_else(|| event.client.clone()), text("account"));
+    let about = format::fields(&json, &["note", "node", "fault", "account"]);
+    Row { id: event.id, at_us: event.at_us, who, what, about, kind, account, call: json, ..Row::default() }
 }
 
 /// Assigns an account to operations that name none: the account that scanned or approved the ticket, or else the one in

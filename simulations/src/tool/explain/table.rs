@@ -1,13 +1,12 @@
 //! Renders a run as a text table.
 
-use super::super::output::{duration, lines, table};
-use super::format::short;
 use super::record::{Kind, Row, RunRecord};
+use crate::tool::format::short;
+use crate::tool::output::{duration, lines, table};
 
 /// Maximum number of violations printed. One cause often produces many.
 const VIOLATIONS_SHOWN_MAX: usize = 12;
 
-/// Which rows to show.
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Filter {
     /// Show only operations on this account; faults and leader changes are still shown.

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use super::super::output::Exit;
+use crate::tool::output::Exit;
 
 /// Repeats the flags of .cargo/config.toml, which `RUSTFLAGS` overrides, and enables the mutants.
 const FLAGS: &str = "--cfg tokio_unstable --cfg kindred_mutants";

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::run::Network;
+use crate::world::Network;
 
 use super::child;
 use super::output::{self, Exit, Output, exit, lines, print, table};
@@ -23,7 +23,6 @@ use report::Report;
 /// Location of the registry, relative to the repository root.
 const REGISTRY_DIR: &str = "simulations/mutants";
 
-/// Arguments of `sim mutants`.
 #[derive(clap::Args)]
 pub struct Args {
     /// List the mutants without running them.

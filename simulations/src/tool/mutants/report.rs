@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use crate::mutants::Mutant;
 
-use super::super::output::{lines, table};
+use crate::tool::output::{lines, table};
 
 /// Location of the generated report, relative to the repository root.
 pub const FILE: &str = "simulations/mutants.md";
@@ -16,13 +16,11 @@ pub const FILE: &str = "simulations/mutants.md";
 pub struct Kill {
     /// Seeds run, including the failing one.
     pub seeds: u64,
-    /// The violated rules.
     pub rules: Vec<String>,
     /// The command that replays the failing run. It needs the binary built with mutants.
     pub replay: String,
 }
 
-/// All searches for one mutant.
 #[derive(Clone, Debug, Serialize)]
 pub struct Trial {
     #[serde(flatten)]
@@ -34,7 +32,6 @@ pub struct Trial {
     pub seeds_median: Option<u64>,
     /// `None` if any search ended without a kill.
     pub seeds_max: Option<u64>,
-    /// Rules violated in any kill.
     pub rules: Vec<String>,
     pub seeds_run: u64,
     /// Runs that panicked or timed out. They do not count as kills.
@@ -58,7 +55,6 @@ impl Trial {
     }
 }
 
-/// The results for all mutants.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// Maximum seeds per search.
@@ -174,18 +170,7 @@ mod tests {
     use super::*;
 
     fn trial(name: &str, seeds: &[u64], survived: u64) -> Trial {
-        let mutant = Mutant {
-            name: name.to_owned(),
-            bug: "a | b".to_owned(),
-            listed: None,
-            breaks: Vec::new(),
-            scenario: "default".to_owned(),
-            sites: Vec::new(),
-            needs: Vec::new(),
-            runtime_check: String::new(),
-            found_by: String::new(),
-            note: None,
-        };
+        let mutant = Mutant { name: name.to_owned(), bug: "a | b".to_owned(), ..Mutant::default() };
         let kill = |seeds: &u64| Kill { seeds: *seeds, rules: vec!["siblings_lost".into()], replay: String::new() };
         Trial { kills: seeds.iter().map(kill).collect(), survived, ..Trial::new(mutant) }
     }

@@ -7,13 +7,13 @@ use std::time::Duration;
 use futures::StreamExt as _;
 
 use crate::mutants::Mutant;
-use crate::run::Network;
+use crate::world::Network;
 
-use super::super::child::{self, Job, RunResult, RunStatus};
-use super::super::list;
-use super::super::output::Exit;
-use super::super::progress::Progress;
 use super::report::{Kill, Report, Trial};
+use crate::tool::child::{self, Job, RunResult, RunStatus};
+use crate::tool::list;
+use crate::tool::output::Exit;
+use crate::tool::progress::Progress;
 
 /// Distance between starting seeds, large enough that searches do not overlap.
 const START_STRIDE: u64 = 100_000;
@@ -25,19 +25,14 @@ pub struct Plan {
     /// The binary built without mutants.
     pub baseline: PathBuf,
     pub network: Network,
-    /// Maximum seeds per search.
     pub seeds_max: u64,
-    /// Searches per mutant.
     pub starts: u64,
-    /// Parallel processes.
     pub jobs: usize,
     /// Wall-clock limit per run.
     pub limit: Duration,
-    /// Directory for the runs' output.
     pub scratch: PathBuf,
 }
 
-/// The result of one search and the seeds that it ran.
 struct SearchResult {
     mutant: usize,
     kill: Option<Kill>,
@@ -148,22 +143,15 @@ async fn run_baseline(plan: &Plan, seeds: BTreeSet<Job>) -> anyhow::Result<(u64,
     let mut running = futures::stream::iter(jobs).buffer_unordered(plan.jobs);
     while let Some(run) = running.next().await {
         let run = run?;
+        let report = |label| progress.println(&format!("{label}: {}\n  {}", run.job.command(), run.failure_message()));
         match run.status {
             RunStatus::Ok => {}
             RunStatus::Violated => {
-                progress.println(&format!(
-                    "false alarm or real bug: {}\n  {}",
-                    run.job.command(),
-                    run.failure_message()
-                ));
+                report("false alarm or real bug");
                 alarms.push(run.job.command());
             }
             _ => {
-                progress.println(&format!(
-                    "run without a mutant did not complete: {}\n  {}",
-                    run.job.command(),
-                    run.failure_message()
-                ));
+                report("run without a mutant did not complete");
                 broken += 1;
             }
         }

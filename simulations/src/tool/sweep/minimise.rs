@@ -13,26 +13,21 @@ use serde::Serialize;
 use crate::tool::child::{self, Job, RunResult, RunStatus};
 use crate::tool::summary::{PlannedFaultSummary, Summary};
 
-/// Limits for minimising one seed.
 #[derive(Clone, Copy, Debug)]
 pub struct Budget {
     pub runs: usize,
     /// Wall-clock limit per run.
     pub limit: Duration,
-    /// Parallel processes.
     pub jobs: usize,
 }
 
 /// A reduced set of faults that still fails.
 #[derive(Debug, Serialize)]
 pub struct Reproducer {
-    /// The command that replays it.
     pub replay: String,
     /// The remaining faults, in time order.
     pub faults: Vec<PlannedFaultSummary>,
-    /// Number of faults in the original run.
     pub faults_before: usize,
-    /// Runs spent on the search.
     pub runs: usize,
     /// Whether every remaining fault is needed. False if the budget ran out first.
     pub is_least: bool,
@@ -111,12 +106,9 @@ impl Search<'_> {
     /// Returns the index of the first candidate with which the run still fails.
     async fn first_failing(&mut self, candidates: &[Vec<PlannedFaultSummary>]) -> anyhow::Result<Option<usize>> {
         let left = self.budget.runs.saturating_sub(self.runs);
-        let jobs: Vec<(Job, PathBuf)> = candidates
-            .iter()
-            .take(left)
-            .enumerate()
-            .map(|(index, faults)| (self.job_of(faults), self.dir.join(format!("{}-{index}", self.runs))))
-            .collect();
+        let job =
+            |(index, faults): (usize, &Vec<_>)| (self.job_of(faults), self.dir.join(format!("{}-{index}", self.runs)));
+        let jobs: Vec<(Job, PathBuf)> = candidates.iter().take(left).enumerate().map(job).collect();
         let (program, limit) = (self.program, self.budget.limit);
         let runs = jobs.into_iter().map(|(job, dir)| child::run(program, job, dir, limit));
         let mut runs = futures::stream::iter(runs).buffered(self.budget.jobs.max(1)).enumerate();
@@ -168,19 +160,14 @@ async fn ddmin<T: Clone>(
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
+    use crate::tool::{block_on, fake};
 
     fn minimise_fake(scenario: &str, runs: usize) -> anyhow::Result<Reproducer> {
         let dir = tempfile::tempdir().unwrap();
         let job = Job { scenario: scenario.into(), seed: 1, network: "messages".into(), ..Job::default() };
         let budget = Budget { runs, limit: Duration::from_secs(20), jobs: 2 };
-        let mut found = None;
-        crate::tool::block_on(async {
-            found = Some(minimise(&crate::tool::fake::program(), &job, dir.path(), budget).await?);
-            Ok(0)
-        })?;
-        Ok(found.unwrap())
+        block_on(minimise(&fake::program(), &job, dir.path(), budget))
     }
 
     #[test]

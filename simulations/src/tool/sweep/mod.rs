@@ -10,8 +10,10 @@ use futures::StreamExt as _;
 use serde::Serialize;
 use tokio::time::Instant;
 
-use crate::run::Network;
+use crate::world::Network;
 
+use self::minimise::Reproducer;
+use self::totals::{Gate, Totals};
 use super::child::{self, Job, RunResult, RunStatus};
 use super::list;
 use super::output::{self, Exit, Output, duration, exit, print, thousands};
@@ -19,18 +21,13 @@ use super::progress::Progress;
 use super::run::FaultArgs;
 use super::seeds::Seeds;
 use super::summary::Violation;
-use super::sweep::minimise::Reproducer;
-use super::sweep::totals::{Gate, Totals};
 use crate::scenarios::file::Scenario;
 
 /// Maximum number of violations reported per failing seed.
 const VIOLATIONS_SHOWN_MAX: usize = 5;
-/// The stop reason after Ctrl-C.
 const INTERRUPTED: &str = "interrupted";
-/// Name of the report in the `--out` directory.
 const REPORT_FILE: &str = "sweep.json";
 
-/// Arguments of `sim sweep`.
 #[derive(clap::Args)]
 pub struct Args {
     /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
@@ -87,7 +84,6 @@ pub struct Report {
     pub network: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub mutant: Option<String>,
-    /// The requested range.
     pub seeds: String,
     /// Whether every seed and every gate passed.
     pub passed: bool,
@@ -96,7 +92,6 @@ pub struct Report {
     pub stopped: Option<String>,
     #[serde(flatten)]
     pub totals: Totals,
-    /// Parallel processes.
     pub jobs: usize,
     pub wall_s: f64,
     /// Simulated seconds per wall-clock second, over all processes.
@@ -111,11 +106,9 @@ pub struct Report {
 pub struct Failure {
     pub seed: u64,
     pub ended: RunStatus,
-    /// One-line description.
     pub what: String,
     /// The first few violations.
     pub violations: Vec<Violation>,
-    /// The command that replays it.
     pub replay: String,
     /// Where its history and summary were saved.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -126,7 +119,19 @@ pub struct Failure {
     job: Job,
 }
 
-/// Runs the sweep and prints its summary.
+impl Failure {
+    fn text(&self) -> String {
+        let status = match self.ended {
+            RunStatus::Ok => "passed",
+            RunStatus::Violated => "violated an invariant",
+            RunStatus::Refused => "was rejected",
+            RunStatus::Broken => "crashed",
+            RunStatus::TimedOut => "timed out",
+        };
+        format!("seed {} {status}: {}\n  {}", self.seed, self.what, self.replay)
+    }
+}
+
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let gates = gates(args.gates.as_deref(), &args.scenario)?;
     let program = child::current_exe()?;
@@ -185,7 +190,8 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
     let jobs = args.jobs.unwrap_or_else(child::cores).max(1);
     let start = Instant::now();
     let limit = Duration::from_secs(args.seed_limit);
-    let kinds = list::fault_kinds(network(args));
+    let network = list::network(&args.scenario, args.network);
+    let kinds = list::fault_kinds(network);
     let (mut totals, mut failures) = (Totals::new(&kinds), Vec::new());
     let mut progress = Progress::new(args.seeds.count(), "seeds");
     let keep = args.keep_failures.clone().or_else(|| args.out.as_ref().map(|dir| dir.join("failures")));
@@ -196,7 +202,8 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
     loop {
         while stopped.is_none() && running.len() < jobs {
             let Some(seed) = seeds.next() else { break };
-            running.push(child::run(program, job(args, seed), scratch.join(seed.to_string()), limit));
+            let job = Job { mutant: args.mutant.clone(), ..args.faults.job(&args.scenario, seed, network) };
+            running.push(child::run(program, job, scratch.join(seed.to_string()), limit));
         }
         let result = tokio::select! {
             biased;
@@ -210,18 +217,12 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
             },
         };
         if result.status == RunStatus::Refused {
-            return Err(Exit::usage(result.failure_message().trim_start_matches("sim: ").to_owned()));
+            return Err(result.usage_error());
         }
         totals.add(&result);
         if !matches!(result.status, RunStatus::Ok) {
             let failure = record_failure(&result, keep.as_deref())?;
-            progress.println(&format!(
-                "seed {} {}: {}\n  {}",
-                result.job.seed,
-                status_text(result.status),
-                failure.what,
-                failure.replay
-            ));
+            progress.println(&failure.text());
             failures.push(failure);
         }
         progress.step(status(&totals, start.elapsed()));
@@ -237,7 +238,7 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
         command: output::command_line(),
         commit: output::commit(),
         scenario: args.scenario.clone(),
-        network: network(args).as_str().to_owned(),
+        network: network.as_str().to_owned(),
         mutant: args.mutant.clone(),
         seeds: args.seeds.to_string(),
         passed: false,
@@ -251,7 +252,6 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
     })
 }
 
-/// Returns the reason to start no more seeds, if there is one.
 fn stop_reason(args: &Args, failures: u64, elapsed: Duration) -> Option<String> {
     if failures >= args.failures_max {
         return Some(format!("{failures} seeds failed (--failures-max)"));
@@ -260,32 +260,11 @@ fn stop_reason(args: &Args, failures: u64, elapsed: Duration) -> Option<String> 
     Some(format!("reached the limit of {limit} s (--time-limit)"))
 }
 
-fn network(args: &Args) -> Network {
-    args.network.unwrap_or_else(|| list::default_network(&args.scenario))
-}
-
-fn job(args: &Args, seed: u64) -> Job {
-    Job {
-        scenario: args.scenario.clone(),
-        seed,
-        network: network(args).as_str().to_owned(),
-        mutant: args.mutant.clone(),
-        only_faults: args.faults.only(),
-        without_faults: args.faults.without_faults.clone(),
-        until_ms: args.faults.until_ms,
-        trace: None,
-    }
-}
-
 fn record_failure(result: &RunResult, keep: Option<&Path>) -> anyhow::Result<Failure> {
-    let kept = match keep {
-        Some(keep) => {
-            let to = keep.join(format!("seed-{}", result.job.seed));
-            copy_dir(&result.dir, &to)?;
-            Some(to)
-        }
-        None => None,
-    };
+    let kept = keep.map(|keep| keep.join(format!("seed-{}", result.job.seed)));
+    if let Some(to) = &kept {
+        copy_dir(&result.dir, to)?;
+    }
     let violations = result.summary.iter().flat_map(|summary| &summary.violations);
     Ok(Failure {
         seed: result.job.seed,
@@ -318,16 +297,6 @@ fn status(totals: &Totals, elapsed: Duration) -> String {
     format!("{} failed{broken} · {simulated} simulated, {rate:.0} s/s · {faults} faults", totals.violated)
 }
 
-fn status_text(ended: RunStatus) -> &'static str {
-    match ended {
-        RunStatus::Ok => "passed",
-        RunStatus::Violated => "violated an invariant",
-        RunStatus::Refused => "was rejected",
-        RunStatus::Broken => "crashed",
-        RunStatus::TimedOut => "timed out",
-    }
-}
-
 fn text(report: &Report) -> String {
     let mut text = format!("{} over {}, seeds {}", report.scenario, report.network, report.seeds);
     if let Some(mutant) = &report.mutant {
@@ -335,22 +304,12 @@ fn text(report: &Report) -> String {
     }
     text.push_str(&format!("\n\n{}\n", report.totals.text(report.simulated_s_per_s)));
     for failure in &report.failures {
-        text.push_str(&format!(
-            "seed {} {}: {}\n  {}\n",
-            failure.seed,
-            status_text(failure.ended),
-            failure.what,
-            failure.replay
-        ));
+        text.push_str(&format!("{}\n", failure.text()));
         if let Some(found) = &failure.minimised {
             text.push_str(&format!("  {}\n", found.text().replace('\n', "\n  ")));
         }
         if let Some(kept) = &failure.kept {
-            text.push_str(&format!(
-                "  saved in {}; inspect with: sim explain --dir {}\n",
-                kept.display(),
-                kept.display()
-            ));
+            text.push_str(&format!("  saved in {0}; inspect with: sim explain --dir {0}\n", kept.display()));
         }
     }
     if let Some(stopped) = &report.stopped {
@@ -379,20 +338,13 @@ fn exit_code(report: &Report) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::super::{block_on, fake};
     use super::*;
+    use crate::tool::{block_on, fake};
 
     fn sweep_fake(line: &str) -> Report {
         let scratch = tempfile::tempdir().unwrap();
         let args: Args = fake::parse(line);
-        let mut report = None;
-        block_on(async {
-            report = Some(sweep(&args, &fake::program(), scratch.path()).await?);
-            Ok(0)
-        })
-        .unwrap();
-        let mut report = report.unwrap();
+        let mut report = block_on(sweep(&args, &fake::program(), scratch.path())).unwrap();
         report.gates_failed = report.totals.failed_gates(&gates(args.gates.as_deref(), &args.scenario).unwrap());
         report
     }
@@ -437,14 +389,14 @@ mod tests {
         let keep = tempfile::tempdir().unwrap();
         let report = sweep_fake(&format!("mixed --seeds 2..3 --keep-failures {}", keep.path().display()));
         let kept = report.failures[0].kept.clone().unwrap();
-        assert_eq!(super::super::summary::Summary::read(&kept).unwrap().seed, 3);
+        assert_eq!(crate::tool::summary::Summary::read(&kept).unwrap().seed, 3);
         assert!(!keep.path().join("seed-2").exists());
     }
 
     #[test]
     fn child_usage_error_aborts_the_sweep() {
         let (scratch, args) = (tempfile::tempdir().unwrap(), fake::parse::<Args>("refused --seeds 1..3"));
-        let error = block_on(async { sweep(&args, &fake::program(), scratch.path()).await.map(|_| 0) }).unwrap_err();
+        let error = block_on(sweep(&args, &fake::program(), scratch.path())).unwrap_err();
         assert_eq!(error.downcast_ref::<Exit>().map(|exit| exit.code), Some(exit::USAGE));
         assert!(error.to_string().contains("no scenario of that name"), "{error}");
     }

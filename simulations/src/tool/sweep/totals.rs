@@ -27,7 +27,6 @@ pub struct Totals {
     pub faults: BTreeMap<String, u64>,
     /// Crashes by failpoint, including failpoints that never fired.
     pub points: BTreeMap<String, u64>,
-    /// Operations by name and outcome.
     pub operations: BTreeMap<String, OutcomeCounts>,
     pub leader_changes: u64,
     pub snapshots_installed: u64,
@@ -36,7 +35,6 @@ pub struct Totals {
     pub entries_applied: u64,
 }
 
-/// A coverage condition that a sweep must meet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
 pub enum Gate {
     /// Every fault kind fired.
@@ -52,7 +50,6 @@ pub enum Gate {
 }
 
 impl Totals {
-    /// Starts with a zero count for each of these fault kinds.
     pub fn new(kinds: &[&str]) -> Self {
         let none = |names: &[&str]| names.iter().map(|name| ((*name).to_owned(), 0)).collect();
         Self { faults: none(kinds), points: none(&FAILPOINTS), ..Self::default() }
@@ -101,7 +98,6 @@ impl Totals {
         total
     }
 
-    /// Returns a message for each gate that failed.
     pub fn failed_gates(&self, gates: &[Gate]) -> Vec<String> {
         let mut failures = Vec::new();
         let unfired = |all: &BTreeMap<String, u64>| -> String {
@@ -133,20 +129,11 @@ impl Totals {
         failures
     }
 
-    /// Formats the totals and the tables of operations and faults.
     pub fn text(&self, rate: f64) -> String {
+        let [runs, ok, violated, broken, vacuous] =
+            [self.runs, self.ok, self.violated, self.broken, self.vacuous].map(thousands);
         let mut text = fields(&[
-            (
-                "runs",
-                format!(
-                    "{} ({} ok, {} with violations, {} incomplete, {} vacuous)",
-                    thousands(self.runs),
-                    thousands(self.ok),
-                    thousands(self.violated),
-                    thousands(self.broken),
-                    thousands(self.vacuous)
-                ),
-            ),
+            ("runs", format!("{runs} ({ok} ok, {violated} with violations, {broken} incomplete, {vacuous} vacuous)")),
             ("simulated", format!("{}, {rate:.0} s per second", duration(self.simulated_ms))),
             ("leader changes", thousands(self.leader_changes)),
             ("snapshots installed", thousands(self.snapshots_installed)),

@@ -3,20 +3,20 @@
 
 use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use kindred_check::{Body, Level, Note, Operation};
 use kindred_client::request_id;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_recorder::RecordingClient;
 use kindred_recorder::driver::{Actor, KnownSession, LinkOptions, Reply, Route, device_info};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
-use tokio::time::Instant;
+use kindred_wire::reason::Reason;
+use tokio::time::{Instant, sleep};
 
 use crate::summary::Violation;
-use crate::workload::clients::Clients;
 use crate::workload::clients::account::{AbandonedTicket, SimAccount};
-use crate::workload::clients::{gateways, revocations, watches};
+use crate::workload::clients::{Clients, gateways, revocations, watches};
 
-/// Number of concurrent validations.
 const CONCURRENCY: usize = 8;
 /// Bound on a link or validation after healing, in simulated time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
@@ -64,10 +64,7 @@ pub async fn check_links(clients: &Clients) {
         let linked = tokio::time::timeout(REQUEST_TIMEOUT, links).await;
         let Ok(Some(receipt)) = linked else {
             let text = format!("no link succeeded within {} s after healing", REQUEST_TIMEOUT.as_secs());
-            let violation = Violation::new("liveness", text);
-            return clients
-                .run_state
-                .report_violation(Violation { account: Some(sim_account.name.clone()), ..violation });
+            return sim_account.report_liveness_violation(text);
         };
         // Unlink some at once: only for these is the end time known, and with it the revocation latency.
         let (primary, route) = (sim_account.primary(), Route::write(sim_account.home));
@@ -80,7 +77,7 @@ pub async fn check_links(clients: &Clients) {
         }
     })
     .await;
-    record_step(clients, "served", began);
+    clients.run_state.record_step("world", "served", began.elapsed());
 }
 
 /// Lists every account and validates every acknowledged session linearizably.
@@ -90,11 +87,7 @@ pub async fn check_sessions(clients: &Clients) {
     for_each_concurrent(&sim_accounts, |sim_account| async move {
         let actor = sim_account.actor("auditor");
         if !sim_account.list(&actor, sim_account.home).await {
-            let text = "listing the account's sessions failed after healing";
-            clients.run_state.report_violation(Violation {
-                account: Some(sim_account.name.clone()),
-                ..Violation::new("liveness", text)
-            });
+            sim_account.report_liveness_violation("listing the account's sessions failed after healing");
         }
         watches::check_convergence(sim_account).await;
     })
@@ -110,10 +103,9 @@ pub async fn check_sessions(clients: &Clients) {
         }
     })
     .await;
-    record_step(clients, "scanned", began);
+    clients.run_state.record_step("world", "scanned", began.elapsed());
 }
 
-/// Checks that abandoned tickets expire.
 pub async fn check_ticket_expiry(clients: &Clients) {
     let abandoned: Vec<AbandonedTicket> =
         clients.sim_accounts().iter().flat_map(|sim_account| sim_account.abandoned()).collect();
@@ -124,14 +116,14 @@ pub async fn check_ticket_expiry(clients: &Clients) {
             let caller = clients.recording(node, &actor);
             let (subject, request) = ((&entry.device, &entry.ticket), request_id(&clients.env));
             match caller.watch_linked(subject, request, Duration::from_secs(30)).await {
-                Err(error) if error.reason().map(kindred_wire::reason::Reason::name) == Some("TICKET_EXPIRED") => {
+                Err(error) if error.reason().map(Reason::name) == Some("TICKET_EXPIRED") => {
                     return;
                 }
                 // The ticket was locked, denied or deleted instead of expiring.
                 Err(error) if kindred_recorder::refusal(&error).is_some() => return,
                 Ok(_) => return,
                 Err(_) if Instant::now() >= deadline => break,
-                Err(_) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(_) => sleep(RETRY_INTERVAL).await,
             }
         }
         let text = format!("ticket {} of {} is still open long after its deadline", entry.ticket, entry.name);
@@ -187,7 +179,7 @@ async fn check_session(clients: &Clients, (worker, first_node): (usize, usize), 
         match result.ok().and_then(|reply| reply.verdict) {
             // The home region needs a moment to process the suspended unlink.
             Some(Verdict::Valid(_)) if clients.was_suspended(&known.session) && Instant::now() < deadline => {
-                tokio::time::sleep(RETRY_INTERVAL).await;
+                sleep(RETRY_INTERVAL).await;
             }
             Some(Verdict::Valid(_)) => return gateways::check_live_session(clients, known),
             Some(Verdict::SignedOut(_)) => {
@@ -201,7 +193,7 @@ async fn check_session(clients: &Clients, (worker, first_node): (usize, usize), 
             }
             Some(Verdict::Suspended(_)) if Instant::now() >= deadline && is_unlink_void(clients, known) => return,
             _ if Instant::now() >= deadline => break,
-            _ => tokio::time::sleep(RETRY_INTERVAL).await,
+            _ => sleep(RETRY_INTERVAL).await,
         }
     }
     clients.run_state.report_violation(Violation {
@@ -220,13 +212,7 @@ fn is_unlink_void(clients: &Clients, known: &KnownSession) -> bool {
     since.any(|event| matches!(event.body, Body::Note(Note::Recovered { .. })))
 }
 
-fn record_step(clients: &Clients, name: &str, began: Instant) {
-    let ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    clients.run_state.recorder.note("world", Note::Step { name: name.into(), ms });
-}
-
 async fn for_each_concurrent<'a, T, F: Future<Output = ()> + 'a>(all: &'a [T], action: impl Fn(&'a T) -> F) {
-    use futures::StreamExt as _;
-    let mut in_flight: futures::stream::FuturesUnordered<F> = all.iter().map(action).collect();
+    let mut in_flight: FuturesUnordered<F> = all.iter().map(action).collect();
     while in_flight.next().await.is_some() {}
 }

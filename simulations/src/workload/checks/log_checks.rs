@@ -3,13 +3,13 @@
 
 use std::time::Duration;
 
-use kindred_check::log::{AppliedState, LiveSession, LogCheck, ReplicaState};
-use kindred_check::{Tombstone, raft};
+use kindred_check::log::{LogCheck, ReplicaState};
+use kindred_check::raft;
 
 use crate::summary::Violation;
 use crate::workload::run_state::RunState;
-use crate::workload::runner;
-use crate::world::{World, applied_state, final_state};
+use crate::workload::runner::StepObserver;
+use crate::world::{World, final_state};
 
 /// How often Raft logs are compared, in simulated time.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
@@ -29,7 +29,7 @@ impl LogObserver {
 
     /// Compares the replicas' final state and records the stored tickets in the history.
     pub fn finish(mut self, world: &mut World, run_state: &RunState) {
-        runner::StepObserver::after_step(&mut self, world, run_state);
+        self.after_step(world, run_state);
         if self.next_comparison.is_some() {
             self.compare(world, run_state);
         }
@@ -55,11 +55,11 @@ impl LogObserver {
     }
 }
 
-impl runner::StepObserver for LogObserver {
+impl StepObserver for LogObserver {
     fn after_step(&mut self, world: &mut World, run_state: &RunState) {
         for entry in world.take_applied() {
             // `LogCheck::finish` returns all violations at the end.
-            let _ = self.check.applied(&to_applied(entry));
+            let _ = self.check.applied(&entry);
         }
         if self.next_comparison.is_some_and(|at| at <= world.elapsed()) {
             self.compare(world, run_state);
@@ -68,40 +68,6 @@ impl runner::StepObserver for LogObserver {
 
     fn before_recovery(&mut self) {
         self.check.recovered();
-    }
-}
-
-fn to_applied(entry: applied_state::AppliedAccount) -> AppliedState {
-    let live = entry.sessions.into_iter();
-    let ended = entry.ended.into_iter();
-    AppliedState {
-        node: entry.node,
-        replica: entry.replica,
-        shard: entry.shard,
-        log_index: entry.log_index,
-        term: entry.term,
-        at_us: entry.at_us,
-        account: entry.account,
-        set_version: entry.set_version,
-        home_epoch: entry.home_epoch,
-        is_moved_out: entry.is_away,
-        is_slot_import: entry.is_brought,
-        sessions: live.map(|s| LiveSession { id: s.id, seq: s.seq, digest: s.digest }).collect(),
-        tombstones: ended
-            .map(|ended| Tombstone {
-                session: ended.session,
-                reason: ended.reason,
-                command: ended.command.unwrap_or_default(),
-                log_index: ended.log_index,
-                set_version: ended.set_version.unwrap_or_default(),
-            })
-            .collect(),
-        digest: entry.digest,
-        linked: entry.linked,
-        named: entry.named,
-        touched: entry.touched,
-        has_unknown_commands: !entry.commands_known,
-        is_digest_only: entry.is_repeat,
     }
 }
 

@@ -13,12 +13,11 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::Clients;
+use crate::summary::Violation;
 use crate::workload::plan::ClientFault;
 
-/// A simulated account with its devices.
 pub struct SimAccount {
     pub clients: Arc<Clients>,
-    /// Index among the run's accounts.
     pub index: usize,
     base: TestAccount,
     inner: Mutex<Inner>,
@@ -55,7 +54,6 @@ pub struct AbandonedTicket {
 /// A change of the primary whose outcome is unknown. The primary cannot sign until it is resolved.
 #[derive(Clone)]
 pub enum PendingChange {
-    /// Replaces the primary with `device`.
     Replace {
         device: Device,
         /// Whether the companions stay linked.
@@ -85,6 +83,11 @@ impl SimAccount {
     pub fn adopt_primary(&self, primary: LinkedDevice) {
         self.set_primary(primary);
         self.set_pending(None);
+    }
+
+    pub fn report_liveness_violation(&self, text: impl Into<String>) {
+        let violation = Violation { account: Some(self.name.clone()), ..Violation::new("liveness", text) };
+        self.clients.run_state.report_violation(violation);
     }
 
     pub fn pending(&self) -> Option<PendingChange> {
@@ -134,7 +137,6 @@ impl SimAccount {
         self.inner.lock().hot_until = Some((Instant::now() + Duration::from_millis(fault.for_ms), fault.amount));
     }
 
-    /// The current request rate multiplier.
     pub fn rate_multiplier(&self) -> u64 {
         self.inner.lock().hot_until.filter(|(until, _)| Instant::now() < *until).map_or(1, |(_, times)| times)
     }

@@ -30,7 +30,6 @@ const LIFETIME_MS: std::ops::Range<u64> = 5_000..60_000;
 const REJECTION_TIMEOUT: Duration = Duration::from_secs(32);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// The gateway that is currently running.
 #[derive(Default)]
 pub struct CurrentGateway(Mutex<Option<RecordingGateway>>);
 
@@ -39,8 +38,8 @@ impl CurrentGateway {
         self.0.lock().clone()
     }
 
-    fn set(&self, edge: RecordingGateway) {
-        *self.0.lock() = Some(edge);
+    fn set(&self, gateway: RecordingGateway) {
+        *self.0.lock() = Some(gateway);
     }
 }
 
@@ -112,7 +111,6 @@ pub async fn await_rejection(clients: &Clients, known: &KnownSession, since: Ins
     }
 }
 
-/// Returns the retained tokens of a session.
 fn tokens(clients: &Clients, known: &KnownSession) -> Vec<Token> {
     let sim_accounts = clients.sim_accounts();
     let matching = sim_accounts.iter().filter(|sim_account| sim_account.account == known.account);

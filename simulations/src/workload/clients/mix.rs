@@ -6,11 +6,9 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde::Deserialize;
 
-/// An operation on an account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Action {
-    /// Links a companion.
     Link,
     /// Links a companion in place of the one that the approval names.
     LinkReplacing,
@@ -18,25 +16,18 @@ pub enum Action {
     LinkByCompanion,
     /// Links a companion by typed code, possibly after wrong codes.
     LinkByCode,
-    /// The primary unlinks a companion.
     Unlink,
-    /// A companion unlinks itself.
     UnlinkSelf,
     /// A quarantined companion tries to unlink another.
     UnlinkSibling,
     /// The primary unlinks all companions.
     UnlinkOthers,
-    /// The primary lists the session set.
     List,
-    /// Validates a session linearizably.
     Validate,
-    /// Validates a session against the local replica.
     ValidateLocal,
     /// Queries why an ended session was signed out.
     Why,
-    /// The primary denies a ticket.
     Deny,
-    /// The companion cancels its ticket.
     Cancel,
     /// The companion cancels while the primary approves.
     CancelLate,
@@ -46,7 +37,6 @@ pub enum Action {
     LinkAgain,
     /// Rotates the key of a companion or the primary.
     RotateKey,
-    /// Replaces the primary.
     ReplacePrimary,
     /// An operator locks the account and later unlocks it.
     Lock,
@@ -59,7 +49,6 @@ pub enum Action {
 }
 
 impl Action {
-    /// Every action with its default weight.
     pub const DEFAULT_WEIGHTS: [(Self, u32); 23] = [
         (Self::Link, 300),
         (Self::LinkReplacing, 110),
@@ -93,7 +82,6 @@ impl Action {
 pub struct Mix(BTreeMap<Action, u32>);
 
 impl Mix {
-    /// The default weights.
     pub fn standard() -> Self {
         Self(Action::DEFAULT_WEIGHTS.into())
     }

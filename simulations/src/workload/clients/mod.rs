@@ -2,7 +2,6 @@
 
 pub mod account;
 pub mod gateways;
-pub mod load;
 pub mod mix;
 pub mod revocations;
 pub mod watches;
@@ -16,15 +15,20 @@ use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
 use kindred_recorder::refusal;
 use parking_lot::Mutex;
 
-use super::NodeClients;
-use super::clients::account::SimAccount;
-use super::clients::gateways::CurrentGateway;
-use super::clients::revocations::ReceivedRevocations;
+use self::account::SimAccount;
+use self::gateways::CurrentGateway;
+use self::revocations::ReceivedRevocations;
 use super::run_state::RunState;
 use crate::faults::Fault;
 use crate::world::ClientConnector;
 
-/// The clients of a run.
+pub struct NodeClients {
+    /// One per node, by index.
+    pub nodes: Vec<ClientConnector>,
+    /// Tries each node in turn.
+    pub any_node: ClientConnector,
+}
+
 pub struct Clients {
     pub driver: Arc<Driver>,
     pub run_state: Arc<RunState>,
@@ -79,7 +83,6 @@ impl Clients {
         }))
     }
 
-    /// Number of nodes currently in the cluster.
     pub fn node_count(&self) -> usize {
         self.run_state.members().len()
     }

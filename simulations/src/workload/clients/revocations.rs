@@ -15,6 +15,7 @@ use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Clients;
+use crate::trace;
 use crate::workload::spec::WorkloadSpec;
 
 const RNG_STREAM: u64 = 700;
@@ -61,7 +62,7 @@ async fn run_subscriber(clients: &Clients, gateway: usize, mut rng: StdRng) {
                 _ = members.changed() => break,
             };
             let Ok(event) = event else { break };
-            crate::trace::line(format_args!("{actor}: {event:?}"));
+            trace::line(format_args!("{actor}: {event:?}"));
             clients.revocations.record(gateway, &event);
         }
         follower.resume(if rng.random_bool(0.5) { &clients.any_node } else { clients.client(gateway) });

@@ -12,7 +12,6 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Clients;
 use super::account::SimAccount;
-use crate::summary::Violation;
 use crate::workload::spec::WorkloadSpec;
 
 const RNG_STREAM: u64 = 800;
@@ -63,10 +62,7 @@ pub async fn check_convergence(sim_account: &SimAccount) {
         if Instant::now() >= deadline {
             let text =
                 format!("watch is stuck at version {watched}, but the account is at version {}", listing.set_version);
-            let violation = Violation::new("liveness", text);
-            return clients
-                .run_state
-                .report_violation(Violation { account: Some(sim_account.name.clone()), ..violation });
+            return sim_account.report_liveness_violation(text);
         }
         sleep(POLL_INTERVAL).await;
     }

@@ -10,7 +10,6 @@ use kindred_recorder::{DisplayedTicket, PreparedApproval};
 
 use crate::workload::clients::account::SimAccount;
 
-/// A code displayed by a companion.
 pub struct DisplayedCode {
     /// The companion's actor name in the history.
     pub name: String,
@@ -70,7 +69,6 @@ impl SimAccount {
         }
     }
 
-    /// Signs an approval that includes the match number.
     pub fn sign_with_number(
         &self,
         displayed: DisplayedCode,

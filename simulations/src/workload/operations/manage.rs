@@ -5,6 +5,7 @@ use std::time::Duration;
 use kindred_check::Level;
 use kindred_client::{LinkedDevice, request_id};
 use kindred_core::id::SessionId;
+use kindred_recorder::RecordingClient;
 use kindred_recorder::driver::{Actor, Reply, Route, device_info, ended_sessions};
 
 use crate::workload::clients::account::{PendingChange, SimAccount};
@@ -46,25 +47,14 @@ impl SimAccount {
                 let result = self.clients.retry(actor, route, async |caller| {
                     caller.replace_primary(&primary, device, (&info, *keep), *request).await
                 });
-                match result.await {
-                    Reply::Ok((member, reply)) => {
-                        self.remove(&ended_sessions(&reply.tombstones));
-                        Reply::Ok(member)
-                    }
-                    Reply::Refused(refused) => Reply::Refused(refused),
-                    Reply::Unknown => Reply::Unknown,
-                }
+                map_reply(result.await, |(member, reply)| {
+                    self.remove(&ended_sessions(&reply.tombstones));
+                    member
+                })
             }
             PendingChange::Rotate { device, request } => {
-                match self
-                    .clients
-                    .retry(actor, route, async |caller| caller.rotate_key(&primary, device, *request).await)
-                    .await
-                {
-                    Reply::Ok((member, _)) => Reply::Ok(member),
-                    Reply::Refused(refused) => Reply::Refused(refused),
-                    Reply::Unknown => Reply::Unknown,
-                }
+                let call = async |caller: RecordingClient<'_>| caller.rotate_key(&primary, device, *request).await;
+                map_reply(self.clients.retry(actor, route, call).await, |(member, _)| member)
             }
         };
         // Another task of this account may have resolved the change in the meantime.
@@ -86,11 +76,9 @@ impl SimAccount {
 
     /// Locks the account as an operator and unlocks it after `for_ms`.
     pub async fn lock_for(&self, actor: &Actor, for_ms: u64, first_node: usize) {
-        let request = request_id(&self.clients.env);
+        let (request, route) = (request_id(&self.clients.env), Route::write(first_node));
         self.set_locked(true);
-        let result = self
-            .clients
-            .retry(actor, Route::write(first_node), async |caller| caller.lock(&self.account, request).await);
+        let result = self.clients.retry(actor, route, async |caller| caller.lock(&self.account, request).await);
         if let Reply::Ok(reply) = result.await {
             self.observe_epoch(reply.auth_epoch);
             tokio::time::sleep(Duration::from_millis(for_ms)).await;
@@ -100,21 +88,22 @@ impl SimAccount {
 
     /// Unlocks the account as an operator. Returns false if the outcome is unknown.
     pub async fn unlock(&self, actor: &Actor, first_node: usize) -> bool {
-        let request = request_id(&self.clients.env);
-        let result = self
-            .clients
-            .retry(actor, Route::write(first_node), async |caller| caller.unlock(&self.account, request).await);
+        let (request, route) = (request_id(&self.clients.env), Route::write(first_node));
+        let result = self.clients.retry(actor, route, async |caller| caller.unlock(&self.account, request).await);
         match result.await {
-            Reply::Ok(reply) => {
-                self.observe_epoch(reply.auth_epoch);
-                self.set_locked(false);
-                true
-            }
-            Reply::Refused(_) => {
-                self.set_locked(false);
-                true
-            }
-            Reply::Unknown => false,
+            Reply::Ok(reply) => self.observe_epoch(reply.auth_epoch),
+            Reply::Refused(_) => {}
+            Reply::Unknown => return false,
         }
+        self.set_locked(false);
+        true
+    }
+}
+
+fn map_reply<T, U>(reply: Reply<T>, map: impl FnOnce(T) -> U) -> Reply<U> {
+    match reply {
+        Reply::Ok(value) => Reply::Ok(map(value)),
+        Reply::Refused(refused) => Reply::Refused(refused),
+        Reply::Unknown => Reply::Unknown,
     }
 }

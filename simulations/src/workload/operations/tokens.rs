@@ -14,17 +14,14 @@ use rand::seq::IndexedRandom as _;
 
 use crate::workload::clients::account::SimAccount;
 
-/// Number of tokens presented after a key rotation.
 const TOKENS_AFTER_ROTATION: usize = 4;
 
 impl SimAccount {
     /// Renews the token of `companion`, or else of the primary, then validates a random token of the account.
     pub async fn renew(&self, actor: &Actor, companion: Option<&LinkedDevice>, first_node: usize, rng: &mut StdRng) {
         let (signer, request) = (companion.cloned().unwrap_or_else(|| self.primary()), request_id(&self.clients.env));
-        let renewed = self
-            .clients
-            .retry(actor, Route::read(first_node), async |caller| caller.renew(&signer, request).await)
-            .await;
+        let route = Route::read(first_node);
+        let renewed = self.clients.retry(actor, route, async |caller| caller.renew(&signer, request).await).await;
         if let Some(token) = renewed.ok().flatten() {
             self.keep_token(signer.session, token);
         }
@@ -33,7 +30,6 @@ impl SimAccount {
         }
     }
 
-    /// Rotates or retires a token key or a ticket key.
     pub async fn rotate_region_key(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {
         match rng.random_bool(0.5) {
             true => self.rotate_ticket_key(actor, options, rng).await,
@@ -66,10 +62,8 @@ impl SimAccount {
         if let Some(key) = active_key {
             let operator = self.actor("operator");
             let route = Route::write(options.primary_at);
-            self.clients
-                .retry(&operator, route, async |caller| caller.rotate_region_key(&key.name, retires).await)
-                .await
-                .ok();
+            let rotate = async |caller: RecordingClient<'_>| caller.rotate_region_key(&key.name, retires).await;
+            self.clients.retry(&operator, route, rotate).await.ok();
             tokio::time::sleep(Duration::from_millis(after_ms)).await;
         }
         match self.sign(actor, displayed.clone(), options).await {

@@ -1,8 +1,4 @@
 //! The rate, duration and size of each kind of fault in a drawn plan.
-//!
-//! The ranges give message loss up to 30%, duplication up to 50%, as many one-way as two-way partitions, outages long
-//! enough to force snapshots, unsynced writes dropped at nearly every power loss, clock skew up to two seconds, and
-//! clock jumps of a minute to a day.
 
 use std::ops::Range;
 
@@ -13,7 +9,6 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use super::{ClientFault, Event, PlanBounds};
 use crate::faults::{FAILPOINTS, Fault, Injection};
 
-/// A fault that a plan may contain, with its rate.
 pub struct FaultRate {
     pub fault: Fault,
     /// Events per minute in runs that include this fault.

@@ -3,17 +3,14 @@
 //! Each event has an index. Removing events changes neither the remaining ones nor any other draw, which makes a
 //! failing run shrinkable.
 
-pub(crate) mod abuse;
-pub mod client_faults;
 pub mod kinds;
-pub mod topology_events;
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use serde::Deserialize;
 
 use crate::faults::{Fault, Injection};
 
-/// A fault scheduled for a given time.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedFault {
     /// Position in the unfiltered plan.
@@ -25,9 +22,7 @@ pub struct PlannedFault {
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Event {
-    /// A fault that the world injects.
     World(Injection),
-    /// A fault that clients inject.
     Clients(ClientFault),
 }
 
@@ -52,7 +47,44 @@ impl PlannedFault {
     }
 }
 
-/// The limits within which a plan is drawn.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TopologyEvent {
+    /// All nodes of a region lose power, for long enough to be demoted from voters.
+    RegionLost,
+    /// A region is partitioned from the others.
+    RegionCut,
+    /// A region is partitioned in one direction.
+    RegionCutOneWay,
+    /// A region gets three nodes and all voters of its shards, and is then partitioned.
+    HomeCut,
+    /// A node loses its disk, a new node joins, and the first is decommissioned.
+    NodeReplaced,
+    /// Two nodes join and two leave.
+    Scaled,
+    /// All nodes except an up-to-date one are destroyed, and the cluster is recovered from it.
+    Recovered,
+    Split,
+    Merged,
+}
+
+impl TopologyEvent {
+    /// The name used in scenario files, histories and summaries.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::RegionLost => "region_lost",
+            Self::RegionCut => "region_cut",
+            Self::RegionCutOneWay => "region_cut_one_way",
+            Self::HomeCut => "home_cut",
+            Self::NodeReplaced => "node_replaced",
+            Self::Scaled => "scaled",
+            Self::Recovered => "recovered",
+            Self::Split => "split",
+            Self::Merged => "merged",
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 pub struct PlanBounds {
     pub nodes: usize,

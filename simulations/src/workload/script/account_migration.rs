@@ -6,9 +6,9 @@ use kindred_client::request_id;
 use kindred_recorder::driver::{Actor, Reply, Route};
 use tokio::time::{Instant, sleep};
 
-use super::{ScriptRunner, outcome};
+use super::steps::{Step, Verb};
+use super::{ScriptRunner, outcome, status};
 use crate::workload::clients::account::SimAccount;
-use crate::workload::script::steps::{Step, Verb};
 
 /// Used if the step sets no timeout. Simulated time.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -22,7 +22,7 @@ impl ScriptRunner<'_> {
             let route = Route::write(step.through);
             let result =
                 clients.retry(&actor, route, async |caller| caller.move_home(&sim_account.account, &to, request).await);
-            return outcome(result.await, |()| "ok".into());
+            return status(result.await);
         }
         let timeout = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { DEFAULT_TIMEOUT };
         let deadline = Instant::now() + timeout;

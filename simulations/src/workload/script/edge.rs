@@ -9,34 +9,32 @@ use kindred_recorder::Token;
 use kindred_recorder::driver::{Reply, Route};
 use kindred_wire::token::Audience;
 
-use super::{MAX_ATTEMPTS, ScriptRunner, outcome};
+use super::steps::{Step, Verb};
+use super::{MAX_ATTEMPTS, ScriptRunner, status};
 use crate::workload::clients::account::SimAccount;
-use crate::workload::script::steps::{Step, Verb};
 
 impl ScriptRunner<'_> {
     pub(super) async fn edge_step(&mut self, sim_account: &SimAccount, step: &Step) -> String {
         let (actor, key, session) = (Self::actor(step), Self::key(step), self.session(sim_account, step));
         let (clients, request) = (self.clients, request_id(&self.clients.env));
         if step.verb == Verb::Renew {
-            let member =
-                self.devices.get(&key).map_or_else(|| sim_account.primary(), |member| sim_account.with_epoch(member));
+            let member = self.device(sim_account, step);
             let result =
                 clients.retry(&actor, Route::read(step.through), async |caller| caller.renew(&member, request).await);
             let result = result.await;
             if let Reply::Ok(Some(token)) = &result {
                 sim_account.keep_token(session, token.clone());
             }
-            return outcome(result, |_| "ok".into());
+            return status(result);
         }
         let latest = sim_account.old_tokens().into_iter().rfind(|(owner, _)| *owner == session);
         let Some((_, token)) = latest else { return "NO_TOKEN".into() };
         if step.verb == Verb::ComeBack {
-            let member =
-                self.devices.get(&key).map_or_else(|| sim_account.primary(), |member| sim_account.with_epoch(member));
+            let member = self.device(sim_account, step);
             let result = clients.retry(&actor, Route::read(step.through), async |caller| {
                 caller.client.renew_token_with_previous(&member, Audience::Edge, &token.jwt, || 0, request).await
             });
-            return outcome(result.await, |_| "ok".into());
+            return status(result.await);
         }
         if step.verb == Verb::Edge {
             return self.gateway_verdict(sim_account, (session, &token), step).await;
@@ -55,7 +53,7 @@ impl ScriptRunner<'_> {
         if let Reply::Ok(connection) = &result {
             self.connections.insert(connection_key, connection.number);
         }
-        outcome(result, |_| "ok".into())
+        status(result)
     }
 
     /// Polls the gateway's local verdict until it is the expected one, because updates arrive with a delay. Every

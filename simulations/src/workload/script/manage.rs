@@ -10,9 +10,9 @@ use kindred_wire::pb::admin::v1::NamedSession;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::UnlinkReply;
 
-use super::{MAX_ATTEMPTS, ScriptRunner, outcome};
+use super::steps::{Step, Verb};
+use super::{MAX_ATTEMPTS, ScriptRunner, outcome, status};
 use crate::workload::clients::account::SimAccount;
-use crate::workload::script::steps::{Step, Verb};
 
 impl ScriptRunner<'_> {
     pub(super) async fn manage_step(&mut self, sim_account: &SimAccount, step: &Step) -> String {
@@ -44,7 +44,7 @@ impl ScriptRunner<'_> {
                 if let Reply::Ok(reply) = &result {
                     sim_account.observe_epoch(reply.auth_epoch);
                 }
-                outcome(result, |_| "ok".into())
+                status(result)
             }
             Verb::Lock => {
                 sim_account.set_locked(true);
@@ -98,8 +98,7 @@ impl ScriptRunner<'_> {
         let (route, request, clients) = (Route::write(step.through), request_id(&self.clients.env), self.clients);
         let device = clients.device();
         if step.verb == Verb::RotateKey {
-            let member =
-                self.devices.get(&key).map_or_else(|| sim_account.primary(), |member| sim_account.with_epoch(member));
+            let member = self.device(sim_account, step);
             let result =
                 clients.retry(&actor, route, async |caller| caller.rotate_key(&member, &device, request).await).await;
             if let Reply::Ok((member, _)) = &result {
@@ -108,7 +107,7 @@ impl ScriptRunner<'_> {
                     None => sim_account.adopt_primary(member.clone()),
                 }
             }
-            return outcome(result, |_| "ok".into());
+            return status(result);
         }
         let info = device_info("phone", &sim_account.name);
         let result = clients.retry(&actor, route, async |caller| {
@@ -119,7 +118,7 @@ impl ScriptRunner<'_> {
             sim_account.adopt_primary(member.clone());
             self.sessions.insert((step.account.clone(), "phone".into()), member.session);
         }
-        outcome(result, |_| "ok".into())
+        status(result)
     }
 }
 

@@ -11,23 +11,25 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_check::Level;
-use kindred_client::{Error, LinkedDevice, request_id};
+use kindred_client::{LinkedDevice, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::model::Receipt;
-use kindred_core::reconcile::ClientView;
+use kindred_core::reconcile::{ClientView, Set};
 use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
 use kindred_recorder::{DisplayedTicket, PreparedApproval};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use kindred_wire::reason::Reason;
+use tokio::time::sleep;
 
+use self::steps::{Step, Verb};
 use super::clients::Clients;
 use super::clients::account::SimAccount;
 use super::operations::codes::wrong_code;
 use super::run_state::WorldCommand;
-use super::script::steps::{Step, Verb};
 use super::spec::WorkloadSpec;
 use crate::summary::Violation;
+use crate::trace;
 
 /// How long a companion waits for its ticket's outcome.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(30);
@@ -39,7 +41,6 @@ const MAX_ATTEMPTS: usize = 100;
 /// The accounts, devices and tickets that the script has named so far.
 struct ScriptRunner<'a> {
     clients: &'a Arc<Clients>,
-    /// Node names, by index.
     nodes: &'a [String],
     accounts: BTreeMap<String, Arc<SimAccount>>,
     /// By account and device name.
@@ -69,7 +70,7 @@ pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
     for (number, step) in spec.script.iter().enumerate() {
         let observed = runner.step(step).await;
         let (verb, subject) = (step.verb, format!("{}/{}", step.account, step.companion));
-        crate::trace::line(format_args!("step {}: {verb:?} {subject}: {observed}", number + 1));
+        trace::line(format_args!("step {}: {verb:?} {subject}: {observed}", number + 1));
         if !step.expect.contains(&observed) {
             let text = format!(
                 "step {} ({verb:?} {subject}) returned {observed}, expected {}",
@@ -91,7 +92,7 @@ impl ScriptRunner<'_> {
         match step.verb {
             Verb::Register => return self.register(step).await,
             Verb::Fault => {
-                if let Some(injection) = step.injection() {
+                if let Some(injection) = &step.injection {
                     self.clients.run_state.send_command(WorldCommand::Inject(injection.clone())).await;
                 }
                 return "ok".into();
@@ -101,7 +102,7 @@ impl ScriptRunner<'_> {
                 return "ok".into();
             }
             Verb::Wait => {
-                tokio::time::sleep(Duration::from_millis(step.for_ms)).await;
+                sleep(Duration::from_millis(step.for_ms)).await;
                 return "ok".into();
             }
             Verb::Start
@@ -151,6 +152,12 @@ impl ScriptRunner<'_> {
         named.map_or_else(|| sim_account.primary(), |member| sim_account.with_epoch(member))
     }
 
+    /// The device that the step is about, with the account's current epoch.
+    fn device(&self, sim_account: &SimAccount, step: &Step) -> LinkedDevice {
+        let named = self.devices.get(&Self::key(step));
+        named.map_or_else(|| sim_account.primary(), |member| sim_account.with_epoch(member))
+    }
+
     fn session(&self, sim_account: &SimAccount, step: &Step) -> SessionId {
         self.sessions.get(&Self::key(step)).copied().unwrap_or_else(|| sim_account.primary().session)
     }
@@ -177,7 +184,7 @@ impl ScriptRunner<'_> {
             let result = self.clients.retry(&actor, Route::write(step.through), async |caller| {
                 caller.register(&device, &account, (&info, ""), request).await
             });
-            return outcome(result.await, |_| "ok".into());
+            return status(result.await);
         }
         let regions = &self.clients.regions;
         let at =
@@ -193,10 +200,13 @@ impl ScriptRunner<'_> {
     }
 
     async fn pairing_step(&mut self, sim_account: &Arc<SimAccount>, step: &Step) -> String {
-        let (key, actor, options) = (Self::key(step), Self::actor(step), self.link_options(step));
+        let (key, actor) = (Self::key(step), Self::actor(step));
         match step.verb {
             Verb::Open => match self.open(sim_account, step).await {
-                Some(displayed) => self.tickets.insert(key, displayed).map_or_else(|| "ok".into(), |_| "ok".into()),
+                Some(displayed) => {
+                    self.tickets.insert(key, displayed);
+                    "ok".into()
+                }
                 None => "NO_ANSWER".into(),
             },
             Verb::Link => {
@@ -206,31 +216,27 @@ impl ScriptRunner<'_> {
                 if scanned != "ok" {
                     return scanned;
                 }
-                let approved = self.approve(sim_account, step, (&actor, &options)).await;
+                let approved = self.approve(sim_account, step).await;
                 if approved != "ok" {
                     return approved;
                 }
                 self.watch(sim_account, step).await
             }
-            Verb::LinkByCode => self.link_by_code(sim_account, step, (&actor, &options)).await,
+            Verb::LinkByCode => self.link_by_code(sim_account, step).await,
             Verb::Scan => self.scan(sim_account, step, &actor).await,
             Verb::ApproveOnce => {
                 let Some((approval, _)) = self.approvals.get(&key) else { return "NOT_SCANNED".into() };
                 let actor = format!("{}/hasty phone", step.account);
-                let result = tokio::time::timeout(
-                    APPROVE_ONCE_TIMEOUT,
-                    self.clients.recording(step.through, &actor).approve(approval),
-                )
-                .await;
+                let caller = self.clients.recording(step.through, &actor);
+                let result = tokio::time::timeout(APPROVE_ONCE_TIMEOUT, caller.approve(approval)).await;
                 if matches!(result, Ok(Ok(_))) { "ok" } else { "NO_ANSWER" }.into()
             }
-            Verb::Approve => self.approve(sim_account, step, (&actor, &options)).await,
+            Verb::Approve => self.approve(sim_account, step).await,
             _ => {
                 let Some((approval, _)) = self.approvals.get(&key).cloned() else { return "NOTHING_SIGNED".into() };
-                let result = self
-                    .clients
-                    .retry(&actor, Route::write(step.through), async |caller| caller.approve(&approval).await);
-                outcome(result.await, |_| "ok".into())
+                let route = Route::write(step.through);
+                let result = self.clients.retry(&actor, route, async |caller| caller.approve(&approval).await);
+                status(result.await)
             }
         }
     }
@@ -254,22 +260,15 @@ impl ScriptRunner<'_> {
         let result = result.await;
         if let Reply::Ok((member, _)) = &result {
             sim_account.observe_epoch(member.auth_epoch);
-            let approval = sim_account.clients.approval(
-                member,
-                (displayed.ticket, displayed.qr.device_key),
-                &self.link_options(step),
-            );
+            let (subject, options) = ((displayed.ticket, displayed.qr.device_key), self.link_options(step));
+            let approval = self.clients.approval(member, subject, &options);
             self.approvals.insert(key, (approval, member.clone()));
         }
-        outcome(result, |_| "ok".into())
+        status(result)
     }
 
-    async fn approve(
-        &mut self,
-        sim_account: &SimAccount,
-        step: &Step,
-        (actor, options): (&Actor, &LinkOptions),
-    ) -> String {
+    async fn approve(&mut self, sim_account: &SimAccount, step: &Step) -> String {
+        let (actor, options) = (&Self::actor(step), &self.link_options(step));
         let key = Self::key(step);
         let (Some(displayed), Some((_, signer))) = (self.tickets.get(&key).cloned(), self.approvals.get(&key).cloned())
         else {
@@ -277,35 +276,24 @@ impl ScriptRunner<'_> {
         };
         let approval = sim_account.clients.approval(&signer, (displayed.ticket, displayed.qr.device_key), options);
         self.approvals.insert(key.clone(), (approval.clone(), signer.clone()));
-        let result = self
-            .clients
-            .retry(actor, Route::write(options.primary_at), async |caller| caller.approve(&approval).await)
-            .await;
+        let route = Route::write(options.primary_at);
+        let result = self.clients.retry(actor, route, async |caller| caller.approve(&approval).await).await;
         if let Reply::Ok(receipt) = &result {
-            self.record_link(sim_account, &key, (&SignedApproval { displayed, approval, approver: signer }, receipt));
+            self.record_link(sim_account, step, &SignedApproval { displayed, approval, approver: signer }, receipt);
         }
-        outcome(result, |_| "ok".into())
+        status(result)
     }
 
-    fn record_link(
-        &mut self,
-        sim_account: &SimAccount,
-        key: &(String, String),
-        (signed, receipt): (&SignedApproval, &Receipt),
-    ) {
+    fn record_link(&mut self, sim_account: &SimAccount, step: &Step, signed: &SignedApproval, receipt: &Receipt) {
         sim_account.add_linked(signed, receipt);
         let device = signed.displayed.device.clone();
         let member = LinkedDevice { device, session: receipt.session, ..signed.approver.clone() };
-        self.sessions.insert(key.clone(), receipt.session);
-        self.devices.insert(key.clone(), member);
+        self.sessions.insert(Self::key(step), receipt.session);
+        self.devices.insert(Self::key(step), member);
     }
 
-    async fn link_by_code(
-        &mut self,
-        sim_account: &SimAccount,
-        step: &Step,
-        (actor, options): (&Actor, &LinkOptions),
-    ) -> String {
+    async fn link_by_code(&mut self, sim_account: &SimAccount, step: &Step) -> String {
+        let (actor, options) = (&Self::actor(step), &self.link_options(step));
         let Some(displayed) = sim_account.open_code(step.at).await else { return "NO_ANSWER".into() };
         for position in 0..step.times {
             sim_account.type_code(actor, (&wrong_code(&displayed.code, position % 8), true), step.through).await;
@@ -316,7 +304,7 @@ impl ScriptRunner<'_> {
         let signed = sim_account.sign_with_number(displayed, signer, (key, options));
         match sim_account.finish(actor, &signed, options).await {
             Some(receipt) => {
-                self.record_link(sim_account, &Self::key(step), (&signed, &receipt));
+                self.record_link(sim_account, step, &signed, &receipt);
                 "ok".into()
             }
             None => "REFUSED".into(),
@@ -335,13 +323,10 @@ impl ScriptRunner<'_> {
         if let (Reply::Ok((_, receipt)), Some((approval, signer))) =
             (&result, self.approvals.get(&Self::key(step)).cloned())
         {
-            self.record_link(
-                sim_account,
-                &Self::key(step),
-                (&SignedApproval { displayed, approval, approver: signer }, receipt),
-            );
+            let signed = SignedApproval { displayed, approval, approver: signer };
+            self.record_link(sim_account, step, &signed, receipt);
         }
-        outcome(result, |_| "ok".into())
+        status(result)
     }
 
     async fn ticket_step(&mut self, sim_account: &SimAccount, step: &Step) -> String {
@@ -353,14 +338,14 @@ impl ScriptRunner<'_> {
                 let result = self.clients.retry(&actor, Route::write(step.through), async |caller| {
                     caller.deny(&signer, &displayed.ticket, request).await
                 });
-                outcome(result.await, |_| "ok".into())
+                status(result.await)
             }
             Verb::Cancel => {
                 let actor = Actor::new(&displayed.name);
                 let result = self.clients.retry(&actor, Route::write(step.at), async |caller| {
                     caller.cancel(&displayed.device, &displayed.ticket, request).await
                 });
-                outcome(result.await, |_| "ok".into())
+                status(result.await)
             }
             _ => self.watch(sim_account, step).await,
         }
@@ -388,16 +373,13 @@ impl ScriptRunner<'_> {
                 let Ok(reply) = lister.list(&sim_account.account).await else { return "NO_ANSWER".into() };
                 let all = reply.sessions.iter().filter_map(|s| Some((SessionId::from_slice(&s.session)?, s.seq)));
                 let sessions = all.filter(|(id, _)| *id != session).collect();
-                let view = ClientView {
-                    set_version: reply.set_version,
-                    set: kindred_core::reconcile::Set::Sessions(sessions),
-                };
+                let view = ClientView { set_version: reply.set_version, set: Set::Sessions(sessions) };
                 let request = request_id(&self.clients.env);
                 // This changes no membership, so it is not recorded in the history.
                 let result = self.clients.retry(&actor, route, async |caller| {
                     caller.client.reconcile_signed(&sim_account.primary(), &view, request).await
                 });
-                outcome(result.await, |_| "ok".into())
+                status(result.await)
             }
         }
     }
@@ -407,19 +389,16 @@ impl ScriptRunner<'_> {
         let mut last = "NO_ANSWER".to_owned();
         for node in step.through..step.through + if step.times > 0 { step.times } else { MAX_ATTEMPTS } {
             let name = actor.name();
-            let approval = self
-                .clients
-                .recording(node, &name)
-                .validate((&sim_account.account, session), Level::Linearizable)
-                .await;
-            last = match approval.ok().and_then(|reply| reply.verdict) {
+            let caller = self.clients.recording(node, &name);
+            let result = caller.validate((&sim_account.account, session), Level::Linearizable).await;
+            last = match result.ok().and_then(|reply| reply.verdict) {
                 Some(Verdict::Valid(_)) => return "VALID".into(),
                 Some(Verdict::SignedOut(_)) => return "SIGNED_OUT".into(),
                 Some(Verdict::Suspended(_)) => return "SUSPENDED".into(),
                 Some(_) => "UNDETERMINED".into(),
                 None => "NO_ANSWER".into(),
             };
-            tokio::time::sleep(Duration::from_millis(100)).await;
+            sleep(Duration::from_millis(100)).await;
         }
         last
     }
@@ -429,11 +408,12 @@ impl ScriptRunner<'_> {
 fn outcome<T>(result: Reply<T>, ok: impl FnOnce(&T) -> String) -> String {
     match result {
         Reply::Ok(value) => ok(&value),
-        Reply::Refused(refused) => reason(&refused),
+        Reply::Refused(refused) => refused.reason().map_or("NO_REASON", Reason::name).to_owned(),
         Reply::Unknown => "NO_ANSWER".into(),
     }
 }
 
-fn reason(refused: &Error) -> String {
-    refused.reason().map_or("NO_REASON", Reason::name).to_owned()
+/// Like [`outcome`], with `ok` for any success.
+fn status<T>(result: Reply<T>) -> String {
+    outcome(result, |_| "ok".into())
 }

@@ -8,9 +8,10 @@ use kindred_recorder::driver::{Actor, Reply, Route};
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardStanding, Survival};
 use tokio::time::{Instant, sleep};
 
-use super::{ScriptRunner, outcome};
+use super::steps::{Step, Verb};
+use super::{ScriptRunner, status};
+use crate::trace;
 use crate::workload::run_state::WorldCommand;
-use crate::workload::script::steps::{Step, Verb};
 
 /// Used if the step sets no timeout. Simulated time.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -44,7 +45,7 @@ impl ScriptRunner<'_> {
                 let result = self.clients.retry(&actor, Route::read(step.through), async |caller| {
                     caller.client.set_region_policy(region, Survival::Zone, VOTERS_DEFAULT.into()).await
                 });
-                return outcome(result.await, |_| "ok".into());
+                return status(result.await);
             }
             Verb::Drain => NodeState::Draining,
             Verb::Decommission => NodeState::Leaving,
@@ -54,7 +55,7 @@ impl ScriptRunner<'_> {
         let result = self
             .clients
             .retry(&actor, Route::read(step.through), async |caller| caller.client.set_node_state(name, state).await);
-        outcome(result.await, |_| "ok".into())
+        status(result.await)
     }
 
     fn name(&self, node: usize) -> &str {
@@ -78,7 +79,7 @@ impl ScriptRunner<'_> {
                 }
                 let blocked = topology.shards.iter().filter(|shard| !shard.waits.is_empty());
                 let blocked: Vec<_> = blocked.map(|shard| format!("{}: {}", shard.shard, shard.waits)).collect();
-                crate::trace::line(format_args!("waiting for {:?}: {}", step.verb, blocked.join("; ")));
+                trace::line(format_args!("waiting for {:?}: {}", step.verb, blocked.join("; ")));
             }
             sleep(POLL_INTERVAL).await;
         }

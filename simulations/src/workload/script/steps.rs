@@ -3,9 +3,7 @@
 use serde::Deserialize;
 
 use crate::faults::Injection;
-use crate::workload::plan::Event;
 
-/// The action of a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verb {
@@ -15,24 +13,17 @@ pub enum Verb {
     Link,
     /// Links a companion by typed code, after `times` wrong codes.
     LinkByCode,
-    /// Opens a ticket as a companion.
     Open,
-    /// Scans the open ticket.
     Scan,
-    /// Approves the scanned ticket.
     Approve,
-    /// Resends the same approval.
     ApproveAgain,
     /// Sends the approval once to one node, with a short timeout.
     ApproveOnce,
-    /// Denies the scanned ticket.
     Deny,
-    /// Cancels the ticket as the companion.
     Cancel,
     /// Waits for the ticket's outcome as the companion.
     Watch,
     Unlink,
-    /// Resends the same unlink request.
     UnlinkAgain,
     UnlinkOthers,
     Validate,
@@ -53,7 +44,6 @@ pub enum Verb {
     SignListWithout,
     /// Runs the idle sweep on the session.
     Sweep,
-    /// Renews a session's token.
     Renew,
     /// Presents the latest token of a session that a recovery lost.
     ComeBack,
@@ -67,9 +57,7 @@ pub enum Verb {
     Start,
     /// Drains the node `at`: it keeps its replicas but stops voting.
     Drain,
-    /// Makes the node `at` active again.
     Undrain,
-    /// Starts decommissioning the node `at`.
     Decommission,
     /// Waits until the node `at` has left, then stops it.
     Retire,
@@ -80,12 +68,10 @@ pub enum Verb {
     /// Destroys all nodes except `at` and recovers the cluster from it.
     Recover,
     Fault,
-    /// Heals all faults.
     Heal,
     Wait,
 }
 
-/// One step of a script.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Step {
     pub verb: Verb,
@@ -111,17 +97,7 @@ pub struct Step {
     pub keep: bool,
     /// Duration or timeout, in simulated ms.
     pub for_ms: u64,
-    /// The fault to inject.
-    pub event: Option<Event>,
+    pub injection: Option<Injection>,
     /// The accepted outcomes: `ok`, an error reason, a verdict, a sign-out reason or a session count.
     pub expect: Vec<String>,
-}
-
-impl Step {
-    pub fn injection(&self) -> Option<&Injection> {
-        match &self.event {
-            Some(Event::World(injection)) => Some(injection),
-            _ => None,
-        }
-    }
 }

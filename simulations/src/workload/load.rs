@@ -14,14 +14,15 @@ use kindred_recorder::driver::{Actor, LinkOptions, Route};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use tokio::time::sleep;
 
-use super::Clients;
-use super::account::{PendingChange, SimAccount};
-use super::mix::Action;
-use crate::workload::plan::topology_events;
-use crate::workload::run_state::Phase;
-use crate::workload::script;
-use crate::workload::spec::WorkloadSpec;
+use super::clients::Clients;
+use super::clients::account::{PendingChange, SimAccount};
+use super::clients::mix::Action;
+use super::injectors::topology_events;
+use super::run_state::Phase;
+use super::script;
+use super::spec::WorkloadSpec;
 
 /// Gateways validate only this many of the latest sessions, which are the most likely to change.
 const RECENT_SESSIONS: usize = 40;
@@ -53,7 +54,7 @@ async fn run_primary(sim_account: &SimAccount, spec: &WorkloadSpec, task: u32, m
         let think_time = rng.random_range(spec.think_time_ms.clone());
         // The `hot_account` fault is temporary, so read the multiplier each time.
         let factor = sim_account.rate_multiplier().max(1);
-        tokio::time::sleep(Duration::from_millis(think_time / factor)).await;
+        sleep(Duration::from_millis(think_time / factor)).await;
         let first_node = rng.random_range(0..sim_account.clients.node_count());
         if sim_account.resolve_pending(&actor, Route::write(first_node)).await
             && let Some(action) = spec.mix.choose(&mut rng)
@@ -69,7 +70,7 @@ async fn run_client_faults(sim_account: &SimAccount, mut rng: StdRng) {
     while run_state.phase() == Phase::Faults {
         match run_state.take_client_fault(sim_account.index) {
             Some(fault) => sim_account.inject_fault(fault, &mut rng).await,
-            None => tokio::time::sleep(Duration::from_millis(50)).await,
+            None => sleep(Duration::from_millis(50)).await,
         }
     }
 }
@@ -80,8 +81,8 @@ impl SimAccount {
         let (first_node, at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
         let abandon_after = rng.random_bool(spec.abandon_ratio).then(|| Duration::from_millis(rng.random_range(1..80)));
         let companion_at = if rng.random_bool(0.5) { self.home } else { at };
-        let options = LinkOptions { abandon_after: abandon_after, ..LinkOptions::via(companion_at, first_node) };
-        let route = Route { abandon_after: abandon_after, ..Route::write(first_node) };
+        let options = LinkOptions { abandon_after, ..LinkOptions::via(companion_at, first_node) };
+        let route = Route { abandon_after, ..Route::write(first_node) };
         let companions = self.companions();
         let (one, other) = (companions.choose(rng), companions.choose(rng));
         match (action, one, other) {
@@ -113,9 +114,7 @@ impl SimAccount {
                 drop(self.link_by_code(actor, wrong_tries, &options).await);
             }
             (Action::Link | Action::LinkByCompanion, _, Some(_)) if companions.len() >= self.unlink_threshold(rng) => {
-                {
-                    self.unlink(actor, &self.primary(), companions[0].session, route).await;
-                };
+                self.unlink(actor, &self.primary(), companions[0].session, route).await;
             }
             (Action::LinkByCompanion, Some(one), _) => {
                 drop(self.link(actor, &LinkOptions { approver: Some(one.clone()), ..options }).await);
@@ -174,6 +173,6 @@ async fn run_validator(clients: &Clients, node: usize, spec: &WorkloadSpec) {
                 false => caller.validate(subject, level).await,
             };
         }
-        tokio::time::sleep(Duration::from_millis(rng.random_range(spec.validate_interval_ms.clone()))).await;
+        sleep(Duration::from_millis(rng.random_range(spec.validate_interval_ms.clone()))).await;
     }
 }

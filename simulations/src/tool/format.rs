@@ -33,10 +33,10 @@ pub fn fields(object: &Map<String, Value>, skip: &[&str]) -> String {
         }
         let _ = match (field.as_str(), value) {
             ("detail", Value::String(word)) => write!(text, "{}", detail(word, &["fault", "node"])),
-            ("verdict" | "reason", Value::String(word)) => write!(text, "{word}"),
+            ("verdict" | "reason" | "what", Value::String(word)) => write!(text, "{word}"),
             ("set_version", Value::Number(version)) => write!(text, "v{version}"),
             ("sessions", Value::Array(members)) => write!(text, "{}", set(members)),
-            ("tombstones", Value::Array(all)) => {
+            ("tombstones" | "ended", Value::Array(all)) => {
                 let all: Vec<_> = all.iter().map(tombstone).collect();
                 write!(text, "{}", all.join(" "))
             }
@@ -44,12 +44,7 @@ pub fn fields(object: &Map<String, Value>, skip: &[&str]) -> String {
                 let steps: Vec<_> = steps.iter().filter_map(Value::as_object).map(|step| fields(step, &[])).collect();
                 write!(text, "{}", steps.join(", "))
             }
-            ("ended", Value::Array(all)) => {
-                let all: Vec<_> = all.iter().map(tombstone).collect();
-                write!(text, "{}", all.join(" "))
-            }
             ("added", Value::Array(members)) => write!(text, "+{}", set(members)),
-            ("what", Value::String(word)) => write!(text, "{word}"),
             ("tombstone", one) => write!(text, "{}", tombstone(one)),
             (field, Value::String(word)) => write!(text, "{} {}", field.replace('_', " "), short(word)),
             (field, other) => write!(text, "{} {other}", field.replace('_', " ")),
@@ -102,7 +97,6 @@ pub fn sessions(value: &Value, found: &mut Vec<String>) {
 
 #[cfg(test)]
 mod tests {
-    #![allow(clippy::unwrap_used)]
     use super::*;
 
     #[test]

@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use kindred_check::Note;
 use kindred_client::{Client, Error};
 use kindred_core::limits::VOTERS_DEFAULT;
 use kindred_recorder::driver::{Actor, Reply, Route};
@@ -11,12 +10,13 @@ use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, Survival};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
-use serde::Deserialize;
 use tokio::time::{Instant, sleep};
 
 use crate::faults::Injection;
 use crate::summary::Violation;
+use crate::trace;
 use crate::workload::clients::Clients;
+use crate::workload::plan::TopologyEvent;
 use crate::workload::run_state::{Phase, WorldCommand};
 use crate::workload::script::nodes::is_settled;
 use crate::workload::spec::WorkloadSpec;
@@ -27,46 +27,6 @@ const COMPLETION_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Splits per run. Each adds a Raft group to simulate.
 const SPLITS_MAX: usize = 3;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum TopologyEvent {
-    /// All nodes of a region lose power, for long enough to be demoted from voters.
-    RegionLost,
-    /// A region is partitioned from the others.
-    RegionCut,
-    /// A region is partitioned in one direction.
-    RegionCutOneWay,
-    /// A region gets three nodes and all voters of its shards, and is then partitioned.
-    HomeCut,
-    /// A node loses its disk, a new node joins, and the first is decommissioned.
-    NodeReplaced,
-    /// Two nodes join and two leave.
-    Scaled,
-    /// All nodes except an up-to-date one are destroyed, and the cluster is recovered from it.
-    Recovered,
-    /// A shard is split.
-    Split,
-    /// A shard is merged into another.
-    Merged,
-}
-
-impl TopologyEvent {
-    /// The name used in scenario files, histories and summaries.
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::RegionLost => "region_lost",
-            Self::RegionCut => "region_cut",
-            Self::RegionCutOneWay => "region_cut_one_way",
-            Self::HomeCut => "home_cut",
-            Self::NodeReplaced => "node_replaced",
-            Self::Scaled => "scaled",
-            Self::Recovered => "recovered",
-            Self::Split => "split",
-            Self::Merged => "merged",
-        }
-    }
-}
 
 /// Runs the spec's topology events until the fault phase is over and those in progress have completed.
 pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
@@ -96,11 +56,10 @@ impl Operator<'_> {
             if run_state.phase() != Phase::Faults {
                 return;
             }
-            crate::trace::line(format_args!("topology event: {}", kind.name()));
+            trace::line(format_args!("topology event: {}", kind.name()));
             let began = Instant::now();
             if self.execute(kind).await.is_some() {
-                let ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-                run_state.recorder.note("operator", Note::Step { name: kind.name().into(), ms });
+                run_state.record_step("operator", kind.name(), began.elapsed());
             }
         }
     }
@@ -128,12 +87,8 @@ impl Operator<'_> {
     }
 
     fn nodes_in(&self, region: usize) -> Vec<usize> {
-        self.clients
-            .run_state
-            .members()
-            .into_iter()
-            .filter(|node| node % self.clients.regions.len() == region)
-            .collect()
+        let members = self.clients.run_state.members().into_iter();
+        members.filter(|node| node % self.clients.regions.len() == region).collect()
     }
 
     fn spare_in(&mut self, region: usize) -> Option<usize> {
@@ -228,7 +183,7 @@ impl Operator<'_> {
             if run_state.phase() > Phase::Faults
                 && healed.get_or_insert_with(Instant::now).elapsed() > COMPLETION_TIMEOUT
             {
-                crate::trace::line(format_args!("{topology:?}"));
+                trace::line(format_args!("{topology:?}"));
                 let text = format!("{failure} {} s after healing", COMPLETION_TIMEOUT.as_secs());
                 run_state.report_violation(Violation::new("liveness", text));
                 return None;

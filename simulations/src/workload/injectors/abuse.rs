@@ -16,12 +16,11 @@ const OVERSIZED_BYTES: usize = 200 * 1024;
 /// Number of messages that a slow reader reads.
 const READS: usize = 4;
 const READ_TIMEOUT: Duration = Duration::from_secs(3);
-/// How long a flood keeps its streams open.
 const FLOOD_DURATION: Duration = Duration::from_secs(1);
 
 impl SimAccount {
     /// Sends an oversized approval, then the valid one.
-    pub(crate) async fn send_oversized(&self, node: usize) -> bool {
+    pub(super) async fn send_oversized(&self, node: usize) -> bool {
         let actor = self.actor("phone o");
         let Some(displayed) = self.open(node).await else { return false };
         let options = LinkOptions::via(node, node);
@@ -35,7 +34,7 @@ impl SimAccount {
     }
 
     /// Presents a token of this account that names another region's key to a node and to the gateway.
-    pub(crate) async fn present_foreign_token(&self, node: usize, rng: &mut StdRng) -> bool {
+    pub(super) async fn present_foreign_token(&self, node: usize, rng: &mut StdRng) -> bool {
         let sim_accounts = self.clients.sim_accounts();
         let other_regions = sim_accounts.iter().filter(|other| other.home != self.home);
         let foreign: Vec<_> = other_regions.flat_map(|other| other.old_tokens()).collect();
@@ -52,7 +51,7 @@ impl SimAccount {
 
     /// Watches the account and pauses after each message. The backlog must still arrive and must not block other
     /// clients.
-    pub(crate) async fn read_slowly(&self, node: usize, pause: Duration) -> bool {
+    pub(super) async fn read_slowly(&self, node: usize, pause: Duration) -> bool {
         let actor = format!("{}/slow reader", self.name);
         let client = self.clients.client(node);
         let mut watch = Watcher::new(&self.clients.run_state.recorder, &actor, &self.account, (client, 0));
@@ -66,7 +65,7 @@ impl SimAccount {
 
     /// Opens `streams` watches on one node, reads the first message of each, then closes them. The identical replies
     /// are not recorded.
-    pub(crate) async fn flood_streams(&self, node: usize, streams: u64) -> bool {
+    pub(super) async fn flood_streams(&self, node: usize, streams: u64) -> bool {
         let client = self.clients.client(node);
         let mut watches: Vec<_> = (0..streams).map(|_| client.watch_account(&self.account, 0, "")).collect();
         let first_messages = join_all(watches.iter_mut().map(|watch| timeout(READ_TIMEOUT, watch.next()))).await;

@@ -5,8 +5,8 @@ use std::time::Duration;
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kindred_check::{Level, Note, Operation};
-use kindred_client::LinkedDevice;
-use kindred_core::id::DeviceKey;
+use kindred_client::{LinkedDevice, request_id};
+use kindred_core::id::TicketId;
 use kindred_recorder::driver::{LinkOptions, Route, SignedApproval};
 use kindred_recorder::record;
 use kindred_wire::convert::raw;
@@ -15,9 +15,10 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
-use super::ClientFault;
 use crate::faults::Fault;
+use crate::summary::Violation;
 use crate::workload::clients::account::SimAccount;
+use crate::workload::plan::ClientFault;
 
 impl SimAccount {
     pub async fn inject_fault(&self, (index, client_fault): (usize, ClientFault), rng: &mut StdRng) {
@@ -114,7 +115,7 @@ impl SimAccount {
                 replayed = true;
             }
             if let Some(displayed) = self.past_tickets().choose(rng) {
-                let request = kindred_client::request_id(&self.clients.env);
+                let request = request_id(&self.clients.env);
                 let _ = caller.scan(&self.primary(), (&displayed.ticket, &displayed.qr.reference), request).await;
                 replayed = true;
             }
@@ -172,16 +173,13 @@ impl SimAccount {
         let actor = self.actor("phone z");
         let Some(displayed) = self.open(at).await else { return false };
         let Some(signer) = self.scan(&actor, &displayed, (&self.primary(), at)).await else { return false };
-        let key: DeviceKey = self.clients.device().key();
-        let approval = self.clients.approval(
-            &signer,
-            (displayed.ticket, key),
-            &LinkOptions { primary_at: at, ..LinkOptions::default() },
-        );
+        let key = self.clients.device().key();
+        let options = LinkOptions { primary_at: at, ..LinkOptions::default() };
+        let approval = self.clients.approval(&signer, (displayed.ticket, key), &options);
         let result = self.clients.retry(&actor, Route::write(at), async |caller| caller.approve(&approval).await).await;
         if result.ok().is_some() {
             let text = format!("{}: linked a key that differs from the ticket's", self.name);
-            self.clients.run_state.report_violation(crate::summary::Violation::new("binding", text));
+            self.clients.run_state.report_violation(Violation::new("binding", text));
         }
         true
     }
@@ -204,8 +202,8 @@ impl SimAccount {
         let _ = caller.attempt(op, caller.client.validate(short), record::validated).await;
         let phone = self.primary();
         let reference = vec![0xFF; 200];
-        let request = kindred_client::request_id(&self.clients.env);
-        let unknown_ticket = kindred_core::id::TicketId([0xFF; 16]);
+        let request = request_id(&self.clients.env);
+        let unknown_ticket = TicketId([0xFF; 16]);
         let _ = caller.scan(&phone, (&unknown_ticket, &reference), request).await;
         let options = LinkOptions { primary_at: at, ..LinkOptions::default() };
         let mut approval = self.clients.approval(&phone, (unknown_ticket, phone.device.key()), &options);
@@ -213,7 +211,7 @@ impl SimAccount {
         let _ = caller.approve(&approval).await;
         let stranger = LinkedDevice { device: self.clients.device(), ..phone };
         let target = stranger.session;
-        let _ = caller.unlink(&stranger, &target, kindred_client::request_id(&self.clients.env)).await;
+        let _ = caller.unlink(&stranger, &target, request_id(&self.clients.env)).await;
         true
     }
 }
