@@ -16,7 +16,6 @@ use time::{Duration, OffsetDateTime};
 
 use crate::output::{self, Output};
 
-/// Trust domain of a local cluster.
 pub const TRUST_DOMAIN: &str = "dev";
 const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: i64 = 3_650;
@@ -135,7 +134,6 @@ fn name(common: &str) -> DistinguishedName {
     name
 }
 
-/// Writes a file atomically.
 fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt as _;

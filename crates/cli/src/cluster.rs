@@ -9,6 +9,7 @@ use anyhow::bail;
 use kindred_core::env::Env;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
+use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::launcher::{self, NodeProcess, Signal, free_ports};
 use crate::region_keys::KekFile;
@@ -32,7 +33,6 @@ pub enum Topology {
 /// The network namespace and addresses of one node.
 #[derive(Debug, Clone)]
 pub struct NodeNetwork {
-    /// The name used with `ip netns`.
     pub namespace: String,
     /// The node's address for clients.
     pub client_host: String,
@@ -41,7 +41,6 @@ pub struct NodeNetwork {
 }
 
 impl Topology {
-    /// Returns the listen addresses of each node, in region order.
     fn listen_addresses(&self) -> anyhow::Result<Vec<config::Listen>> {
         let count = REGIONS.len();
         let (hosts, ports) = match self {
@@ -71,11 +70,9 @@ impl Topology {
 }
 
 pub struct Options {
-    /// Path of the `kindred` binary.
     pub binary: PathBuf,
     /// Root directory for all nodes. `None` uses a temporary directory.
     pub data: Option<PathBuf>,
-    /// Enables failpoints.
     pub failpoints: bool,
     /// The nodes' log filter. Each node logs to `node.log` in its directory.
     pub log: String,
@@ -84,7 +81,6 @@ pub struct Options {
     pub snapshot_every_entries: Option<u64>,
     /// Disables TLS, so any client that reaches a port is accepted.
     pub is_plaintext: bool,
-    /// Worker threads per node.
     pub worker_threads: usize,
     pub topology: Topology,
 }
@@ -154,33 +150,23 @@ impl Cluster {
             nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
         }
         let mut cluster = Self { nodes, tls: secrets.tls, net, _temporary: temporary };
-        for index in 0..cluster.nodes.len() {
-            cluster.nodes[index].spawn()?;
-        }
+        cluster.nodes.iter_mut().try_for_each(NodeProcess::spawn)?;
         cluster.wait_ready(Duration::from_secs(60)).await?;
         Ok(cluster)
     }
 
-    /// Gateway addresses of all nodes.
     pub fn gateways(&self) -> Vec<String> {
         self.nodes.iter().map(|n| n.gateway.clone()).collect()
     }
 
     /// Waits until every started node reports `SERVING` over gRPC health.
     pub async fn wait_ready(&mut self, timeout: Duration) -> anyhow::Result<()> {
-        let deadline = tokio::time::Instant::now() + timeout;
+        let deadline = Instant::now() + timeout;
         for node in self.nodes.iter_mut().filter(|node| node.pid().is_some()) {
-            match tokio::time::timeout_at(deadline, wait_serving(node, &self.net)).await {
-                Ok(serving) => serving?,
-                Err(_) => {
-                    bail!(
-                        "waited {} s for node {} to serve; see {}",
-                        timeout.as_secs(),
-                        node.name,
-                        node.log().display()
-                    )
-                }
-            }
+            let Ok(serving) = timeout_at(deadline, wait_serving(node, &self.net)).await else {
+                bail!("waited {} s for node {} to serve; see {}", timeout.as_secs(), node.name, node.log().display())
+            };
+            serving?;
         }
         Ok(())
     }
@@ -195,15 +181,10 @@ impl Cluster {
         for node in &mut self.nodes {
             let _ = node.signal(Signal::TERM);
         }
-        let nodes = &mut self.nodes;
-        let _ = tokio::time::timeout(timeout, async {
-            for node in nodes.iter_mut() {
-                while node.is_running() {
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-            }
-        })
-        .await;
+        let deadline = Instant::now() + timeout;
+        while self.nodes.iter_mut().any(NodeProcess::is_running) && Instant::now() < deadline {
+            sleep(Duration::from_millis(20)).await;
+        }
         self.kill_all();
     }
 }
@@ -217,11 +198,10 @@ async fn wait_serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Res
         if node.health(net.clone()).await.is_ok() {
             return Ok(());
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        sleep(Duration::from_millis(50)).await;
     }
 }
 
-/// Paths of the cluster's key file and certificate directory.
 struct Secrets {
     keks: PathBuf,
     tls: Option<PathBuf>,

@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use kindred_client::{Client, Device, Error, RetryPolicy};
 use kindred_core::model;
 use kindred_wire::caller::Role;
@@ -15,7 +16,6 @@ use kindred_wire::tls::Tls;
 use crate::keys::KeyFile;
 use crate::output::{Exit, exit};
 
-/// How often the TLS files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Flags that select the cluster.
@@ -32,7 +32,7 @@ pub struct ClusterArgs {
     )]
     address: Vec<String>,
     #[command(flatten)]
-    access: TlsArgs,
+    tls: TlsArgs,
 }
 
 /// Flags that select the client's credentials.
@@ -55,17 +55,12 @@ impl TlsArgs {
         match &self.tls {
             // The explicit flag wins, because KINDRED_TLS may be exported for other commands.
             _ if self.plaintext => Ok(Arc::new(Tcp)),
-            Some(dir) => {
-                net(Some(dir), role.name()).map_err(|error| Exit::error(exit::USAGE, format!("--tls: {error:#}")))
-            }
-            None => Err(Exit::error(
-                exit::USAGE,
-                format!(
-                    "no TLS directory given; pass --tls DIR or set KINDRED_TLS to the directory with {0}.pem, {0}.key \
+            Some(dir) => net(Some(dir), role.name()).context("--tls").map_err(Exit::usage),
+            None => Err(Exit::usage(format!(
+                "no TLS directory given; pass --tls DIR or set KINDRED_TLS to the directory with {0}.pem, {0}.key \
                      and ca.pem (`kindred dev` prints it), or pass --plaintext if the nodes run without TLS",
-                    role.name()
-                ),
-            )),
+                role.name()
+            ))),
         }
     }
 }
@@ -95,9 +90,9 @@ impl ClusterArgs {
             pause: Duration::from_millis(100),
             pause_max: Duration::from_secs(1),
         };
-        let client = Client::connect(self.access.net(role)?, &self.address);
+        let client = Client::connect(self.tls.net(role)?, &self.address);
         let client = client.map_err(|error| {
-            Exit::error(exit::USAGE, format!("--address {}: {error}; expected host:port", self.address.join(",")))
+            Exit::usage(format!("--address {}: {error}; expected host:port", self.address.join(",")))
         })?;
         Ok(client.with_retry_policy(retry_policy))
     }
@@ -105,7 +100,7 @@ impl ClusterArgs {
 
 /// Returns the device of a key file. The first use pins the cluster id in the file; other clusters are then rejected.
 pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Device> {
-    let (cluster, _) = client.cluster().await.map_err(|error| rpc_error("get cluster info", &error))?;
+    let (cluster, _) = client.cluster().await.rpc_context("get cluster info")?;
     match &file.cluster {
         None => {
             file.cluster = Some(cluster.to_string());
@@ -113,14 +108,11 @@ pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Devic
         }
         Some(trusted) if *trusted == cluster.to_string() => {}
         Some(trusted) => {
-            return Err(Exit::error(
-                exit::USAGE,
-                format!(
-                    "{} belongs to cluster {trusted}, but --address points to cluster {cluster}; change --address or \
+            return Err(Exit::usage(format!(
+                "{} belongs to cluster {trusted}, but --address points to cluster {cluster}; change --address or \
                      use another --keys file",
-                    file.path().display()
-                ),
-            ));
+                file.path().display()
+            )));
         }
     }
     Ok(Device::new(&file.secret()?, cluster))
@@ -136,27 +128,33 @@ pub fn device_info(platform: &str, name: Option<&str>, keys: &Path) -> model::De
     }
 }
 
+/// Applies [`rpc_error`] to the result of a call.
+pub trait RpcContext<T> {
+    fn rpc_context(self, operation: &str) -> anyhow::Result<T>;
+}
+
+impl<T> RpcContext<T> for Result<T, Error> {
+    fn rpc_context(self, operation: &str) -> anyhow::Result<T> {
+        self.map_err(|e| rpc_error(operation, &e))
+    }
+}
+
 /// Converts a failed call into an exit code and a message with the next step.
 pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
     let Some(reason) = error.reason() else {
         return match error {
-            Error::Status(status) => Exit::error(
-                exit::UNAVAILABLE,
-                format!(
-                    "{operation}: no response from the cluster ({}); check that it is running and that --address (or \
+            Error::Status(status) => Exit::unavailable(format!(
+                "{operation}: no response from the cluster ({}); check that it is running and that --address (or \
                      KINDRED_ADDRESS) and --tls (or KINDRED_TLS) are correct, then retry",
-                    root_cause(status)
-                ),
-            ),
-            Error::Malformed(_) => Exit::error(
-                exit::FAILED,
-                format!("{operation}: malformed reply ({error}); the node may run a different version"),
-            ),
-            Error::Address(_) | Error::NoAddress => Exit::error(exit::USAGE, format!("{operation}: {error}")),
+                root_cause(status)
+            )),
+            Error::Malformed(_) => {
+                Exit::failed(format!("{operation}: malformed reply ({error}); the node may run a different version"))
+            }
+            Error::Address(_) | Error::NoAddress => Exit::usage(format!("{operation}: {error}")),
         };
     };
-    let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
-    let code = if is_retryable { exit::UNAVAILABLE } else { exit::REFUSED };
+    let code = if is_retryable(reason) { exit::UNAVAILABLE } else { exit::REFUSED };
     // Prefer the node's specific explanation to the generic advice for the reason.
     if let Some(explanation) = error.status().and_then(|status| metadata(status).remove("why")) {
         return Exit::error(code, format!("{operation}: {}: {explanation}", reason.name()));
@@ -175,14 +173,17 @@ fn root_cause(status: &tonic::Status) -> String {
     message
 }
 
-/// Converts a refusal that arrived in a reply body.
 pub fn refusal_error(operation: &str, refusal: &kindred_wire::pb::error::v1::Refusal) -> anyhow::Error {
-    Exit::error(exit::REFUSED, format!("{operation}: {}: {}", refusal.reason().as_str_name(), refusal.advice))
+    Exit::refused(format!("{operation}: {}: {}", refusal.reason().as_str_name(), refusal.advice))
 }
 
 /// Whether the call's outcome is definite, so that the next attempt needs a new request id.
 pub fn is_final(error: &Error) -> bool {
-    error.reason().is_some_and(|reason| !matches!(reason.retry(), Retry::After | Retry::SameRequestId))
+    error.reason().is_some_and(|reason| !is_retryable(reason))
+}
+
+pub(crate) fn is_retryable(reason: Reason) -> bool {
+    matches!(reason.retry(), Retry::After | Retry::SameRequestId)
 }
 
 fn details(error: &Error) -> String {

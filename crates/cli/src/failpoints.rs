@@ -15,7 +15,6 @@ use tonic::transport::Channel;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
-/// Apply progress of one replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ApplyProgress {
     /// Highest log index applied.
@@ -27,7 +26,6 @@ pub struct ApplyProgress {
 /// Replicas by shard, for each node.
 pub type Replicas = Vec<BTreeMap<u32, ApplyProgress>>;
 
-/// One test-service client per node.
 #[derive(Clone)]
 pub struct FailpointClients {
     names: Vec<String>,
@@ -59,10 +57,8 @@ impl FailpointClients {
                 return Ok(leader);
             }
             if Instant::now() >= deadline {
-                bail!(
-                    "timed out after {} s waiting for the nodes to agree on a leader of shard {shard}",
-                    timeout.as_secs()
-                );
+                let seconds = timeout.as_secs();
+                bail!("timed out after {seconds} s waiting for the nodes to agree on a leader of shard {shard}");
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -119,14 +115,11 @@ impl FailpointClients {
             stream.message().await?;
             Ok::<_, tonic::Status>(stream)
         });
+        let name = &self.names[node];
         match armed.await {
             Ok(Ok(stream)) => Ok(ArmedFailpoint { node, stream }),
-            Ok(Err(status)) => bail!("cannot arm failpoint {point} on {}: {}", self.names[node], status.message()),
-            Err(_) => bail!(
-                "timed out after {} s waiting for {} to arm failpoint {point}",
-                timeout.as_secs(),
-                self.names[node]
-            ),
+            Ok(Err(status)) => bail!("cannot arm failpoint {point} on {name}: {}", status.message()),
+            Err(_) => bail!("timed out after {} s waiting for {name} to arm failpoint {point}", timeout.as_secs()),
         }
     }
 }
@@ -148,7 +141,6 @@ async fn status_of(channel: &Channel) -> Option<Vec<pb::ShardStatus>> {
 
 /// An armed failpoint. Dropping it resumes all paused requests.
 pub struct ArmedFailpoint {
-    /// Node index.
     pub node: usize,
     stream: tonic::Streaming<pb::Reached>,
 }

@@ -8,10 +8,10 @@ use kindred_wire::convert::bundle::import_request_id;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
-use kindred_wire::reason::{Reason, Retry};
+use kindred_wire::reason::Reason;
 
-use crate::connect::rpc_error;
-use crate::output::{Exit, exit};
+use crate::connect::{self, RpcContext as _};
+use crate::output::Exit;
 
 /// Attempts per account; about 30 seconds in total.
 const ATTEMPTS: u32 = 40;
@@ -36,7 +36,7 @@ pub async fn install(
         .collect();
     let mut outcomes = Vec::with_capacity(pending.len());
     for attempt in 1.. {
-        let reply = client.import_accounts(pending.clone()).await.map_err(|error| rpc_error("import", &error))?;
+        let reply = client.import_accounts(pending.clone()).await.rpc_context("import")?;
         anyhow::ensure!(
             reply.results.len() == pending.len(),
             "import: received {} results for {} accounts",
@@ -61,16 +61,14 @@ pub async fn install(
                 "import: {} accounts in a page have no final result; run the command again to resume",
                 pending.len()
             );
-            return Err(Exit::error(exit::UNAVAILABLE, message));
+            return Err(Exit::unavailable(message));
         }
         tokio::time::sleep(RETRY_DELAY).await;
     }
     Ok(outcomes)
 }
 
-/// Whether repeating the same request can succeed.
 fn is_retryable(outcome: &Outcome) -> bool {
     let Outcome::Refused(refusal) = outcome else { return false };
-    Reason::from_name(refusal.reason().as_str_name())
-        .is_some_and(|reason| matches!(reason.retry(), Retry::After | Retry::SameRequestId))
+    Reason::from_name(refusal.reason().as_str_name()).is_some_and(connect::is_retryable)
 }

@@ -1,8 +1,11 @@
 //! The key file of a primary or companion device: JSON, readable only by its owner.
 
+use std::io::Write as _;
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context as _, bail};
+use anyhow::Context as _;
+use kindred_client::{env, request_id};
 use kindred_core::id::{AccountId, RequestId, SessionId, hex, unhex};
 use serde::{Deserialize, Serialize};
 
@@ -36,12 +39,11 @@ struct Pending {
 }
 
 impl KeyFile {
-    /// Opens the file, or creates it with a new key.
     pub fn open_or_create(path: &Path) -> anyhow::Result<Self> {
         if path.exists() {
             return Self::open(path);
         }
-        let secret: [u8; 32] = kindred_client::env::real().random();
+        let secret: [u8; 32] = env::real().random();
         let file = Self {
             secret: hex(&secret),
             next_secret: None,
@@ -90,45 +92,47 @@ impl KeyFile {
                 format!("key file {}: `pending.request` is not a valid request id", self.path.display())
             });
         }
-        let request = kindred_client::request_id(&kindred_client::env::real());
+        let request = request_id(&env::real());
         self.pending = Some(Pending { act: act.to_owned(), request: request.to_string() });
         self.save()?;
         Ok(request)
     }
 
-    /// Clears the pending operation and saves the file.
     pub fn complete(&mut self) -> anyhow::Result<()> {
         self.pending = None;
         self.save()
     }
 
     pub fn secret(&self) -> anyhow::Result<[u8; 32]> {
-        match unhex(&self.secret).and_then(|bytes| bytes.try_into().ok()) {
-            Some(secret) => Ok(secret),
-            None => bail!("key file {}: `secret` is not 64 hex digits", self.path.display()),
-        }
+        self.parse_secret("secret", &self.secret)
+    }
+
+    fn parse_secret(&self, field: &str, text: &str) -> anyhow::Result<[u8; 32]> {
+        let secret = unhex(text).and_then(|bytes| bytes.try_into().ok());
+        secret.with_context(|| format!("key file {}: `{field}` is not 64 hex digits", self.path.display()))
     }
 
     /// Returns the replacement key for a rotation, generating and persisting it before it is sent anywhere.
     pub fn next_secret(&mut self) -> anyhow::Result<[u8; 32]> {
         if let Some(text) = &self.next_secret {
-            return match unhex(text).and_then(|bytes| bytes.try_into().ok()) {
-                Some(secret) => Ok(secret),
-                None => bail!("key file {}: `next_secret` is not 64 hex digits", self.path.display()),
-            };
+            return self.parse_secret("next_secret", text);
         }
-        let secret: [u8; 32] = kindred_client::env::real().random();
+        let secret: [u8; 32] = env::real().random();
         self.next_secret = Some(hex(&secret));
         self.save()?;
         Ok(secret)
     }
 
-    /// Completes a rotation by making the replacement key current.
     pub fn promote_next_secret(&mut self) -> anyhow::Result<()> {
         if let Some(next) = self.next_secret.take() {
             self.secret = next;
         }
         self.complete()
+    }
+
+    pub fn save_session(&mut self, account: &AccountId, session: SessionId) -> anyhow::Result<()> {
+        (self.account, self.session) = (Some(account.to_string()), Some(session.to_string()));
+        self.save()
     }
 
     pub fn account(&self) -> anyhow::Result<AccountId> {
@@ -146,10 +150,7 @@ impl KeyFile {
 
 /// Parses an account id: text, or hex with a 0x prefix.
 pub fn account_id(text: &str) -> anyhow::Result<AccountId> {
-    let bytes = match text.strip_prefix("0x").and_then(unhex) {
-        Some(bytes) => bytes,
-        None => text.as_bytes().to_vec(),
-    };
+    let bytes = text.strip_prefix("0x").and_then(unhex).unwrap_or_else(|| text.into());
     AccountId::new(&bytes).context("an account id must be 1 to 64 bytes")
 }
 
@@ -159,8 +160,6 @@ pub fn session_id(text: &str) -> anyhow::Result<SessionId> {
 
 /// Creates a file that only its owner can read, and syncs it.
 pub(crate) fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
-    use std::io::Write as _;
-    use std::os::unix::fs::OpenOptionsExt as _;
     let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
     file.write_all(text.as_bytes())?;
     file.sync_all().with_context(|| format!("write {}", path.display()))

@@ -48,17 +48,14 @@ impl NodeProcess {
         Self { name, region, gateway, peer, operations, web, dir, is_wrapped: false, command, child: None }
     }
 
-    /// Path of the configuration file.
     pub fn config(&self) -> PathBuf {
         self.dir.join("kindred.toml")
     }
 
-    /// Path of the file that receives the process's output.
     pub fn log(&self) -> PathBuf {
         self.dir.join("node.log")
     }
 
-    /// Starts the process, or restarts it after a kill.
     pub fn spawn(&mut self) -> anyhow::Result<()> {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log())?;
         let child = self.command.stdout(log.try_clone()?).stderr(log).spawn();
@@ -76,7 +73,6 @@ impl NodeProcess {
         let _ = child.wait();
     }
 
-    /// Whether the process was started and has not exited.
     pub fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
@@ -93,7 +89,6 @@ impl NodeProcess {
         self.child.as_ref().map(Child::id)
     }
 
-    /// Sends a signal. Fails if the process is not running.
     pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let pid = self.child.as_ref().map(Pid::from_child).context("the node is not running")?;
         kill_process(pid, signal).with_context(|| format!("send {signal:?} to node {}", self.name))
@@ -104,7 +99,6 @@ impl NodeProcess {
         let _ = self.signal(Signal::STOP);
     }
 
-    /// Sends SIGCONT, if the process is running.
     pub fn thaw(&self) {
         let _ = self.signal(Signal::CONT);
     }

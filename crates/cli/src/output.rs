@@ -1,5 +1,6 @@
 //! Table and JSON output for every binary, and the exit codes of `kindred`.
 
+use std::fmt::Display;
 use std::process::ExitCode;
 
 use clap::ValueEnum;
@@ -14,6 +15,17 @@ pub enum Output {
     Table,
     /// One JSON value per line.
     Json,
+}
+
+impl Output {
+    /// Prints `value` as JSON or `text` as a line.
+    pub fn print(self, value: &impl Serialize, text: impl Display) -> anyhow::Result<()> {
+        if self == Self::Json {
+            return json(value);
+        }
+        println!("{text}");
+        Ok(())
+    }
 }
 
 /// Exit codes of every command.
@@ -33,7 +45,6 @@ pub mod exit {
 #[derive(Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct Exit {
-    /// One of the constants in [`exit`].
     pub code: u8,
     /// What happened and what to do next.
     pub message: String,
@@ -42,6 +53,23 @@ pub struct Exit {
 impl Exit {
     pub fn error(code: u8, message: impl Into<String>) -> anyhow::Error {
         anyhow::Error::new(Self { code, message: message.into() })
+    }
+
+    /// Accepts a message or an error, whose causes are included.
+    pub fn usage(message: impl Display) -> anyhow::Error {
+        Self::error(exit::USAGE, format!("{message:#}"))
+    }
+
+    pub fn failed(message: impl Into<String>) -> anyhow::Error {
+        Self::error(exit::FAILED, message)
+    }
+
+    pub fn refused(message: impl Into<String>) -> anyhow::Error {
+        Self::error(exit::REFUSED, message)
+    }
+
+    pub fn unavailable(message: impl Into<String>) -> anyhow::Error {
+        Self::error(exit::UNAVAILABLE, message)
     }
 }
 
@@ -73,7 +101,6 @@ pub fn table(header: &[&str]) -> Table {
     table
 }
 
-/// Renders a table without trailing spaces.
 pub fn lines(table: &Table) -> String {
     table.to_string().lines().map(|line| format!("{}\n", line.trim_end())).collect()
 }
@@ -126,7 +153,6 @@ pub fn timestamp(ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
 }
 
-/// Prints a value as one line of JSON.
 pub fn json(value: &impl Serialize) -> anyhow::Result<()> {
     println!("{}", serde_json::to_string(value)?);
     Ok(())

@@ -33,7 +33,7 @@ pub fn server_binary() -> anyhow::Result<PathBuf> {
     };
     if !path.is_file() {
         let message = format!("server binary {} not found; set {SERVER_BINARY_VAR} to its path", path.display());
-        return Err(Exit::error(exit::USAGE, message));
+        return Err(Exit::usage(message));
     }
     Ok(path)
 }
@@ -42,9 +42,7 @@ pub fn server_binary() -> anyhow::Result<PathBuf> {
 /// closes.
 pub async fn interrupted() {
     let received = async |kind| match signal(kind) {
-        Ok(mut signal) => {
-            signal.recv().await;
-        }
+        Ok(mut signal) => _ = signal.recv().await,
         Err(_) => std::future::pending().await,
     };
     tokio::select! {

@@ -6,7 +6,6 @@ use serde_json::{Value, json};
 
 use crate::output::{fields, timestamp};
 
-/// Describes a tombstone in one line.
 pub fn describe_tombstone(tombstone: &pb::Tombstone) -> String {
     if tombstone.stub {
         return format!("{} (details are no longer retained)", tombstone.reason().as_str_name());
@@ -14,7 +13,6 @@ pub fn describe_tombstone(tombstone: &pb::Tombstone) -> String {
     format!("{} by {} at {}", tombstone.reason().as_str_name(), actor(tombstone), timestamp(tombstone.wall_ms))
 }
 
-/// Describes who ended the session.
 pub fn actor(tombstone: &pb::Tombstone) -> String {
     match &tombstone.actor {
         Some(pb::tombstone::Actor::ActorSession(id)) => format!("session {}", hex(id)),
@@ -25,24 +23,16 @@ pub fn actor(tombstone: &pb::Tombstone) -> String {
 
 pub fn print_tombstone(tombstone: &pb::Tombstone) {
     let session = tombstone.session.clone().unwrap_or_default();
-    if tombstone.stub {
-        let index = tombstone.log_index.to_string();
-        let rows =
-            [("session", hex(&session.session)), ("signed out", describe_tombstone(tombstone)), ("log index", index)];
-        print!("{}", fields(&rows));
-        return;
+    let mut rows = vec![("session", hex(&session.session))];
+    if !tombstone.stub {
+        rows.push(("device", session_device(&session)));
     }
-    print!(
-        "{}",
-        fields(&[
-            ("session", hex(&session.session)),
-            ("device", describe_device(&session.device.unwrap_or_default())),
-            ("signed out", describe_tombstone(tombstone)),
-            ("command", hex(&tombstone.command)),
-            ("set version", tombstone.set_version.to_string()),
-            ("log index", tombstone.log_index.to_string()),
-        ])
-    );
+    rows.push(("signed out", describe_tombstone(tombstone)));
+    if !tombstone.stub {
+        rows.extend([("command", hex(&tombstone.command)), ("set version", tombstone.set_version.to_string())]);
+    }
+    rows.push(("log index", tombstone.log_index.to_string()));
+    print!("{}", fields(&rows));
 }
 
 pub fn role(session: &pb::SessionRecord) -> &'static str {
@@ -59,9 +49,16 @@ pub fn describe_device(device: &pb::Device) -> String {
     format!("{name} ({} {})", printable(&device.platform), printable(&device.app_version))
 }
 
-/// Returns `text` without control characters.
+pub fn session_device(session: &pb::SessionRecord) -> String {
+    describe_device(&session.device.clone().unwrap_or_default())
+}
+
 pub fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).collect()
+}
+
+pub fn json_list<T>(items: &[T], to_json: impl Fn(&T) -> Value) -> Value {
+    items.iter().map(to_json).collect()
 }
 
 pub fn device_json(device: &pb::Device) -> Value {
@@ -99,15 +96,10 @@ pub fn suspension_json(suspension: &pb::Suspension) -> Value {
     })
 }
 
-/// Describes a suspension in one line.
 pub fn describe_suspension(suspension: &pb::Suspension) -> String {
-    let pb::Suspension { session, since_ms, region, .. } = suspension;
-    format!(
-        "session {} is suspended in {} (for {} s so far) but has not ended",
-        hex(session),
-        printable(region),
-        since_ms / 1000
-    )
+    let (session, region) = (hex(&suspension.session), printable(&suspension.region));
+    let seconds = suspension.since_ms / 1000;
+    format!("session {session} is suspended in {region} (for {seconds} s so far) but has not ended")
 }
 
 pub fn tombstone_json(tombstone: &pb::Tombstone) -> Value {

@@ -3,17 +3,19 @@
 //! The keys are generated once, just before a cluster bootstraps, and outlive the nodes' data. The file therefore also
 //! records the end of the bootstrap window.
 
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use kindred_client::env;
 use kindred_core::env::Env;
 use kindred_core::id::{hex, unhex};
 use kindred_node::vault::Keks;
 use serde_json::json;
 
-use crate::config::check_name;
-use crate::output::{self, Output};
+use crate::config::{Cluster, check_name};
+use crate::output::Output;
 
 /// First line of the file; the number is the format version.
 const HEAD: &str = "kindred-key-encryption-keys 1";
@@ -24,7 +26,6 @@ const KEYS_MAX: usize = 4;
 /// How long after key generation a cluster may bootstrap. docs/how-to/manage-nodes.md and `kindred_replica` state this
 /// value.
 const BOOTSTRAP_WINDOW: Duration = Duration::from_secs(24 * 3_600);
-/// Keywords of the line that holds the end of the bootstrap window.
 const BOOTSTRAP_UNTIL_KEYWORDS: [&str; 2] = ["founds", "until"];
 
 fn new_bootstrap_deadline(env: &Env) -> u64 {
@@ -41,7 +42,6 @@ pub struct KekFile {
 }
 
 impl KekFile {
-    /// Generates a key for each region of a new cluster and opens the bootstrap window.
     pub fn generate(regions: &[String], env: &Env) -> Self {
         Self {
             keys: regions.iter().map(|region| (region.clone(), env.random())).collect(),
@@ -51,7 +51,6 @@ impl KekFile {
 
     /// Opens a new bootstrap window in the file at `path`. The keys do not change.
     pub fn extend(path: &Path, env: &Env) -> anyhow::Result<Self> {
-        use std::os::unix::fs::{MetadataExt as _, chown};
         let file = Self { bootstrap_until: new_bootstrap_deadline(env), ..Self::read(path)? };
         let before = std::fs::metadata(path)?;
         let mut temporary = path.as_os_str().to_owned();
@@ -75,9 +74,18 @@ impl KekFile {
         Duration::from_secs(remaining_s).min(BOOTSTRAP_WINDOW)
     }
 
+    /// Reads a node's keys. A key for an unknown region is rejected as a probable typo.
+    pub fn for_node(cluster: &Cluster) -> anyhow::Result<Self> {
+        let file = Self::read(&cluster.key_encryption_key).context("cluster.key_encryption_key")?;
+        if let Some(region) = file.regions().iter().find(|region| !cluster.regions.iter().any(|r| r == *region)) {
+            let path = cluster.key_encryption_key.display();
+            bail!("cluster.key_encryption_key: {path} has a key for region `{region}`, which is not in cluster.regions")
+        }
+        Ok(file)
+    }
+
     /// Reads a key file. Fails if other users can access it.
     pub fn read(path: &Path) -> anyhow::Result<Self> {
-        use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
         let file_name = path.display();
         let metadata = std::fs::metadata(path).with_context(|| {
             format!("cannot read {file_name} (`kindred keys new` creates this file, once per cluster)")
@@ -246,7 +254,7 @@ pub struct Args {
 }
 
 pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
-    let env = kindred_client::env::real();
+    let env = env::real();
     let (file, out) = match command {
         Command::New { regions, out } => {
             for (index, region) in regions.iter().enumerate() {
@@ -274,11 +282,8 @@ pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
 }
 
 fn print_summary(file: &KekFile, out: &Path, output: Output) -> anyhow::Result<()> {
-    if output == Output::Json {
-        return output::json(&json!({ "out": out, "regions": file.regions() }));
-    }
-    println!("{}: saved with keys for {}", out.display(), file.regions().join(", "));
-    Ok(())
+    let text = format!("{}: saved with keys for {}", out.display(), file.regions().join(", "));
+    output.print(&json!({ "out": out, "regions": file.regions() }), text)
 }
 
 #[cfg(test)]
@@ -327,7 +332,7 @@ mod tests {
 
     #[test]
     fn change_prepends_key_and_keeps_old_until_removed() {
-        let env = kindred_client::env::real();
+        let env = env::real();
         let mut changed = file(&[("us", 2), ("eu", 1)]);
         changed.change("eu", &env).unwrap();
         let [fresh, old]: [[u8; 32]; 2] = changed.keys_of("eu").copied().collect::<Vec<_>>().try_into().unwrap();
@@ -341,7 +346,7 @@ mod tests {
 
     #[test]
     fn key_change_does_not_extend_bootstrap_window() {
-        let env = kindred_client::env::real();
+        let env = env::real();
         let mut fresh = KekFile::generate(&["eu".to_owned()], &env);
         let until = fresh.bootstrap_until;
         fresh.change("eu", &env).unwrap();
@@ -363,7 +368,7 @@ mod tests {
 
     #[test]
     fn extend_reopens_bootstrap_window() {
-        let (env, dir) = (kindred_client::env::real(), tempfile::tempdir().unwrap());
+        let (env, dir) = (env::real(), tempfile::tempdir().unwrap());
         let path = dir.path().join("keys");
         let old = KekFile { bootstrap_until: 1, ..file(&[("eu", 1), ("us", 2)]) };
         old.write(&path).unwrap();
@@ -378,7 +383,6 @@ mod tests {
 
     #[test]
     fn world_readable_file_is_rejected() {
-        use std::os::unix::fs::PermissionsExt as _;
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keys");
         file(&[("eu", 1)]).write(&path).unwrap();

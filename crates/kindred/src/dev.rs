@@ -4,8 +4,11 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use kindred_cli::cluster::{Cluster, Options, Topology};
+use kindred_cli::launcher::NodeProcess;
 use kindred_cli::output::{Output, json, table};
 use kindred_cli::process::interrupted;
+use kindred_cli::records::json_list;
+use serde_json::json;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -26,7 +29,6 @@ pub struct Args {
     output: Output,
 }
 
-/// Runs the cluster until interrupted.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let is_persistent = args.data.is_some();
     let options = Options {
@@ -43,17 +45,13 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(options, &kindred_client::env::real()).await?;
     match args.output {
         Output::Json => {
-            let nodes: Vec<_> = cluster
-                .nodes
-                .iter()
-                .map(|n| {
-                    serde_json::json!({
-                        "name": n.name, "region": n.region, "gateway": n.gateway, "operations": n.operations,
-                        "web": n.web, "pid": n.pid(), "dir": n.dir,
-                    })
+            let node = |n: &NodeProcess| {
+                json!({
+                    "name": n.name, "region": n.region, "gateway": n.gateway, "operations": n.operations,
+                    "web": n.web, "pid": n.pid(), "dir": n.dir,
                 })
-                .collect();
-            json(&serde_json::json!({ "nodes": nodes, "tls": cluster.tls }))?;
+            };
+            json(&json!({ "nodes": json_list(&cluster.nodes, node), "tls": cluster.tls }))?;
         }
         Output::Table => {
             let mut rows = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);

@@ -6,9 +6,9 @@ use kindred_cli::config::{Config, Overrides};
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::region_keys::KekFile;
 use kindred_test_support::fuzz;
-use kindred_wire::pb::admin::v1 as pb;
 
-use crate::ctl::file::{FORMAT, Reader, Writer};
+use crate::ctl::file::Reader;
+use crate::ctl::file::tests::complete_file;
 use crate::ctl::import::Progress;
 use crate::phone::view;
 
@@ -85,18 +85,7 @@ fn device_key_files() {
 #[test]
 fn export_files() {
     let dir = tempfile::tempdir().unwrap();
-    let path = dir.path().join("accounts.kindred");
-    let (export_id, cluster) = (vec![7; 16].into(), vec![8; 16].into());
-    let header = pb::ExportHeader { format: FORMAT, export_id, cluster, regions: vec!["north".into()] };
-    let mut writer = Writer::create(&path, header).unwrap();
-    for n in 1..=3 {
-        let bundle = pb::AccountBundle { account: vec![n; 3].into(), ..pb::AccountBundle::default() };
-        let cursor = Some(pb::Cursor { map_epoch: 0, shard: 100, account: vec![n; 3].into() });
-        let page = pb::ExportAccountsReply { accounts: vec![bundle], cursor, ..pb::ExportAccountsReply::default() };
-        writer.add(page).unwrap();
-    }
-    writer.finish().unwrap();
-    let valid = std::fs::read(&path).unwrap();
+    let valid = std::fs::read(complete_file(dir.path())).unwrap();
     fuzz_file(5, &valid, 500, |path| {
         let is_unchanged = std::fs::read(path)? == valid;
         let extent = Reader::open(path)?.read_all()?;

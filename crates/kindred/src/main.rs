@@ -9,6 +9,7 @@ mod edge;
 #[cfg(test)]
 mod fuzz;
 mod phone;
+mod progress;
 mod recover;
 mod serve;
 mod session;

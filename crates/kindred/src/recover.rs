@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use anyhow::Context as _;
 use kindred_cli::config::{Config, Overrides};
-use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
+use kindred_cli::output::{self, Exit, Output, table, timestamp};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_replica::Error;
 use kindred_replica::recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource};
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::Engine;
 use serde_json::{Value, json};
+
+use crate::progress::spinner;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -45,10 +47,8 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     recover(&args.recovery, args.output)
 }
 
-/// Performs the recovery if the loss was accepted; otherwise prints the plan.
 pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
-    let config = Config::load(&args.config, Overrides::default());
-    let config = config.map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
+    let config = Config::load(&args.config, Overrides::default()).map_err(Exit::usage)?;
     let map = ShardMap::initial(&config.cluster.regions, config.cluster.shards_per_region);
     let directories: Vec<_> = std::iter::once(&config.node.data_dir).chain(&args.also).collect();
     let engines = directories.iter().map(|directory| open(directory)).collect::<anyhow::Result<Vec<_>>>()?;
@@ -63,36 +63,30 @@ pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
     let cluster = plan.cluster.to_string();
     let Some(accepted) = &args.accept_loss else { return report.print_plan(args, output) };
     if *accepted != cluster {
-        return Err(Exit::error(
-            exit::USAGE,
-            format!("--accept-loss {accepted} does not match the cluster id {cluster}"),
-        ));
+        return Err(Exit::usage(format!("--accept-loss {accepted} does not match the cluster id {cluster}")));
     }
-    let progress = crate::ctl::spinner("records");
-    let result = recovery::recover(&disks, &map, &kindred_client::env::real(), &mut |index| {
-        progress.set_position(index.records)
-    });
-    progress.finish_and_clear();
+    let bar = spinner("records");
+    let env = kindred_client::env::real();
+    let result = recovery::recover(&disks, &map, &env, &mut |progress| bar.set_position(progress.records));
+    bar.finish_and_clear();
     report.print_result(&result.map_err(recovery_error)?, output)
 }
 
 /// Opens the store of a stopped node, without creating one.
 fn open(directory: &Path) -> anyhow::Result<Arc<RocksEngine>> {
     if !directory.join("CURRENT").exists() {
-        return Err(Exit::error(exit::USAGE, format!("{} is not a Kindred data directory", directory.display())));
+        return Err(Exit::usage(format!("{} is not a Kindred data directory", directory.display())));
     }
     RocksEngine::open(directory).with_context(|| format!("cannot open {} (is the node stopped?)", directory.display()))
 }
 
-/// Maps unsuitable data directories to `exit::REFUSED` and other errors to a plain failure.
 fn recovery_error(error: Error) -> anyhow::Error {
     match error {
-        Error::Unrecoverable(message) => Exit::error(exit::REFUSED, message),
+        Error::Unrecoverable(message) => Exit::refused(message),
         error => error.into(),
     }
 }
 
-/// Renders the recovery plan and result.
 struct Report<'a> {
     config: &'a Config,
     found: &'a [DataDirInfo],
@@ -129,7 +123,6 @@ impl Report<'_> {
         })
     }
 
-    /// Prints what was found and what would be lost.
     fn print_plan(&self, args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
         if output == Output::Json {
             return output::json(&self.json());
@@ -165,10 +158,10 @@ impl Report<'_> {
     }
 
     fn assessment(&self) -> String {
-        if let Some(instead_of) = self.plan.supersedes {
+        if let Some(current) = self.plan.supersedes {
             return format!(
                 "The cluster was already recovered without these data directories and is now in incarnation \
-                 {instead_of}. If that was a mistake, recovering again restores the state found here and discards all \
+                 {current}. If that was a mistake, recovering again restores the state found here and discards all \
                  writes since the earlier recovery. Stop all nodes first."
             );
         }
@@ -194,30 +187,30 @@ impl Report<'_> {
     }
 
     fn print_result(&self, result: &RecoveryReport, output: Output) -> anyhow::Result<()> {
-        let RecoveryReport { incarnation, accounts, entries, entries_restored, deleted_again, missing, missing_sample } =
-            result;
+        let RecoveryReport { incarnation, accounts, entries_restored, deleted_again, missing, .. } = result;
         if output == Output::Json {
-            let sample: Vec<_> = missing_sample.iter().map(ToString::to_string).collect();
+            let sample: Vec<_> = result.missing_sample.iter().map(ToString::to_string).collect();
             return output::json(&json!({
                 "cluster": self.plan.cluster.to_string(), "survivor": self.survivor(), "incarnation": incarnation,
-                "whole": self.plan.is_lossless(), "accounts": accounts, "entries": entries, "found_again": entries_restored,
-                "deleted_again": deleted_again, "missing": missing, "missing_some": sample,
+                "whole": self.plan.is_lossless(), "accounts": accounts, "entries": result.entries,
+                "found_again": entries_restored, "deleted_again": deleted_again, "missing": missing,
+                "missing_some": sample,
             }));
         }
         println!(
             "{} is now the whole cluster, in incarnation {incarnation}, with {accounts} accounts.",
             self.survivor()
         );
-        for (count, args) in [
+        for (count, description) in [
             (entries_restored, "accounts missing from the directory shard were added to it again"),
             (deleted_again, "accounts whose deletion had been lost were deleted again"),
             (missing, "ids in the directory shard have no account and can be registered again"),
         ] {
             if *count > 0 {
-                println!("{count} {args}");
+                println!("{count} {description}");
             }
         }
-        for account in missing_sample {
+        for account in &result.missing_sample {
             println!("  {account}");
         }
         println!(

@@ -10,14 +10,18 @@ use kindred_cli::output::{Exit, Output, exit};
 use kindred_cli::process::{runtime, stop_signal, watch_parent};
 use kindred_cli::region_keys::KekFile;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_node::{FailpointMode, Node, Options};
+use kindred_node::{FailpointMode, Node, Options, Plaintext, RaftOptions, TokenOptions};
+use kindred_rocks::RocksEngine;
+use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::Tls;
+use tokio::signal::unix::{SignalKind, signal};
+
+use crate::telemetry;
 
 /// Shutdown polls for up to three seconds until all other references to the store are dropped.
 const CLOSE_POLLS_MAX: u32 = 300;
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// How often the metrics recorder drains its buffers.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Debug, clap::Args)]
@@ -52,19 +56,15 @@ pub struct Args {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let overrides =
         Overrides { name: args.name, data_dir: args.data_dir, gateway: args.listen_gateway, node: args.listen_node };
-    let (config, keks, transport) =
-        prepare(&args.config, overrides).map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
+    let (config, keks, transport) = prepare(&args.config, overrides).map_err(Exit::usage)?;
     if args.check {
-        match args.output {
-            Output::Json => kindred_cli::output::json(&serde_json::json!({ "config": args.config, "good": true }))?,
-            Output::Table => println!("{}: the configuration is valid", args.config.display()),
-        }
-        return Ok(());
+        let text = format!("{}: the configuration is valid", args.config.display());
+        return args.output.print(&serde_json::json!({ "config": args.config, "good": true }), text);
     }
     if args.lifeline {
         watch_parent();
     }
-    crate::telemetry::init(&config.telemetry)?;
+    telemetry::init(&config.telemetry)?;
     let runtime = runtime(config.node.worker_threads)?;
     let engine = runtime.block_on(serve(config, &keks, transport))?;
     // Dropping the runtime drops all tasks, which also stops the log writer's thread.
@@ -76,24 +76,23 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 /// Loads and validates everything that startup needs, without changing anything.
 fn prepare(file: &std::path::Path, overrides: Overrides) -> anyhow::Result<(Config, KekFile, Transport)> {
     let config = Config::load(file, overrides)?;
-    let keks = config.keks()?;
+    let keks = KekFile::for_node(&config.cluster)?;
     let transport = Transport::new(&config)?;
     config.check_data_dir()?;
     Ok((config, keks, transport))
 }
 
-/// The node's network and TLS setup.
 struct Transport {
     net: Arc<dyn Net>,
     tls: Option<Arc<Tls>>,
-    plaintext: Option<kindred_node::Plaintext>,
+    plaintext: Option<Plaintext>,
 }
 
 impl Transport {
     fn new(config: &Config) -> anyhow::Result<Self> {
         let section = config.tls.as_ref().context("missing [tls] section")?;
         if section.mode == Mode::Plaintext {
-            let plaintext = Some(kindred_node::Plaintext { gateway: section.granted_role()? });
+            let plaintext = Some(Plaintext { gateway: section.granted_role()? });
             return Ok(Self { net: Arc::new(Tcp), tls: None, plaintext });
         }
         let tls = Tls::new(Arc::new(Tcp), section.files()?).context("tls")?;
@@ -104,7 +103,7 @@ impl Transport {
 
     /// Reloads certificates periodically and on SIGHUP. SIGHUP never terminates the process, even in plaintext mode.
     fn watch_certificates(&self, interval: Duration) -> anyhow::Result<()> {
-        let mut hangup = tokio::signal::unix::signal(tokio::signal::unix::SignalKind::hangup())?;
+        let mut hangup = signal(SignalKind::hangup())?;
         let reload = Arc::new(tokio::sync::Notify::new());
         if let Some(tls) = &self.tls {
             tracing::info!(identity = %tls.identity(), "mutual TLS enabled");
@@ -122,7 +121,7 @@ impl Transport {
 }
 
 /// Closes the store before exit. RocksDB must not be running on another thread while static destructors run.
-fn close(engine: Arc<kindred_rocks::RocksEngine>) {
+fn close(engine: Arc<RocksEngine>) {
     for _ in 0..CLOSE_POLLS_MAX {
         if Arc::strong_count(&engine) == 1 {
             break;
@@ -133,20 +132,16 @@ fn close(engine: Arc<kindred_rocks::RocksEngine>) {
     tracing::info!("stopped");
 }
 
-async fn serve(
-    config: Config,
-    keks: &KekFile,
-    transport: Transport,
-) -> anyhow::Result<Arc<kindred_rocks::RocksEngine>> {
+async fn serve(config: Config, keks: &KekFile, transport: Transport) -> anyhow::Result<Arc<RocksEngine>> {
     let env = kindred_client::env::real();
     let operations = operations(&config.listen.operations)?;
-    transport
-        .watch_certificates(Duration::from_millis(config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms)))?;
+    let reload_ms = config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms);
+    transport.watch_certificates(Duration::from_millis(reload_ms))?;
     std::fs::create_dir_all(&config.node.data_dir)?;
-    let engine = kindred_rocks::RocksEngine::open(&config.node.data_dir)
+    let engine = RocksEngine::open(&config.node.data_dir)
         .with_context(|| format!("open data directory {}", config.node.data_dir.display()))?;
     // A write that may not have reached the disk must never be acknowledged, and a failed sync is never retried.
-    let log_writer = kindred_store::log_writer::LogWriter::run_thread(
+    let log_writer = LogWriter::run_thread(
         engine.clone(),
         Box::new(|error| {
             eprintln!("kindred: {error}; stopping this node");
@@ -170,7 +165,7 @@ async fn serve(
         keks: keks.keks(),
         listen_gateway: config.listen.gateway.clone(),
         listen_node: config.listen.node.clone(),
-        raft: kindred_node::RaftOptions {
+        raft: RaftOptions {
             heartbeat_ms: config.raft.heartbeat_ms,
             election_min_ms: config.raft.election_min_ms,
             election_max_ms: config.raft.election_max_ms,
@@ -194,11 +189,11 @@ async fn serve(
     Ok(engine)
 }
 
-fn tokens(config: &Config) -> kindred_node::TokenOptions {
+fn tokens(config: &Config) -> TokenOptions {
     let listen = Some(config.listen.web.clone()).filter(|listen| listen != OFF);
     let web = listen.map(|listen| kindred_node::web::Options { net: Arc::new(Tcp), listen });
     let Tokens { issuer, status_lists } = config.tokens.clone();
-    kindred_node::TokenOptions { issuer, status_lists, web }
+    TokenOptions { issuer, status_lists, web }
 }
 
 /// Installs the metrics recorder and returns the options of the operations port. Without that port no metrics are
@@ -207,7 +202,7 @@ fn operations(listen: &str) -> anyhow::Result<Option<kindred_node::operations::O
     if listen == OFF {
         return Ok(None);
     }
-    let handle = crate::telemetry::metrics()?;
+    let handle = telemetry::metrics()?;
     let upkeep_handle = handle.clone();
     tokio::spawn(async move {
         // Histogram samples accumulate in buffers until a scrape or upkeep drains them.
@@ -216,6 +211,6 @@ fn operations(listen: &str) -> anyhow::Result<Option<kindred_node::operations::O
             upkeep_handle.run_upkeep();
         }
     });
-    let render = crate::telemetry::render(handle);
+    let render = telemetry::render(handle);
     Ok(Some(kindred_node::operations::Options { net: Arc::new(Tcp), listen: listen.to_owned(), render }))
 }

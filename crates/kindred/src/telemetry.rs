@@ -4,10 +4,8 @@ use std::sync::Arc;
 
 use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
 
-/// Bucket bounds of duration histograms.
 const SECONDS_BUCKETS: [f64; 15] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
-/// Bucket bounds of histograms that count commands.
 const COMMANDS_BUCKETS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
 pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
@@ -29,7 +27,6 @@ pub fn metrics() -> anyhow::Result<PrometheusHandle> {
     Ok(handle)
 }
 
-/// Returns the renderer for `/metrics`.
 pub fn render(handle: PrometheusHandle) -> kindred_node::operations::Render {
     Arc::new(move || handle.render())
 }
@@ -56,11 +53,8 @@ mod tests {
         let text = include_str!("../../../docs/reference/metrics.md");
         let rows = text.lines().filter(|line| line.starts_with("| `kindred_"));
         let documented: BTreeSet<_> = rows.map(str::to_owned).collect();
-        let expected: BTreeSet<_> = all()
-            .map(|(name, kind, labels, help)| {
-                format!("| `{name}` | {kind} | {labels} | {help} |").replace("|  |", "| |")
-            })
-            .collect();
+        let row = |(name, kind, labels, help): &Row| format!("| `{name}` | {kind} | {labels} | {help} |");
+        let expected: BTreeSet<_> = all().map(|metric| row(metric).replace("|  |", "| |")).collect();
         let (missing, unknown): (Vec<_>, Vec<_>) =
             (expected.difference(&documented).collect(), documented.difference(&expected).collect());
         assert!(missing.is_empty() && unknown.is_empty(), "missing {missing:#?}, unknown {unknown:#?}");

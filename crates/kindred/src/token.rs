@@ -4,9 +4,9 @@ use std::path::PathBuf;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use kindred_cli::connect::{self, ClusterArgs, rpc_error};
+use kindred_cli::connect::{self, ClusterArgs, RpcContext as _};
 use kindred_cli::keys::KeyFile;
-use kindred_cli::output::{self, Exit, Output, exit};
+use kindred_cli::output::{self, Exit, Output};
 use kindred_client::LinkedDevice;
 use kindred_wire::token::Audience;
 use serde_json::json;
@@ -29,9 +29,8 @@ pub struct Args {
 /// Prints only the token to standard output, and its lifetime to standard error.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client()?;
-    let usage = |error: anyhow::Error| Exit::error(exit::USAGE, format!("{error:#}"));
-    let mut file = KeyFile::open(&args.keys).map_err(usage)?;
-    let (account, session) = (file.account().map_err(usage)?, file.session().map_err(usage)?);
+    let mut file = KeyFile::open(&args.keys).map_err(Exit::usage)?;
+    let (account, session) = (file.account().map_err(Exit::usage)?, file.session().map_err(Exit::usage)?);
     let device = connect::device(&client, &mut file).await?;
     // Renewal does not check the auth epoch, and any node can find the home region.
     let member = LinkedDevice { device, account, session, auth_epoch: 0, home_region: String::new() };
@@ -39,7 +38,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
     let request = kindred_client::request_id(&env);
     let renewed = client.renew_token(&member, audience, || env.clock.wall_ms(), request).await;
-    let reply = renewed.map_err(|error| rpc_error("renew the token", &error))?;
+    let reply = renewed.rpc_context("renew the token")?;
     let token = reply.token.unwrap_or_default();
     if args.output == Output::Json {
         let part = |index: usize| {

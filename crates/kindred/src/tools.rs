@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use kindred_cli::output::{Exit, exit};
+use kindred_cli::output::Exit;
 use kindred_cli::process::SERVER_BINARY_VAR;
 
 const TOOLS: [&str; 4] = ["demo", "chaos", "bench", "sim"];
@@ -49,5 +49,5 @@ pub fn exec(tool: &str, arguments: &[OsString]) -> anyhow::Result<()> {
             this.display()
         ),
     };
-    Err(Exit::error(exit::USAGE, message))
+    Err(Exit::usage(message))
 }

@@ -1,13 +1,15 @@
 //! Command-line arguments of `kindred bench`.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
+use clap::ValueEnum as _;
 use kindred_cli::output::Output;
 
 use super::{compare, edge, idle, outage};
+use crate::harness::ClusterArgs;
 use crate::loadgen::driver::Pace;
 use crate::loadgen::schedule::{Arrivals, Schedule};
+use crate::workloads::validate::Mix;
 
 /// Benchmark links, validations, pairings and watches on a local cluster. `compare` adds other systems.
 #[derive(Debug, clap::Parser)]
@@ -15,12 +17,13 @@ use crate::loadgen::schedule::{Arrivals, Schedule};
 #[command(args_conflicts_with_subcommands = true)]
 pub(super) struct Args {
     #[command(subcommand)]
-    pub(super) what: Option<BenchCommand>,
+    pub(super) command: Option<BenchCommand>,
     /// Operations to measure, comma separated.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = ALL)]
+    #[arg(long, value_enum, value_delimiter = ',', default_values_t = Operation::value_variants().to_vec())]
     pub(super) operations: Vec<Operation>,
     /// Closed loop: number of concurrent calls. Give several values for a sweep.
-    #[arg(long, value_delimiter = ',', default_values_t = [64], value_parser = clap::value_parser!(u32).range(1..=1024))]
+    #[arg(long, value_delimiter = ',', default_values_t = [64],
+          value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) in_flight: Vec<u32>,
     /// Use an open loop at this many calls per second. Latency is measured from each call's scheduled start.
     #[arg(long, value_delimiter = ',', value_name = "PER_SECOND", conflicts_with = "in_flight",
@@ -69,29 +72,6 @@ pub(super) struct Args {
     pub(super) output: Output,
 }
 
-/// Options of the local cluster, shared by all commands that start one.
-#[derive(Debug, Clone, clap::Args)]
-pub(super) struct ClusterArgs {
-    /// Links to prepare and then measure per batch. Batches are needed because a ticket expires after 160 s.
-    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
-    pub(super) round: u32,
-    /// Connections per node.
-    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub(super) connections: u32,
-    /// Keep the servers' data and logs in this directory.
-    #[arg(long, value_name = "DIR")]
-    pub(super) data: Option<PathBuf>,
-    /// Log filter of the nodes.
-    #[arg(long, default_value = "warn,openraft=error")]
-    pub(super) log: String,
-    /// Worker threads per node.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub(super) threads: u32,
-    /// Disable TLS, both between nodes and for clients.
-    #[arg(long)]
-    pub(super) plaintext: bool,
-}
-
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum BenchCommand {
     /// Run the same workload against Kindred, etcd, PostgreSQL and Redis, and print the ratios.
@@ -135,33 +115,11 @@ pub(super) enum Operation {
     Revocation,
 }
 
-const ALL: [Operation; 11] = [
-    Operation::Link,
-    Operation::LinkStream,
-    Operation::LinkAbroad,
-    Operation::LinkShard,
-    Operation::Validate,
-    Operation::ValidateStream,
-    Operation::ValidateLocal,
-    Operation::Mixed,
-    Operation::Pairing,
-    Operation::Watch,
-    Operation::Revocation,
-];
-
 impl std::fmt::Display for Operation {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let name = clap::ValueEnum::to_possible_value(self);
+        let name = self.to_possible_value();
         f.write_str(name.as_ref().map_or("", |value| value.get_name()))
     }
-}
-
-/// Composition of the mixed workload, in percent.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Mix {
-    pub(super) validate: u32,
-    pub(super) link: u32,
-    pub(super) list: u32,
 }
 
 fn mix(text: &str) -> Result<Mix, String> {
@@ -182,7 +140,6 @@ fn zipf(text: &str) -> Result<f64, String> {
 }
 
 impl Args {
-    /// The load levels to sweep over.
     pub(super) fn paces(&self) -> Vec<Pace> {
         if self.rate.is_empty() {
             return self.in_flight.iter().map(|n| Pace::Closed(*n as usize)).collect();
@@ -190,7 +147,6 @@ impl Args {
         self.rate.iter().map(|rate| Pace::Open(Schedule::new(self.arrivals, f64::from(*rate), self.seed))).collect()
     }
 
-    /// Duration of each timed measurement.
     pub(super) fn duration(&self) -> Duration {
         Duration::from_secs(u64::from(self.seconds))
     }
@@ -202,14 +158,8 @@ mod tests {
 
     use super::*;
 
-    #[derive(Parser)]
-    struct CommandLine {
-        #[command(flatten)]
-        args: Args,
-    }
-
     fn parse(words: &[&str]) -> Result<Args, clap::Error> {
-        CommandLine::try_parse_from([&["bench"], words].concat()).map(|line| line.args)
+        Args::try_parse_from([&["bench"], words].concat())
     }
 
     #[test]
@@ -226,6 +176,6 @@ mod tests {
         assert!(matches!(parse(&["--in-flight", "1,16,64,256"]).unwrap().paces()[..], [Pace::Closed(1), _, _, _]));
         assert!(matches!(parse(&["--rate", "500"]).unwrap().paces()[..], [Pace::Open(_)]));
         assert!(parse(&["--rate", "500", "--in-flight", "1"]).is_err());
-        assert_eq!(parse(&[]).unwrap().operations, ALL);
+        assert_eq!(parse(&[]).unwrap().operations, Operation::value_variants());
     }
 }

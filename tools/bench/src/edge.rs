@@ -27,13 +27,12 @@ use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::harness::print_status;
+use crate::loadgen::cpu::resident_bytes;
 
 const REGION: &str = "home";
 const ISSUER: &str = "https://kindred.invalid";
 const SHARD: u32 = 100;
-/// Revocations per snapshot part.
 const SNAPSHOT_PART_SIZE: u32 = 2_000;
-/// Number of tokens in the small-cache measurement.
 const SMALL_CACHE_TOKENS: usize = 30_000;
 /// Tokens per timed batch. They fill half of a 32 KiB L1 cache.
 const BATCH_TOKENS: usize = 26;
@@ -67,26 +66,27 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let serving = tokio::spawn(services.serve_with_incoming(incoming(listener)));
 
     let client = Client::connect(Arc::new(Tcp), &[address])?;
-    let before = resident_bytes()?;
+    let rss = || resident_bytes(std::process::id()).context("/proc/self/status has no VmRSS");
+    let before = rss()?;
     let options = Options { tokens_max: args.tokens as usize * 2, ..Options::default() };
     let gateway = Gateway::start(&client, &env, options)?;
     gateway.ready().await;
     ensure!(gateway.status().revoked == args.revoked as usize, "{:?}", gateway.status());
-    let per_revocation = (resident_bytes()?.saturating_sub(before)) / u64::from(args.revoked);
+    let per_revocation = rss()?.saturating_sub(before) / u64::from(args.revoked);
     serving.abort();
 
     print_status(&format!("signing {} tokens", args.tokens));
     let now_s = env.clock.wall_ms() / 1_000;
     let tokens = parallel_map(args.tokens, |number| token(number, now_s, &signer));
     let (few, others) = tokens.split_at(SMALL_CACHE_TOKENS);
-    let before = resident_bytes()?;
+    let before = rss()?;
     let uncached_rate = measure_checks(&gateway, few, few.len())?;
     let small_cache_rate = measure_checks(&gateway, few, args.checks as usize)?;
     print_status("caching the remaining tokens");
     parallel_map(args.tokens - SMALL_CACHE_TOKENS as u32, |number| {
         _ = black_box(gateway.check(&others[number as usize]))
     });
-    let per_token = (resident_bytes()?.saturating_sub(before)) / tokens.len() as u64;
+    let per_token = rss()?.saturating_sub(before) / tokens.len() as u64;
     let full_cache_rate = measure_checks(&gateway, &tokens, args.checks as usize)?;
     // The cache may drop about one token in a thousand while it grows. Each check of such a token verifies its
     // signature.
@@ -135,15 +135,12 @@ fn measure_checks(gateway: &Gateway, tokens: &[String], count: usize) -> anyhow:
     Ok(checked as f64 / elapsed.as_secs_f64())
 }
 
-/// Maps `make` over `0..count` on all cores.
 fn parallel_map<T: Send>(count: u32, make: impl Fn(u32) -> T + Sync) -> Vec<T> {
     let cores = std::thread::available_parallelism().map_or(1, |cores| u32::try_from(cores.get()).unwrap_or(1));
     let part = count.div_ceil(cores).max(1);
     std::thread::scope(|scope| {
-        let parts: Vec<_> = (0..count.div_ceil(part)).collect();
         let make = &make;
-        let handles = parts
-            .into_iter()
+        let handles = (0..count.div_ceil(part))
             .map(|at| scope.spawn(move || (at * part..count.min((at + 1) * part)).map(make).collect::<Vec<_>>()));
         let handles: Vec<_> = handles.collect();
         handles.into_iter().flat_map(|part| part.join().unwrap_or_default()).collect()
@@ -239,12 +236,4 @@ fn revocation(number: u32) -> pb::Revocation {
         log_index: 1,
         keep_ms: REVOCATION_TTL_MS,
     }
-}
-
-/// Resident set size of this process.
-fn resident_bytes() -> anyhow::Result<u64> {
-    let status = std::fs::read_to_string("/proc/self/status")?;
-    let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).context("/proc/self/status has no VmRSS")?;
-    let kib: u64 = line.trim().trim_end_matches(" kB").parse()?;
-    Ok(kib * 1024)
 }

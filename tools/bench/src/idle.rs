@@ -5,12 +5,12 @@ use std::time::Duration;
 use anyhow::Context as _;
 use kindred_cli::cluster::REGIONS;
 use kindred_cli::output::{self, Output, table};
+use kindred_cli::records::json_list;
 use kindred_core::env::Env;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::args::ClusterArgs;
-use crate::harness::{Harness, count_new_terms, print_status, spinner};
+use crate::harness::{ClusterArgs, Harness, count_new_terms, print_status, spinner};
 use crate::loadgen::cpu::{CpuTimer, resident_bytes};
 
 /// Delay before measuring, so that leaders move to their home regions and startup writes are cleaned up.
@@ -20,7 +20,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 pub(super) struct Args {
     /// Shards in each of the three regions, comma separated. Each value gets its own cluster. The directory shard adds
     /// one Raft group.
-    #[arg(long, value_delimiter = ',', default_values_t = [1, 21, 85], value_parser = clap::value_parser!(u32).range(1..=100))]
+    #[arg(long, value_delimiter = ',', default_values_t = [1, 21, 85],
+          value_parser = clap::value_parser!(u32).range(1..=100))]
     shards: Vec<u32>,
     /// Measurement duration per cluster.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(5..=3600))]
@@ -56,12 +57,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         usages.push(usage);
     }
     match args.output {
-        Output::Json => output::json(&to_json(args, &usages)),
-        Output::Table => {
-            print(args, &usages);
-            Ok(())
-        }
+        Output::Json => output::json(&to_json(args, &usages))?,
+        Output::Table => print(args, &usages),
     }
+    Ok(())
 }
 
 async fn measure_idle(args: &Args, env: &Env, shards: u32) -> anyhow::Result<IdleUsage> {
@@ -86,7 +85,6 @@ impl IdleUsage {
         self.cores.iter().copied().fold(0.0, f64::max)
     }
 
-    /// Mean resident memory per node.
     fn memory(&self) -> u64 {
         self.memory.iter().sum::<u64>() / self.memory.len().max(1) as u64
     }
@@ -135,7 +133,7 @@ fn to_json(args: &Args, usages: &[IdleUsage]) -> Value {
             "terms_begun": usage.new_terms,
         })
     };
-    json!({ "nodes": REGIONS.len(), "seconds": args.seconds, "clusters": usages.iter().map(usage).collect::<Vec<_>>() })
+    json!({ "nodes": REGIONS.len(), "seconds": args.seconds, "clusters": json_list(usages, usage) })
 }
 
 #[cfg(test)]

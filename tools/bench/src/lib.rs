@@ -19,7 +19,7 @@ mod outage;
 mod report;
 mod workloads;
 
-use kindred_cli::output::{self, Exit, Output, exit};
+use kindred_cli::output::{self, Exit, Output};
 use kindred_cli::process::interrupted;
 use kindred_wire::pb::session::v1::Level;
 
@@ -31,24 +31,23 @@ use self::report::{ClusterHealth, Point};
 use self::workloads::validate::KeyDistribution;
 use self::workloads::watch::FanOut;
 
-/// Entry point of `kindred-bench`.
 pub fn main() -> std::process::ExitCode {
     kindred_cli::process::run_tool(run(clap::Parser::parse()))
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
     let work = async {
-        match &args.what {
+        match &args.command {
             None => bench(&args).await,
             Some(BenchCommand::Compare(compare)) => compare::run(compare).await,
-            Some(BenchCommand::Edge(checks)) => edge::run(checks).await,
+            Some(BenchCommand::Edge(edge)) => edge::run(edge).await,
             Some(BenchCommand::Outage(outage)) => outage::run(outage).await,
             Some(BenchCommand::Idle(idle)) => idle::run(idle).await,
         }
     };
     tokio::select! {
         biased;
-        () = interrupted() => Err(Exit::error(exit::FAILED, "interrupted; all started servers were stopped")),
+        () = interrupted() => Err(Exit::failed("interrupted; all started servers were stopped")),
         result = work => result,
     }
 }
@@ -79,7 +78,7 @@ async fn bench(args: &Args) -> anyhow::Result<()> {
     }
     match points.iter().map(|point| point.measurement.stats.failed()).sum() {
         0_u64 => Ok(()),
-        failed => Err(Exit::error(exit::FAILED, format!("{failed} calls failed; see the errors above"))),
+        failed => Err(Exit::failed(format!("{failed} calls failed; see the errors above"))),
     }
 }
 

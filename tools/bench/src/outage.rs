@@ -11,10 +11,11 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
-use kindred_cli::connect::rpc_error;
+use kindred_cli::connect::RpcContext as _;
 use kindred_cli::launcher::{self, free_ports};
-use kindred_cli::output::{self, Exit, Output, exit, table};
+use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::process::server_binary;
+use kindred_cli::records::json_list;
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_client::{Client, LinkedDevice, request_id};
 use kindred_core::env::Env;
@@ -25,13 +26,11 @@ use tokio::net::TcpStream;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::args::ClusterArgs;
 use crate::harness::bulk_import::TestAccount;
-use crate::harness::{Harness, print_status, progress};
+use crate::harness::{ClusterArgs, Harness, print_status, progress};
 use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
 use crate::loadgen::stats::CallStats;
 
-/// Concurrent token renewals.
 const RENEW_CONCURRENCY: usize = 32;
 /// Connections to the sidecar, each with one request in flight.
 const SIDECAR_CONNECTIONS: usize = 32;
@@ -60,13 +59,11 @@ pub(super) struct Args {
     output: Output,
 }
 
-/// A token and its expected verdict.
 struct TokenCase {
     token: String,
     expected: &'static str,
 }
 
-/// The result of checking every session once.
 struct Pass {
     checker: &'static str,
     phase: &'static str,
@@ -76,7 +73,7 @@ struct Pass {
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let (count, unlinked) = (args.sessions as usize, args.unlinked as usize);
     if unlinked > count / 2 {
-        return Err(Exit::error(exit::USAGE, "--unlinked must be at most half of --sessions"));
+        return Err(Exit::usage("--unlinked must be at most half of --sessions"));
     }
     let env = kindred_client::env::real();
     let mut harness = Harness::start(&env, &args.local, "kindred", 3, 1).await?;
@@ -89,21 +86,21 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     // The companions to unlink come last.
     let devices =
         primaries.chain(to_keep.iter().chain(to_unlink).map(|(account, companion)| (account.home, *companion)));
-    let mut input = harness.renew_tokens(devices.collect()).await?;
-    let gateways = Gateways::start(&harness, &env, &input).await?;
+    let mut cases = harness.renew_tokens(devices.collect()).await?;
+    let gateways = Gateways::start(&harness, &env, &cases).await?;
     let example =
-        args.example.as_deref().map(|program| ExampleGateway::start(program, &harness, &input[0])).transpose()?;
+        args.example.as_deref().map(|program| ExampleGateway::start(program, &harness, &cases[0])).transpose()?;
 
     harness.cluster.kill_all();
     print_status("killed all nodes");
     let mut passes = vec![
-        gateways.gateway("no node", &input).await?,
-        gateways.sidecar("no node, first check", &input).await?,
-        gateways.sidecar("no node, known token", &input).await?,
+        gateways.gateway("no node", &cases).await?,
+        gateways.sidecar("no node, first check", &cases).await?,
+        gateways.sidecar("no node, known token", &cases).await?,
     ];
     if let Some(example) = example.map(RefCell::new) {
-        let check = async |_: usize, input: &TokenCase| example.borrow_mut().expect_accepted(input);
-        passes.push(Pass { checker: "example gateway", phase: "no node", stats: check_all(&input, 1, check).await? });
+        let check = async |_: usize, case: &TokenCase| example.borrow_mut().expect_accepted(case);
+        passes.push(Pass { checker: "example gateway", phase: "no node", stats: check_all(&cases, 1, check).await? });
     }
     for node in &mut harness.cluster.nodes {
         node.spawn()?;
@@ -111,9 +108,9 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     harness.cluster.wait_ready(READY_TIMEOUT).await?;
     harness.wait_for_home_leaders().await?;
     print_status("restarted all nodes");
-    let refused = gateways.unlink_all(&harness, to_unlink, &mut input[count - unlinked..]).await?;
-    passes.push(gateways.gateway("nodes are back", &input).await?);
-    passes.push(gateways.sidecar("nodes are back", &input).await?);
+    let refused = gateways.unlink_all(&harness, to_unlink, &mut cases[count - unlinked..]).await?;
+    passes.push(gateways.gateway("nodes are back", &cases).await?);
+    passes.push(gateways.sidecar("nodes are back", &cases).await?);
     harness.cluster.kill_all();
     report(args, &passes, &refused)
 }
@@ -126,37 +123,34 @@ impl Harness<'_> {
             let (client, request) = (&self.fixtures.clients[home], request_id(self.fixtures.env));
             let reply = client.renew_token(device, Audience::Edge, || 0, request).await;
             bar.inc(1);
-            let token =
-                reply.map_err(|error| rpc_error("renew", &error))?.token.context("the renewal reply has no token")?.jwt;
+            let token = reply.rpc_context("renew")?.token.context("the renewal reply has no token")?.jwt;
             Ok::<_, anyhow::Error>(TokenCase { token, expected: "VALID" })
         });
-        let input: Vec<_> = renewed.buffered(RENEW_CONCURRENCY).collect().await;
+        let cases: Vec<_> = renewed.buffered(RENEW_CONCURRENCY).collect().await;
         bar.finish_and_clear();
-        input.into_iter().collect()
+        cases.into_iter().collect()
     }
 }
 
-/// The in-process gateway and the sidecar.
 struct Gateways {
     gateway: Gateway,
     sidecar: Sidecar,
 }
 
 impl Gateways {
-    /// Starts both and waits until they accept tokens.
-    async fn start(harness: &Harness<'_>, env: &Env, input: &[TokenCase]) -> anyhow::Result<Self> {
+    async fn start(harness: &Harness<'_>, env: &Env, cases: &[TokenCase]) -> anyhow::Result<Self> {
         let client = Client::connect(harness.net.clone(), &harness.cluster.gateways())?;
-        let tokens_max = (2 * input.len()).max(1_000);
+        let tokens_max = (2 * cases.len()).max(1_000);
         let gateway = Gateway::start(&client, env, Options { tokens_max, ..Options::default() })?;
         let sidecar = Sidecar::start(harness, tokens_max)?;
         let gateways = Self { gateway, sidecar };
         // These tokens cover all regions, so every region's keys must be loaded.
         let ready = async {
-            for input in input.iter().take(SIDECAR_CONNECTIONS) {
-                while verdict_name(&gateways.gateway.check(&input.token)) != "VALID" {
+            for case in cases.iter().take(SIDECAR_CONNECTIONS) {
+                while verdict_name(&gateways.gateway.check(&case.token)) != "VALID" {
                     sleep(POLL_INTERVAL).await;
                 }
-                while gateways.sidecar.verdict(0, &input.token).await.as_deref().ok() != Some("VALID") {
+                while gateways.sidecar.verdict(0, &case.token).await.as_deref().ok() != Some("VALID") {
                     sleep(POLL_INTERVAL).await;
                 }
             }
@@ -165,18 +159,18 @@ impl Gateways {
         Ok(gateways)
     }
 
-    async fn gateway(&self, phase: &'static str, input: &[TokenCase]) -> anyhow::Result<Pass> {
+    async fn gateway(&self, phase: &'static str, cases: &[TokenCase]) -> anyhow::Result<Pass> {
         let check =
-            async |_: usize, input: &TokenCase| expect_verdict(verdict_name(&self.gateway.check(&input.token)), input);
-        Ok(Pass { checker: "gateway", phase, stats: check_all(input, 1, check).await? })
+            async |_: usize, case: &TokenCase| expect_verdict(verdict_name(&self.gateway.check(&case.token)), case);
+        Ok(Pass { checker: "gateway", phase, stats: check_all(cases, 1, check).await? })
     }
 
-    async fn sidecar(&self, phase: &'static str, input: &[TokenCase]) -> anyhow::Result<Pass> {
-        let check = async |line: usize, input: &TokenCase| {
-            let actual = self.sidecar.verdict(line, &input.token).await.map_err(|error| error.to_string())?;
-            expect_verdict(actual, input)
+    async fn sidecar(&self, phase: &'static str, cases: &[TokenCase]) -> anyhow::Result<Pass> {
+        let check = async |connection: usize, case: &TokenCase| {
+            let actual = self.sidecar.verdict(connection, &case.token).await.map_err(|error| error.to_string())?;
+            expect_verdict(actual, case)
         };
-        Ok(Pass { checker: "sidecar", phase, stats: check_all(input, SIDECAR_CONNECTIONS, check).await? })
+        Ok(Pass { checker: "sidecar", phase, stats: check_all(cases, SIDECAR_CONNECTIONS, check).await? })
     }
 
     /// Unlinks the companions and measures the time from each reply until the sidecar refuses the token.
@@ -184,19 +178,19 @@ impl Gateways {
         &self,
         harness: &Harness<'_>,
         companions: &[(&TestAccount, &LinkedDevice)],
-        input: &mut [TokenCase],
+        cases: &mut [TokenCase],
     ) -> anyhow::Result<CallStats> {
-        let (mut stats, bar) = (CallStats::new()?, progress(input.len(), "sessions unlinked"));
-        for (number, ((account, companion), input)) in companions.iter().zip(input).enumerate() {
+        let (mut stats, bar) = (CallStats::new()?, progress(cases.len(), "sessions unlinked"));
+        for (number, ((account, companion), case)) in companions.iter().zip(cases).enumerate() {
             let (client, request) = (&harness.fixtures.clients[account.home], request_id(harness.fixtures.env));
             let ended = client.unlink(&account.primary, &companion.session, request).await;
-            ended.map_err(|error| rpc_error("unlink", &error))?;
+            ended.rpc_context("unlink")?;
             let replied_at = Instant::now();
-            input.expected = "SIGNED_OUT";
-            let at_sidecar = wait_for_refusal(async || self.sidecar.verdict(0, &input.token).await).await?;
+            case.expected = "SIGNED_OUT";
+            let at_sidecar = wait_for_refusal(async || self.sidecar.verdict(0, &case.token).await).await?;
             let latency = replied_at.elapsed();
-            let at_gateway = wait_for_refusal(async || Ok(verdict_name(&self.gateway.check(&input.token)))).await?;
-            match expect_verdict(at_sidecar, input).and(expect_verdict(at_gateway, input)) {
+            let at_gateway = wait_for_refusal(async || Ok(verdict_name(&self.gateway.check(&case.token)))).await?;
+            match expect_verdict(at_sidecar, case).and(expect_verdict(at_gateway, case)) {
                 // Skip the first sample: the gateways may still be reconnecting.
                 Ok(_) if number == 0 => {}
                 Ok(_) => stats.record(latency, None),
@@ -210,13 +204,13 @@ impl Gateways {
 }
 
 async fn check_all(
-    input: &[TokenCase],
+    cases: &[TokenCase],
     in_flight: usize,
     check: impl AsyncFn(usize, &TokenCase) -> CallResult,
 ) -> anyhow::Result<CallStats> {
     let at = Cell::new(0);
-    let next = || input.get(at.replace(at.get() + 1));
-    drive(&Pace::Closed(in_flight), RunLength::Calls(input.len() as u64), next, check).await
+    let next = || cases.get(at.replace(at.get() + 1));
+    drive(&Pace::Closed(in_flight), RunLength::Calls(cases.len() as u64), next, check).await
 }
 
 /// Polls until the verdict is not VALID or the timeout expires, and returns the last verdict.
@@ -231,8 +225,8 @@ async fn wait_for_refusal(mut probe: impl AsyncFnMut() -> io::Result<String>) ->
     }
 }
 
-fn expect_verdict(actual: String, input: &TokenCase) -> CallResult {
-    if actual == input.expected { Ok(None) } else { Err(format!("{actual} instead of {}", input.expected)) }
+fn expect_verdict(actual: String, case: &TokenCase) -> CallResult {
+    if actual == case.expected { Ok(None) } else { Err(format!("{actual} instead of {}", case.expected)) }
 }
 
 fn verdict_name(verdict: &Verdict) -> String {
@@ -245,13 +239,12 @@ fn verdict_name(verdict: &Verdict) -> String {
 
 /// The client crate's example gateway, killed on drop. It prints one line for each token on stdin.
 struct ExampleGateway {
-    child: Child,
+    _child: KillOnDrop,
     tokens: ChildStdin,
     lines: io::Lines<io::BufReader<ChildStdout>>,
 }
 
 impl ExampleGateway {
-    /// Starts the example and waits until it accepts `first`.
     fn start(program: &Path, harness: &Harness<'_>, first: &TokenCase) -> anyhow::Result<Self> {
         let mut command = Command::new(program);
         command.env("KINDRED_ADDRESS", harness.cluster.gateways().join(","));
@@ -260,28 +253,21 @@ impl ExampleGateway {
             command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example gateway")?;
         let (tokens, lines) =
             child.stdin.take().zip(child.stdout.take()).context("open the pipes of the example gateway")?;
-        let mut example = Self { child, tokens, lines: io::BufReader::new(lines).lines() };
+        let mut example = Self { _child: KillOnDrop(child), tokens, lines: io::BufReader::new(lines).lines() };
         example.expect_accepted(first).map_err(anyhow::Error::msg)?;
         Ok(example)
     }
 
-    fn expect_accepted(&mut self, input: &TokenCase) -> CallResult {
-        writeln!(self.tokens, "{}", input.token).map_err(|error| error.to_string())?;
+    fn expect_accepted(&mut self, case: &TokenCase) -> CallResult {
+        writeln!(self.tokens, "{}", case.token).map_err(|error| error.to_string())?;
         let actual = self.lines.next().and_then(Result::ok).ok_or("the example has ended")?;
         if actual.starts_with("accepted:") { Ok(None) } else { Err(actual) }
     }
 }
 
-impl Drop for ExampleGateway {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
 /// A `kindred edge` process, killed on drop.
 struct Sidecar {
-    child: Child,
+    _child: KillOnDrop,
     address: String,
     connections: Vec<Mutex<Option<BufReader<TcpStream>>>>,
 }
@@ -297,12 +283,13 @@ impl Sidecar {
             None => command.arg("--plaintext"),
         };
         let child = command.stdin(Stdio::piped()).spawn().context("start the sidecar")?;
-        Ok(Self { child, address, connections: (0..SIDECAR_CONNECTIONS).map(|_| Mutex::default()).collect() })
+        let connections = (0..SIDECAR_CONNECTIONS).map(|_| Mutex::default()).collect();
+        Ok(Self { _child: KillOnDrop(child), address, connections })
     }
 
     /// Requests a token's verdict on the given connection, as NGINX would.
-    async fn verdict(&self, line: usize, token: &str) -> io::Result<String> {
-        let mut slot = self.connections[line % SIDECAR_CONNECTIONS].lock().await;
+    async fn verdict(&self, connection: usize, token: &str) -> io::Result<String> {
+        let mut slot = self.connections[connection % SIDECAR_CONNECTIONS].lock().await;
         if let Some(mut stream) = slot.take()
             && let Ok((actual, is_closing)) = request_verdict(&mut stream, token).await
         {
@@ -319,10 +306,12 @@ impl Sidecar {
     }
 }
 
-impl Drop for Sidecar {
+struct KillOnDrop(Child);
+
+impl Drop for KillOnDrop {
     fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        let _ = self.0.kill();
+        let _ = self.0.wait();
     }
 }
 
@@ -351,22 +340,25 @@ async fn request_verdict(stream: &mut BufReader<TcpStream>, token: &str) -> io::
 fn report(args: &Args, passes: &[Pass], refused: &CallStats) -> anyhow::Result<()> {
     let wrong: u64 = passes.iter().map(|pass| pass.stats.failed()).sum::<u64>() + refused.failed();
     if args.output == Output::Json {
-        let pass = |Pass { checker, phase, stats }: &Pass| json!({ "at": checker, "when": phase, "wrong": stats.errors, "checks_per_s": stats.per_second().round() });
+        let pass = |Pass { checker, phase, stats }: &Pass| {
+            let per_s = stats.per_second().round();
+            json!({ "at": checker, "when": phase, "wrong": stats.errors, "checks_per_s": per_s })
+        };
         output::json(&json!({
             "sessions": args.sessions,
             "unlinked": args.unlinked,
-            "passes": passes.iter().map(pass).collect::<Vec<_>>(),
+            "passes": json_list(passes, pass),
             "refused_after_ms": { "p50": refused.quantile_ms(0.5), "max": refused.quantile_ms(1.0) },
             "refused_otherwise": refused.errors,
             "wrong": wrong,
         }))?;
     } else {
-        let mut input = table(&["checked by", "while", "sessions", "wrong", "checks/s"]);
+        let mut grid = table(&["checked by", "while", "sessions", "wrong", "checks/s"]);
         for Pass { checker, phase, stats } in passes {
             let (failed, per_s) = (stats.failed().to_string(), format!("{:.0}", stats.per_second()));
-            input.add_row([(*checker).to_owned(), (*phase).to_owned(), args.sessions.to_string(), failed, per_s]);
+            grid.add_row([(*checker).to_owned(), (*phase).to_owned(), args.sessions.to_string(), failed, per_s]);
         }
-        println!("{input}");
+        println!("{grid}");
         println!(
             "{} unlinked: the sidecar refused them {:.0} ms (median), {:.0} ms (max) after the Unlink reply",
             args.unlinked,
@@ -377,5 +369,5 @@ fn report(args: &Args, passes: &[Pass], refused: &CallStats) -> anyhow::Result<(
             println!("{count} × {error}");
         }
     }
-    if wrong == 0 { Ok(()) } else { Err(Exit::error(exit::FAILED, format!("{wrong} verdicts were wrong"))) }
+    if wrong == 0 { Ok(()) } else { Err(Exit::failed(format!("{wrong} verdicts were wrong"))) }
 }

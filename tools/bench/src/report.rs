@@ -4,12 +4,12 @@ use kindred_cli::cluster::REGIONS;
 use kindred_cli::output::table;
 use serde_json::{Value, json};
 
-use super::args::{Args, Mix, Operation};
+use super::args::{Args, Operation};
 use crate::harness::Measurement;
 use crate::loadgen::driver::Pace;
 use crate::loadgen::stats::{CallStats, QUANTILES};
+use crate::workloads::validate::Mix;
 
-/// The result of one operation at one load level.
 pub(super) struct Point {
     pub(super) operation: Operation,
     pub(super) pace: Pace,
@@ -35,7 +35,6 @@ impl Point {
         }
     }
 
-    /// A one-line summary for progress output.
     pub(super) fn summary(&self) -> String {
         let stats = &self.measurement.stats;
         format!(

@@ -11,7 +11,6 @@ use super::{Config, OFF};
 
 const REGIONS_MAX: usize = 64;
 const PEERS_MAX: usize = 256;
-/// Maximum length of a node, zone or region name.
 const NAME_BYTES_MAX: usize = 64;
 const WORKERS_MAX: usize = 1_024;
 /// A longer election timeout is almost certainly a mistake.
@@ -23,7 +22,6 @@ const REPLACE_AFTER_MS_MAX: u64 = 604_800_000;
 const SNAPSHOT_EVERY_MAX: u64 = 10_000_000;
 
 impl Config {
-    /// Returns the first problem found.
     pub fn check(&self) -> anyhow::Result<()> {
         self.check_node()?;
         self.check_listen()?;
@@ -113,7 +111,7 @@ impl Config {
                 bail!("{key} `{address}` is already used by another node; give each node its own address");
             }
         }
-        if cluster.shards_per_region == 0 || cluster.shards_per_region > SHARDS_PER_REGION_MAX {
+        if !(1..=SHARDS_PER_REGION_MAX).contains(&cluster.shards_per_region) {
             bail!("cluster.shards_per_region must be between 1 and {SHARDS_PER_REGION_MAX}");
         }
         Ok(())
@@ -139,7 +137,7 @@ impl Config {
         if raft.election_max_ms <= raft.election_min_ms || raft.election_max_ms > ELECTION_MS_MAX {
             bail!("raft.election_max_ms must be greater than raft.election_min_ms and at most {ELECTION_MS_MAX}");
         }
-        if raft.snapshot_every_entries == 0 || raft.snapshot_every_entries > SNAPSHOT_EVERY_MAX {
+        if !(1..=SNAPSHOT_EVERY_MAX).contains(&raft.snapshot_every_entries) {
             bail!("raft.snapshot_every_entries must be between 1 and {SNAPSHOT_EVERY_MAX}");
         }
         Ok(())
@@ -155,13 +153,9 @@ impl Config {
         if dir.symlink_metadata().is_ok() {
             return tempfile::tempfile_in(dir).map(drop).with_context(unwritable);
         }
-        // The directory would be created under its nearest existing ancestor.
-        let ancestor = dir
-            .ancestors()
-            .skip(1)
-            .map(|ancestor| if ancestor.as_os_str().is_empty() { Path::new(".") } else { ancestor });
-        let nearest =
-            ancestor.into_iter().find(|ancestor| ancestor.symlink_metadata().is_ok()).with_context(unwritable)?;
+        let mut ancestors =
+            dir.ancestors().skip(1).map(|path| if path == Path::new("") { Path::new(".") } else { path });
+        let nearest = ancestors.find(|path| path.symlink_metadata().is_ok()).with_context(unwritable)?;
         tempfile::tempdir_in(nearest).map(drop).with_context(unwritable)
     }
 }

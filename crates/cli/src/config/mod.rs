@@ -8,10 +8,8 @@ mod tls;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use anyhow::Context as _;
-use serde::{Deserialize, Deserializer, Serialize};
-
-use crate::region_keys::KekFile;
+use anyhow::{Context as _, anyhow};
+use serde::{Deserialize, Deserializer, Serialize, de};
 
 pub use self::check::check_name;
 pub use self::limits::Limits;
@@ -20,7 +18,6 @@ pub use self::tls::{Mode, Tls};
 /// Address value that disables a listener.
 pub const OFF: &str = "off";
 
-/// The complete configuration of one node.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -58,7 +55,7 @@ pub struct Node {
     pub zone: String,
     pub data_dir: PathBuf,
     /// 0 means one per core.
-    #[serde(default, deserialize_with = "whole")]
+    #[serde(default, deserialize_with = "integer")]
     pub worker_threads: usize,
 }
 
@@ -69,7 +66,6 @@ pub struct Listen {
     /// Public gRPC API.
     #[serde(default = "default_gateway")]
     pub gateway: String,
-    /// Node-to-node traffic.
     #[serde(default = "default_node")]
     pub node: String,
     /// Health checks and metrics over plain HTTP; `off` disables the listener.
@@ -104,7 +100,7 @@ pub struct Cluster {
     /// Node-to-node addresses by node name. A new cluster consists of exactly these nodes. A node that is not listed
     /// joins their cluster, and needs at least one of them to be running.
     pub peers: BTreeMap<String, String>,
-    #[serde(default = "default_shards", deserialize_with = "whole")]
+    #[serde(default = "default_shards", deserialize_with = "integer")]
     pub shards_per_region: u32,
     /// Owner-only file with the key-encryption keys of the regions whose shards this node may lead. `kindred keys new`
     /// creates it (docs/how-to/rotate-keys.md).
@@ -127,14 +123,14 @@ pub struct Tokens {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "integer")]
     pub heartbeat_ms: u64,
     /// Shortest election timeout; also bounds the leader lease.
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "integer")]
     pub election_min_ms: u64,
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "integer")]
     pub election_max_ms: u64,
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "integer")]
     pub snapshot_every_entries: u64,
 }
 
@@ -155,7 +151,7 @@ impl Raft {
 #[serde(deny_unknown_fields, default)]
 pub struct Placement {
     /// A voter that is unreachable for this long is replaced by another node.
-    #[serde(deserialize_with = "whole")]
+    #[serde(deserialize_with = "integer")]
     pub replace_after_ms: u64,
 }
 
@@ -170,7 +166,6 @@ impl Default for Placement {
 pub struct Telemetry {
     /// Log filter, such as `info,kindred_replica=debug`.
     pub log: String,
-    /// `text` or `json`.
     pub log_format: String,
 }
 
@@ -189,7 +184,6 @@ pub struct Testing {
 }
 
 impl Telemetry {
-    /// Parses `telemetry.log`.
     pub fn filter(&self) -> anyhow::Result<tracing_subscriber::EnvFilter> {
         let text = &self.log;
         tracing_subscriber::EnvFilter::try_new(text).with_context(|| {
@@ -201,18 +195,13 @@ impl Telemetry {
 /// Flags that override the file and the environment.
 #[derive(Debug, Default)]
 pub struct Overrides {
-    /// `node.name`.
     pub name: Option<String>,
-    /// `node.data_dir`.
     pub data_dir: Option<PathBuf>,
-    /// `listen.gateway`.
     pub gateway: Option<String>,
-    /// `listen.node`.
     pub node: Option<String>,
 }
 
 impl Config {
-    /// Reads and validates the configuration.
     pub fn load(file: &Path, overrides: Overrides) -> anyhow::Result<Self> {
         let mut builder = config::Config::builder()
             .add_source(config::File::from(file).format(config::FileFormat::Toml))
@@ -238,32 +227,14 @@ impl Config {
     pub fn address(&self) -> Option<&String> {
         self.node.address.as_ref().or_else(|| self.cluster.peers.get(&self.node.name))
     }
-
-    /// Reads this node's key-encryption keys. A key for an unknown region is rejected as a probable typo.
-    pub fn keks(&self) -> anyhow::Result<KekFile> {
-        let path = &self.cluster.key_encryption_key;
-        let file = KekFile::read(path).context("cluster.key_encryption_key")?;
-        if let Some(region) = file.regions().iter().find(|region| !self.cluster.regions.iter().any(|r| r == *region)) {
-            let path = path.display();
-            anyhow::bail!(
-                "cluster.key_encryption_key: {path} has a key for region `{region}`, which is not in cluster.regions"
-            );
-        }
-        Ok(file)
-    }
 }
 
-/// Adds a hint to the error for the obsolete key `ticket_keys`.
 fn with_hint(error: config::ConfigError) -> anyhow::Error {
     let message = error.to_string();
-    match message.contains("`ticket_keys`") {
-        true => {
-            anyhow::anyhow!(
-                "{message}: remove this key; the cluster generates its own ticket keys (docs/how-to/rotate-keys.md)"
-            )
-        }
-        false => error.into(),
+    if !message.contains("`ticket_keys`") {
+        return error.into();
     }
+    anyhow!("{message}: remove this key; the cluster generates its own ticket keys (docs/how-to/rotate-keys.md)")
 }
 
 /// Selects only `KINDRED_SECTION__KEY` variables. Others, such as `KINDRED_ADDRESS` and `KINDRED_CONFIG`, set flags.
@@ -274,28 +245,28 @@ fn environment(variables: impl Iterator<Item = (String, String)>) -> config::Env
 
 /// Deserializes an integer, also from a string as environment variables supply it. The `config` crate would round
 /// fractions and read `true` as 1.
-fn whole<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result<T, D::Error> {
+fn integer<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Result<T, D::Error> {
     struct IntegerVisitor;
-    impl serde::de::Visitor<'_> for IntegerVisitor {
+    impl de::Visitor<'_> for IntegerVisitor {
         type Value = i128;
         fn expecting(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
             f.write_str("an integer")
         }
-        fn visit_i64<E: serde::de::Error>(self, value: i64) -> Result<i128, E> {
+        fn visit_i64<E: de::Error>(self, value: i64) -> Result<i128, E> {
             Ok(value.into())
         }
-        fn visit_u64<E: serde::de::Error>(self, value: u64) -> Result<i128, E> {
+        fn visit_u64<E: de::Error>(self, value: u64) -> Result<i128, E> {
             Ok(value.into())
         }
-        fn visit_i128<E: serde::de::Error>(self, value: i128) -> Result<i128, E> {
+        fn visit_i128<E: de::Error>(self, value: i128) -> Result<i128, E> {
             Ok(value)
         }
-        fn visit_str<E: serde::de::Error>(self, value: &str) -> Result<i128, E> {
-            value.parse().map_err(|_| E::invalid_value(serde::de::Unexpected::Str(value), &self))
+        fn visit_str<E: de::Error>(self, value: &str) -> Result<i128, E> {
+            value.parse().map_err(|_| E::invalid_value(de::Unexpected::Str(value), &self))
         }
     }
     let value = deserializer.deserialize_any(IntegerVisitor)?;
-    T::try_from(value).map_err(|_| serde::de::Error::custom(format!("{value} is out of range")))
+    T::try_from(value).map_err(|_| de::Error::custom(format!("{value} is out of range")))
 }
 
 #[cfg(test)]

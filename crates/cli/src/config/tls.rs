@@ -7,14 +7,12 @@ use kindred_wire::caller::Role;
 use kindred_wire::tls::Files;
 use serde::{Deserialize, Serialize};
 
-use super::whole;
+use super::integer;
 
-/// Hint shown when the section is missing.
 pub const MISSING_SECTION_HINT: &str = "add [tls] with mode = \"mutual\" and the PEM files certificate, key and trust \
      (`kindred certificates` generates them for development), or, on a private \
      network only, with mode = \"plaintext\"";
 
-/// Whether connections are authenticated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Mode {
@@ -27,22 +25,19 @@ pub enum Mode {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
-    /// Has no default.
     pub mode: Mode,
     /// PEM file with this node's certificate, followed by intermediates.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<PathBuf>,
-    /// PEM file with the private key.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub key: Option<PathBuf>,
-    /// PEM file with the trusted CA certificates.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub trust: Option<PathBuf>,
     /// How often the files are checked for changes. SIGHUP triggers an immediate check.
-    #[serde(default = "default_reload", deserialize_with = "whole")]
+    #[serde(default = "default_reload", deserialize_with = "integer")]
     pub reload_interval_ms: u64,
     /// Plaintext mode only: the role of every client of `listen.gateway`, `gateway` or `operator`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub plaintext_role: Option<String>,
 }
 
@@ -58,7 +53,6 @@ impl Tls {
         Self { mode: Mode::Plaintext, certificate, key, trust, reload_interval_ms: default_reload(), plaintext_role }
     }
 
-    /// Mutual TLS with these files.
     pub fn mutual(files: Files) -> Self {
         Self {
             mode: Mode::Mutual,
@@ -70,7 +64,6 @@ impl Tls {
         }
     }
 
-    /// Returns the files required in mutual mode.
     pub fn files(&self) -> anyhow::Result<Files> {
         let (Some(certificate), Some(key), Some(trust)) = (&self.certificate, &self.key, &self.trust) else {
             bail!("tls.mode `mutual` requires tls.certificate, tls.key and tls.trust; set each to a PEM file");

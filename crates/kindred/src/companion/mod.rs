@@ -8,20 +8,22 @@ use std::io::IsTerminal as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::connect::{self, ClusterArgs, refusal_error, rpc_error};
+use anyhow::Context as _;
+use kindred_cli::connect::{self, ClusterArgs, RpcContext as _, refusal_error};
 use kindred_cli::keys::{KeyFile, account_id};
-use kindred_cli::output::{self, Exit, Output, exit, fields};
-use kindred_cli::records::{describe_device, describe_tombstone, session_json};
+use kindred_cli::output::{self, Exit, Output, fields};
+use kindred_cli::records::{describe_tombstone, session_device, session_json};
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Client, Device, RetryPolicy, request_id};
 use kindred_core::code::MatchNumber;
-use kindred_core::id::{AccountId, SessionId, TicketId, hex};
+use kindred_core::id::{AccountId, SessionId, TicketId, hex, unhex};
 use kindred_core::model::Requester;
+use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::pairing::v1 as pb;
-use kindred_wire::pb::pairing::v1::cancel_ticket_reply::Outcome as Cancelled;
+use kindred_wire::pb::pairing::v1::cancel_ticket_reply::Outcome;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
-use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::pb::session::v1::{SessionRecord, ValidateRequest};
 use serde_json::json;
 use tokio::time::Instant;
 
@@ -55,8 +57,8 @@ pub struct Args {
 pub async fn run(args: Args) -> anyhow::Result<()> {
     // Waiting for the owner takes long enough that the client must outlast an election or a restart.
     let retry_policy = RetryPolicy { attempts: 60, ..RetryPolicy::default() };
-    let invalid_account = |error: anyhow::Error| Exit::error(exit::USAGE, format!("--account: {error:#}"));
-    let account = args.account.as_deref().map(account_id).transpose().map_err(invalid_account)?;
+
+    let account = args.account.as_deref().map(account_id).transpose().context("--account").map_err(Exit::usage)?;
     let client = args.nodes.client()?;
     let mut file = KeyFile::open_or_create(&args.keys)?;
     let device = connect::device(&client, &mut file).await?;
@@ -70,7 +72,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 
 /// Returns the account and session if an earlier ticket linked this key but the device missed the result.
 fn previous_link(refusal: &kindred_wire::pb::error::v1::Refusal) -> Option<(Vec<u8>, Vec<u8>)> {
-    let field = |key: &str| kindred_core::id::unhex(refusal.metadata.get(key)?);
+    let field = |key: &str| unhex(refusal.metadata.get(key)?);
     field("account").zip(field("session"))
 }
 
@@ -89,11 +91,11 @@ impl Companion {
         }
         let (account, session) = (self.file.account()?, self.file.session()?);
         let request = ValidateRequest {
-            account: kindred_wire::convert::raw(account.as_bytes()),
-            session: kindred_wire::convert::raw(session.as_bytes()),
+            account: raw(account.as_bytes()),
+            session: raw(session.as_bytes()),
             ..ValidateRequest::default()
         };
-        let reply = self.client.validate(request).await.map_err(|error| rpc_error("validate", &error))?;
+        let reply = self.client.validate(request).await.rpc_context("validate")?;
         match reply.verdict {
             Some(Verdict::Valid(valid)) => {
                 self.show(&valid.session.unwrap_or_default(), None)?;
@@ -114,17 +116,13 @@ impl Companion {
                     }
                     false => "the account is locked",
                 };
-                Err(Exit::error(
-                    exit::REFUSED,
-                    format!("account {account}: {cause}; session {session} has not ended, so its credentials are kept"),
-                ))
+                Err(Exit::refused(format!(
+                    "account {account}: {cause}; session {session} has not ended, so its credentials are kept"
+                )))
             }
-            _ => Err(Exit::error(
-                exit::UNAVAILABLE,
-                format!(
-                    "cannot determine whether session {session} is live; its credentials are kept, so try again later"
-                ),
-            )),
+            _ => Err(Exit::unavailable(format!(
+                "cannot determine whether session {session} is live; its credentials are kept, so try again later"
+            ))),
         }
     }
 
@@ -135,9 +133,9 @@ impl Companion {
             Some(account) => self.client.open_code(&self.device, &requester, account, request_id(&env)).await,
             None => self.client.open(&self.device, &requester, request_id(&env)).await,
         };
-        let opened = opened.map_err(|error| rpc_error("open a ticket", &error))?;
+        let opened = opened.rpc_context("open a ticket")?;
         let ticket = TicketId::from_slice(&opened.ticket)
-            .ok_or_else(|| Exit::error(exit::FAILED, "open a ticket: the reply has no ticket id"))?;
+            .ok_or_else(|| Exit::failed("open a ticket: the reply has no ticket id"))?;
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env));
         let number = account.map(|_| MatchNumber::of(&self.device.key(), &ticket));
         let mut display = PairingDisplay::new(self.output, number);
@@ -156,10 +154,7 @@ impl Companion {
                 self.finish_link(&pb::Linked { account: account.into(), session: session.into(), ..Default::default() })
                     .await
             }
-            Some(_) => Err(Exit::error(
-                exit::FAILED,
-                "the ticket watch ended without an outcome; check with `kindred phone list`",
-            )),
+            Some(_) => Err(Exit::failed("the ticket watch ended without an outcome; check with `kindred phone list`")),
             None => self.cancel(&ticket).await,
         }
     }
@@ -168,35 +163,28 @@ impl Companion {
     async fn cancel(&mut self, ticket: &TicketId) -> anyhow::Result<()> {
         let request = request_id(&kindred_client::env::real());
         let reply = self.client.cancel(&self.device, ticket, request).await;
-        match reply.map_err(|error| rpc_error("cancel", &error))?.outcome {
-            Some(Cancelled::Linked(linked)) => self.finish_link(&linked).await,
-            Some(Cancelled::Refused(refusal)) => Err(refusal_error("not linked", &refusal)),
-            Some(Cancelled::Cancelled(_)) | None => Err(Exit::error(exit::FAILED, "cancelled; nothing was linked")),
+        match reply.rpc_context("cancel")?.outcome {
+            Some(Outcome::Linked(linked)) => self.finish_link(&linked).await,
+            Some(Outcome::Refused(refusal)) => Err(refusal_error("not linked", &refusal)),
+            Some(Outcome::Cancelled(_)) | None => Err(Exit::failed("cancelled; nothing was linked")),
         }
     }
 
     async fn finish_link(&mut self, linked: &pb::Linked) -> anyhow::Result<()> {
-        let account = kindred_wire::convert::account_id(&linked.account, "account")?;
-        let session = kindred_wire::convert::session_id(&linked.session, "session")?;
-        (self.file.account, self.file.session) = (Some(account.to_string()), Some(session.to_string()));
-        self.file.save()?;
-        let reply = self.client.sessions(&account, "").await.map_err(|error| rpc_error("list", &error))?;
-        let is_own =
-            |s: &&kindred_wire::pb::session::v1::SessionRecord| SessionId::from_slice(&s.session) == Some(session);
+        let account = convert::account_id(&linked.account, "account")?;
+        let session = convert::session_id(&linked.session, "session")?;
+        self.file.save_session(&account, session)?;
+        let reply = self.client.sessions(&account, "").await.rpc_context("list")?;
+        let is_own = |s: &&SessionRecord| SessionId::from_slice(&s.session) == Some(session);
         match reply.sessions.iter().find(is_own) {
             Some(record) => self.show(record, linked.receipt.as_ref()),
-            None => Err(Exit::error(
-                exit::FAILED,
-                format!("linked as session {session}, but it is no longer live; run `kindred phone why {session}`"),
-            )),
+            None => Err(Exit::failed(format!(
+                "linked as session {session}, but it is no longer live; run `kindred phone why {session}`"
+            ))),
         }
     }
 
-    fn show(
-        &self,
-        session: &kindred_wire::pb::session::v1::SessionRecord,
-        receipt: Option<&pb::Receipt>,
-    ) -> anyhow::Result<()> {
+    fn show(&self, session: &SessionRecord, receipt: Option<&pb::Receipt>) -> anyhow::Result<()> {
         let account = self.file.account.clone().unwrap_or_default();
         if self.output == Output::Json {
             return output::json(&json!({ "event": "linked", "account": account, "session": session_json(session) }));
@@ -205,7 +193,7 @@ impl Companion {
             ("linked to", account),
             ("session", hex(&session.session)),
             ("seq", session.seq.to_string()),
-            ("device", describe_device(&session.device.clone().unwrap_or_default())),
+            ("device", session_device(session)),
             ("since", output::timestamp(session.linked_wall_ms)),
             ("keys", self.file.path().display().to_string()),
         ];
@@ -220,7 +208,6 @@ impl Companion {
     }
 }
 
-/// Follows the ticket to its terminal event.
 async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow::Result<Event> {
     loop {
         let next = watch.next();
@@ -232,9 +219,9 @@ async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow
                 () = tokio::time::sleep(Duration::from_secs(1)), if display.screen.is_some() => display.tick(),
             }
         };
-        let reply = reply.map_err(|error| rpc_error("watch the ticket", &error))?;
+        let reply = reply.rpc_context("watch the ticket")?;
         let Some(reply) = reply else {
-            return Err(Exit::error(exit::UNAVAILABLE, "the ticket watch ended early; run the command again"));
+            return Err(Exit::unavailable("the ticket watch ended early; run the command again"));
         };
         let Some(event) = reply.event else { continue };
         match &event {
@@ -250,15 +237,14 @@ async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow
 const CONTESTED_STATUS: &str =
     "two accounts scanned this code; if the first was not yours, press Ctrl-C and start again";
 
-/// The display while the companion waits for approval.
 struct PairingDisplay {
     output: Output,
     // Typed-code pairing only: the match number that the phone must also show.
     number: Option<MatchNumber>,
+    // Only for table output to a terminal.
     screen: Option<Screen>,
     // The QR payload and its rendering.
     qr: Option<(String, String)>,
-    // The QR code did not fit in the terminal.
     is_qr_hidden: bool,
     status: String,
     expires_at: Instant,
@@ -275,21 +261,14 @@ impl PairingDisplay {
 
     fn show_code(&mut self, code: &str, ticket_ttl_ms: u64) -> anyhow::Result<()> {
         "waiting for the code to be typed".clone_into(&mut self.status);
-        match self.output {
-            Output::Json => output::json(&json!({ "event": "offered", "code": code, "ticket_ttl_ms": ticket_ttl_ms })),
-            Output::Table if self.screen.is_some() => {
-                let hint = format!("Type this on the phone: kindred phone pair --code {code}");
-                let block = format!("{hint}\n\n{}\n{}\n", banner::draw(code), self.status_line());
-                if let Some(screen) = &mut self.screen {
-                    screen.draw(&block);
-                }
-                Ok(())
-            }
-            Output::Table => {
-                println!("{code}");
-                Ok(())
-            }
-        }
+        let line = self.status_line();
+        let Some(screen) = &mut self.screen else {
+            let event = json!({ "event": "offered", "code": code, "ticket_ttl_ms": ticket_ttl_ms });
+            return self.output.print(&event, code);
+        };
+        let hint = format!("Type this on the phone: kindred phone pair --code {code}");
+        screen.draw(&format!("{hint}\n\n{}\n{line}\n", banner::draw(code)));
+        Ok(())
     }
 
     /// Reports a scan. With a typed code, both devices now show the match number.
@@ -300,16 +279,12 @@ impl PairingDisplay {
         if self.output == Output::Json {
             return output::json(&json!({ "event": "scanned", "number": number.to_string() }));
         }
-        self.set_status(
-            "scanned",
-            &format!("check that the phone also shows {number}; waiting for the owner to approve"),
-        )?;
+        let status = format!("check that the phone also shows {number}; waiting for the owner to approve");
+        self.set_status("scanned", &status)?;
         let line = self.status_line();
         if let Some(screen) = &mut self.screen {
-            screen.draw(&format!(
-                "Check that the phone shows the same number:\n\n{}\n{line}\n",
-                banner::draw(&number.to_string())
-            ));
+            let digits = banner::draw(&number.to_string());
+            screen.draw(&format!("Check that the phone shows the same number:\n\n{digits}\n{line}\n"));
         }
         Ok(())
     }
@@ -321,23 +296,16 @@ impl PairingDisplay {
         }
         self.rotates_at = Some(Instant::now() + Duration::from_millis(offered.reference_ttl_ms));
         let text = &offered.qr_payload;
-        match (&mut self.screen, self.output) {
-            (_, Output::Json) => output::json(&json!({
-                "event": "offered",
-                "qr": text,
-                "reference_ttl_ms": offered.reference_ttl_ms,
+        if self.screen.is_none() {
+            let event = json!({
+                "event": "offered", "qr": text, "reference_ttl_ms": offered.reference_ttl_ms,
                 "ticket_ttl_ms": ticket_ttl_ms,
-            })),
-            (None, Output::Table) => {
-                println!("{text}");
-                Ok(())
-            }
-            (Some(_), Output::Table) => {
-                self.qr = Some((text.clone(), qr::draw_in_colour(text)?));
-                self.draw_qr();
-                Ok(())
-            }
+            });
+            return self.output.print(&event, text);
         }
+        self.qr = Some((text.clone(), qr::draw_in_colour(text)?));
+        self.draw_qr();
+        Ok(())
     }
 
     /// A partial QR code cannot be scanned, so only the payload is shown while the terminal is too short.
@@ -359,16 +327,12 @@ impl PairingDisplay {
         status.clone_into(&mut self.status);
         self.rotates_at = None;
         self.qr = None;
-        match self.output {
-            Output::Json => output::json(&json!({ "event": event }))?,
-            Output::Table if self.screen.is_some() => {
-                // A scanned code cannot be used again, so remove it from the screen.
-                let line = self.status_line();
-                if let Some(screen) = &mut self.screen {
-                    screen.draw(&format!("{line}\n"));
-                }
-            }
-            Output::Table => eprintln!("{status}"),
+        let line = self.status_line();
+        match (&mut self.screen, self.output) {
+            // A scanned code cannot be used again, so remove it from the screen.
+            (Some(screen), _) => screen.draw(&format!("{line}\n")),
+            (None, Output::Json) => output::json(&json!({ "event": event }))?,
+            (None, Output::Table) => eprintln!("{status}"),
         }
         Ok(())
     }

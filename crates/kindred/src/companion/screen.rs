@@ -4,7 +4,6 @@
 
 use console::{Term, measure_text_width};
 
-/// Draws on standard output.
 pub struct Screen {
     term: Term,
     /// Height of the previous block, in rows.
@@ -31,7 +30,6 @@ impl Screen {
         self.drawn_rows = self.height(text);
     }
 
-    /// Replaces the last line of the block.
     pub fn replace_last(&self, line: &str) {
         let _ = self.term.clear_last_lines(1).and_then(|()| self.term.write_line(line));
         let _ = self.term.flush();

@@ -2,17 +2,20 @@
 
 use std::path::{Path, PathBuf};
 
-use kindred_cli::connect::{self, is_final, rpc_error};
+use kindred_cli::connect::{self, RpcContext as _, is_final, rpc_error};
 use kindred_cli::keys::{account_id, session_id};
-use kindred_cli::output::{self, Exit, Output, exit, fields};
-use kindred_cli::records::{describe_suspension, print_tombstone, session_json, suspension_json, tombstone_json};
+use kindred_cli::output::{self, Exit, Output, fields};
+use kindred_cli::records::{
+    describe_suspension, json_list, print_tombstone, session_json, suspension_json, tombstone_json,
+};
 use kindred_client::{Client, Error, Operator};
 use kindred_core::id::{AccountId, RequestId, unhex};
 use kindred_wire::pb::account::v1::GetAccountReply;
+use kindred_wire::pb::session::v1::Tombstone;
 use serde_json::json;
 
 use super::{account_migration, timeline};
-use crate::phone::manage::{Companions, open_new_primary, print_deletion, print_replacement};
+use crate::session::manage::{Companions, open_new_primary, print_deletion, print_replacement};
 use crate::session::wait::Wait;
 use crate::session::why::{self, SessionSelector};
 
@@ -94,21 +97,20 @@ enum Command {
 }
 
 pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::Result<()> {
-    let account = usage(account_id(&args.account))?;
+    let account = account_id(&args.account).map_err(Exit::usage)?;
     let request = match &args.request {
-        Some(text) => usage(request_id(text))?,
+        Some(text) => request_id(text)?,
         None => kindred_client::request_id(&kindred_client::env::real()),
     };
     let commands = AccountCommands { operator: Operator { client, account: &account, request }, output };
     match args.command {
         Command::Show => {
-            let found = client.account(&account, "").await.map_err(|error| rpc_error("show", &error))?;
+            let found = client.account(&account, "").await.rpc_context("show")?;
             show(&account, &found, output)
         }
         Command::Timeline => timeline::run(client, &account, output).await,
         Command::Why(selector) => {
-            let no_session =
-                || Exit::error(exit::USAGE, "no session specified; pass a session id, --token or --device-key");
+            let no_session = || Exit::usage("no session specified; pass a session id, --token or --device-key");
             why::explain(client, &account, "", selector.to_proto()?.ok_or_else(no_session)?, output).await
         }
         Command::Lock => {
@@ -126,16 +128,14 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         Command::Pin { session } => commands.pin(&session, true).await,
         Command::Unpin { session } => commands.pin(&session, false).await,
         Command::Unlink { session, compromised, wait } => {
-            let session = usage(session_id(&session))?;
+            let session = session_id(&session).map_err(Exit::usage)?;
             let reply = commands.check_reply("unlink", commands.operator.unlink(&session, compromised).await)?;
             commands.print_ended(&reply.tombstone.into_iter().collect::<Vec<_>>())?;
-            match wait {
-                Some(wait) => wait.until_rejected(client, reply.position, output).await,
-                None => Ok(()),
-            }
+            let Some(wait) = wait else { return Ok(()) };
+            wait.until_rejected(client, reply.position, output).await
         }
         Command::UnlinkOthers { keep } => {
-            let keep = usage(session_id(&keep))?;
+            let keep = session_id(&keep).map_err(Exit::usage)?;
             let reply = commands.check_reply("unlink-others", commands.operator.unlink_others(&keep).await)?;
             commands.print_ended(&reply.tombstones)
         }
@@ -144,7 +144,7 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
             commands.check_reply("move", commands.operator.move_to(&move_args.to).await)?;
             account_migration::run(&commands.operator, &move_args, output).await
         }
-        Command::Delete { yes: false } => Err(Exit::error(exit::USAGE, "account not deleted; add --yes to confirm")),
+        Command::Delete { yes: false } => Err(Exit::usage("account not deleted; add --yes to confirm")),
         Command::Delete { yes: true } => {
             let reply = commands.check_reply("delete", commands.operator.delete_account().await)?;
             print_deletion(&account.to_string(), &reply, output)
@@ -167,24 +167,18 @@ impl AccountCommands<'_> {
     }
 
     fn print_result(&self, message: &str, value: &serde_json::Value) -> anyhow::Result<()> {
-        match self.output {
-            Output::Json => output::json(value),
-            Output::Table => {
-                println!("{}: {message}", self.operator.account);
-                Ok(())
-            }
-        }
+        self.output.print(value, format!("{}: {message}", self.operator.account))
     }
 
     async fn pin(&self, session: &str, pinned: bool) -> anyhow::Result<()> {
-        let session = usage(session_id(session))?;
+        let session = session_id(session).map_err(Exit::usage)?;
         let reply = self.check_reply("pin", self.operator.pin(&session, pinned).await)?;
         let record = reply.session.unwrap_or_default();
         let message = format!("{session} {}", if record.pinned { "is pinned" } else { "is not pinned" });
         self.print_result(&message, &session_json(&record))
     }
 
-    fn print_ended(&self, tombstones: &[kindred_wire::pb::session::v1::Tombstone]) -> anyhow::Result<()> {
+    fn print_ended(&self, tombstones: &[Tombstone]) -> anyhow::Result<()> {
         if self.output == Output::Json {
             let tombstones: Vec<_> = tombstones.iter().map(tombstone_json).collect();
             return output::json(&json!({ "tombstones": tombstones }));
@@ -199,8 +193,7 @@ impl AccountCommands<'_> {
         let (info, keep) = (connect::device_info("phone", None, new_keys), companions == Companions::Keep);
         let result = self.operator.replace_primary(&device, &info, keep).await;
         let (member, reply) = self.check_reply("replace-primary", result)?;
-        (file.account, file.session) = (Some(member.account.to_string()), Some(member.session.to_string()));
-        file.save()?;
+        file.save_session(&member.account, member.session)?;
         print_replacement(&member, &reply, new_keys, self.output)
     }
 }
@@ -220,23 +213,21 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
             "companion_limit": reply.companion_limit,
             "locked": reply.locked,
             "locked_for_ms": reply.locked_for_ms,
-            "suspended": reply.suspensions.iter().map(suspension_json).collect::<Vec<_>>(),
+            "suspended": json_list(&reply.suspensions, suspension_json),
         }));
     }
     let locked = if reply.locked { format!("for {} s", reply.locked_for_ms / 1000) } else { "no".to_owned() };
-    print!(
-        "{}",
-        fields(&[
-            ("account", account.to_string()),
-            ("home region", format!("{}, epoch {}", reply.home_region, reply.home_epoch)),
-            ("moves", account_migration::describe_moves(reply)),
-            ("sessions", reply.sessions.to_string()),
-            ("companions", format!("{} of {}", reply.companions, reply.companion_limit)),
-            ("set version", reply.set_version.to_string()),
-            ("auth epoch", reply.auth_epoch.to_string()),
-            ("locked", locked),
-        ])
-    );
+    let rows = [
+        ("account", account.to_string()),
+        ("home region", format!("{}, epoch {}", reply.home_region, reply.home_epoch)),
+        ("moves", account_migration::describe_moves(reply)),
+        ("sessions", reply.sessions.to_string()),
+        ("companions", format!("{} of {}", reply.companions, reply.companion_limit)),
+        ("set version", reply.set_version.to_string()),
+        ("auth epoch", reply.auth_epoch.to_string()),
+        ("locked", locked),
+    ];
+    print!("{}", fields(&rows));
     for suspension in &reply.suspensions {
         println!(
             "{}: it was unlinked while the home region was unreachable; a decision is pending",
@@ -248,9 +239,5 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
 
 fn request_id(text: &str) -> anyhow::Result<RequestId> {
     let id = unhex(text).and_then(|bytes| RequestId::from_slice(&bytes));
-    id.ok_or_else(|| anyhow::anyhow!("--request must be 32 hex digits"))
-}
-
-fn usage<T>(result: anyhow::Result<T>) -> anyhow::Result<T> {
-    result.map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))
+    id.ok_or_else(|| Exit::usage("--request must be 32 hex digits"))
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, timestamp};
+use kindred_cli::output::{self, Exit, Output, timestamp};
 use kindred_cli::records::printable;
 use kindred_client::{Client, Operator};
 use kindred_core::id::AccountId;
@@ -57,7 +57,7 @@ pub(super) async fn run(operator: &Operator<'_>, args: &MoveArgs, output: Output
                     "move: {account} remains in {home}: {to} did not respond, or the move was cancelled; no session \
                      ended, and you can retry the move"
                 );
-                return Err(Exit::error(exit::REFUSED, message));
+                return Err(Exit::refused(message));
             }
             MoveStatus::InProgress => {}
         }
@@ -101,7 +101,6 @@ fn in_progress(reply: &GetAccountReply) -> Option<&MoveUnderWay> {
     reply.moves.as_ref()?.under_way.as_ref()
 }
 
-/// Returns the last completed move, if any.
 pub(super) fn latest(reply: &GetAccountReply) -> Option<&MoveDone> {
     reply.moves.as_ref()?.latest.as_ref()
 }

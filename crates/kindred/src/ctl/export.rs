@@ -3,15 +3,16 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, fields};
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_client::Client;
 use kindred_core::id::hex;
 use kindred_wire::pb::admin::v1 as pb;
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::file::{Error, Extent, FORMAT, Reader, Writer};
+use super::file::{Extent, FORMAT, Reader, Writer};
+use crate::progress::spinner;
 
 /// Interval between progress lines when no progress bar is shown.
 pub(super) const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -28,23 +29,23 @@ pub struct Args {
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
     let started = Instant::now();
-    let (cluster, info) = client.cluster().await.map_err(|error| rpc_error("get cluster info", &error))?;
+    let (cluster, info) = client.cluster().await.rpc_context("get cluster info")?;
     let exists = args.out.exists();
     if exists && !args.resume {
         let message = format!(
             "{} already exists; add --resume to continue that export, or choose another file",
             args.out.display()
         );
-        return Err(Exit::error(exit::USAGE, message));
+        return Err(Exit::usage(message));
     }
     let mut writer = if exists {
-        let reader = Reader::open(&args.out).map_err(file_error)?;
+        let reader = Reader::open(&args.out).map_err(Exit::usage)?;
         if reader.header.cluster != cluster.as_bytes() {
             let message =
                 format!("cannot resume {}: it was not exported from this cluster ({cluster})", args.out.display());
-            return Err(Exit::error(exit::USAGE, message));
+            return Err(Exit::usage(message));
         }
-        Writer::resume(&args.out).map_err(file_error)?
+        Writer::resume(&args.out).map_err(Exit::usage)?
     } else {
         let export_id: [u8; 16] = kindred_client::env::real().random();
         let header = pb::ExportHeader {
@@ -53,7 +54,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
             cluster: cluster.as_bytes().to_vec().into(),
             regions: info.regions,
         };
-        Writer::create(&args.out, header).map_err(file_error)?
+        Writer::create(&args.out, header).map_err(Exit::usage)?
     };
     let before = writer.extent.accounts;
     if !writer.extent.is_complete {
@@ -63,10 +64,10 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
 }
 
 async fn write(client: &Client, writer: &mut Writer) -> anyhow::Result<()> {
-    let bar = super::spinner("accounts");
+    let bar = spinner("accounts");
     let mut last_report = Instant::now();
     let mut export = client.export_accounts(writer.extent.cursor.clone());
-    while let Some(reply) = export.next().await.map_err(|error| rpc_error("export", &error))? {
+    while let Some(reply) = export.next().await.rpc_context("export")? {
         for account in &reply.too_large {
             bar.suspend(|| eprintln!("skipped account {}: too many ended sessions", format_account(account)));
         }
@@ -102,7 +103,7 @@ fn print_summary(args: &Args, extent: &Extent, before: u64, elapsed: Duration, o
                 ("accounts", extent.accounts.to_string()),
                 ("skipped", extent.too_large.to_string()),
                 ("bytes", extent.offset.to_string()),
-                ("rate", format!("{per_s:.0} accounts/s")),
+                ("rate", format!("{per_s:.0} accounts/s"))
             ])
         ),
     }
@@ -111,15 +112,11 @@ fn print_summary(args: &Args, extent: &Extent, before: u64, elapsed: Duration, o
             "{} accounts were too large and were skipped; the file is valid and contains all others",
             extent.too_large
         );
-        return Err(Exit::error(exit::FAILED, message));
+        return Err(Exit::failed(message));
     }
     Ok(())
 }
 
 pub(super) fn format_account(account: &[u8]) -> String {
     kindred_core::id::AccountId::new(account).map_or_else(|| format!("0x{}", hex(account)), |id| id.to_string())
-}
-
-pub(super) fn file_error(error: Error) -> anyhow::Error {
-    Exit::error(exit::USAGE, error.to_string())
 }

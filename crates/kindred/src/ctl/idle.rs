@@ -1,8 +1,8 @@
 //! `kindred ctl idle`: scans all accounts for idle sessions. It changes nothing without `--apply`.
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
-use kindred_cli::records::{describe_device, session_json};
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, table, timestamp};
+use kindred_cli::records::{json_list, session_device, session_json};
 use kindred_client::Client;
 use kindred_core::account::activity::{IdleAction, due_action};
 use kindred_core::id::{RegionIndex, hex};
@@ -15,10 +15,10 @@ use kindred_wire::pb::session::v1::{Role, SessionRecord};
 use serde_json::{Value, json};
 
 use super::export::format_account;
+use crate::progress::{bar, spinner};
 
 /// The scan stops after finding this many sessions; later runs handle the rest.
 const FOUND_MAX: usize = 100_000;
-/// Rows shown in table output.
 const ROWS_MAX: usize = 40;
 const DAY_MS: u64 = 24 * 3_600_000;
 
@@ -54,7 +54,6 @@ impl IdleSession {
     }
 }
 
-/// Outcome counts of a sweep.
 #[derive(Debug, Default, serde::Serialize)]
 struct SweepCounts {
     warned: usize,
@@ -72,7 +71,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     match output {
         Output::Json => output::json(&json!({
             "accounts": accounts,
-            "idle": found.iter().map(idle_json).collect::<Vec<_>>(),
+            "idle": json_list(&found, idle_json),
             "ending": ending,
             "done": counts,
         }))?,
@@ -80,22 +79,21 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     }
     if is_too_many {
         let message = format!("{ending} sessions would end, which exceeds --max {}; nothing was changed", args.max);
-        return Err(Exit::error(exit::FAILED, message));
+        return Err(Exit::failed(message));
     }
     match counts {
-        Some(SweepCounts { refused, .. }) if refused > 0 => Err(Exit::error(
-            exit::UNAVAILABLE,
-            format!("{refused} sessions could not be processed; run the command again"),
-        )),
+        Some(SweepCounts { refused, .. }) if refused > 0 => {
+            Err(Exit::unavailable(format!("{refused} sessions could not be processed; run the command again")))
+        }
         _ => Ok(()),
     }
 }
 
 /// Returns the number of accounts scanned and the sessions that are due for a warning or expiry.
 async fn scan(client: &Client) -> anyhow::Result<(u64, Vec<IdleSession>)> {
-    let (bar, mut accounts, mut found) = (super::spinner("accounts"), 0, Vec::new());
+    let (bar, mut accounts, mut found) = (spinner("accounts"), 0, Vec::new());
     let mut export = client.export_accounts(None);
-    while let Some(page) = export.next().await.map_err(|error| rpc_error("scan accounts", &error))? {
+    while let Some(page) = export.next().await.rpc_context("scan accounts")? {
         for exported in page.accounts {
             accounts += 1;
             let account = exported.account.clone();
@@ -118,14 +116,14 @@ async fn scan(client: &Client) -> anyhow::Result<(u64, Vec<IdleSession>)> {
 }
 
 async fn sweep(client: &Client, found: &[IdleSession]) -> anyhow::Result<SweepCounts> {
-    let (bar, mut counts) = (super::bar(found.len() as u64, "sessions"), SweepCounts::default());
+    let (bar, mut counts) = (bar(found.len() as u64, "sessions"), SweepCounts::default());
     for batch in found.chunks(SWEEP_MAX) {
         let to_proto = |idle: &IdleSession| pb::NamedSession {
             account: idle.account.clone(),
             session: idle.record.session.clone(),
         };
         let reply = client.sweep_sessions(batch.iter().map(to_proto).collect()).await;
-        for swept in reply.map_err(|error| rpc_error("sweep", &error))?.sessions {
+        for swept in reply.rpc_context("sweep")?.sessions {
             match swept.what {
                 Some(What::WarnedEndsInMs(_)) => counts.warned += 1,
                 Some(What::Ended(_)) => counts.ended += 1,
@@ -154,7 +152,7 @@ fn print(accounts: u64, found: &[IdleSession], counts: Option<&SweepCounts>) {
             rows.add_row([
                 format_account(&idle.account),
                 hex(&idle.record.session),
-                describe_device(&idle.record.device.clone().unwrap_or_default()),
+                session_device(&idle.record),
                 timestamp(idle.record.seen_wall_ms),
                 idle.action(),
             ]);

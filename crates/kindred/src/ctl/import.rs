@@ -7,20 +7,20 @@ use std::time::Duration;
 use anyhow::Context as _;
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
-use kindred_cli::connect::rpc_error;
+use kindred_cli::connect::RpcContext as _;
 use kindred_cli::import::install;
-use kindred_cli::output::{self, Exit, Output, exit, fields};
+use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_client::Client;
 use kindred_core::id::hex;
-use kindred_wire::pb::admin::v1 as pb;
-use kindred_wire::pb::admin::v1::import_result::Result as Told;
+use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
 use kindred_wire::pb::error::v1::Reason as PbReason;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::export::{PROGRESS_INTERVAL, file_error, format_account};
+use super::export::{PROGRESS_INTERVAL, format_account};
 use super::file::{Error, Next, Reader};
+use crate::progress::bar;
 
 /// Maximum number of refusals printed individually in table output.
 const PRINTED_REFUSALS_MAX: u64 = 20;
@@ -37,7 +37,7 @@ pub struct Args {
     jobs: u16,
 }
 
-/// Checkpoint of an import into one cluster and home region, in whole pages.
+/// Checkpoint of an import into one cluster and home region, in complete pages.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Progress {
@@ -46,7 +46,6 @@ pub(crate) struct Progress {
     /// The `--home` value. A rerun with another value starts over, which retries the refused accounts.
     #[serde(default)]
     home: String,
-    /// Completed pages.
     pages: u64,
     installed: u64,
     again: u64,
@@ -57,16 +56,16 @@ pub(crate) struct Progress {
 }
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
-    let (cluster, _) = client.cluster().await.map_err(|error| rpc_error("get cluster info", &error))?;
-    let checked = Reader::open(&args.file).and_then(Reader::read_all).map_err(file_error)?;
+    let (cluster, _) = client.cluster().await.rpc_context("get cluster info")?;
+    let checked = Reader::open(&args.file).and_then(Reader::read_all).map_err(Exit::usage)?;
     if !checked.is_complete {
-        return Err(file_error(Error::Incomplete { path: args.file.clone() }));
+        return Err(Exit::usage(Error::Incomplete { path: args.file.clone() }));
     }
-    let reader = Reader::open(&args.file).map_err(file_error)?;
+    let reader = Reader::open(&args.file).map_err(Exit::usage)?;
     let mut progress = Progress::open(args, hex(&reader.header.export_id), cluster.to_string())?;
     let started = Instant::now();
     let before = progress.total();
-    let bar = super::bar(checked.accounts, "accounts");
+    let bar = bar(checked.accounts, "accounts");
     bar.set_position(before);
     let result = send(client, args, reader, &mut progress, (&bar, output)).await;
     bar.finish_and_clear();
@@ -74,9 +73,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     result?;
     match progress.refused.values().sum::<u64>() {
         0 => Ok(()),
-        refused => {
-            Err(Exit::error(exit::REFUSED, format!("{refused} accounts were refused; all others were imported")))
-        }
+        refused => Err(Exit::refused(format!("{refused} accounts were refused; all others were imported"))),
     }
 }
 
@@ -100,7 +97,7 @@ async fn send(
     let mut last_report = Instant::now();
     while let Some(page) = work.next().await {
         for (account, outcome) in page? {
-            progress.count(&account, &outcome, (bar, output))?;
+            progress.count(&account, &outcome, bar, output)?;
         }
         progress.pages += 1;
         progress.save()?;
@@ -122,12 +119,8 @@ impl Progress {
         let fresh = Self { export_id, cluster, home: args.home.clone(), path, ..Self::default() };
         let Ok(text) = std::fs::read_to_string(&fresh.path) else { return Ok(fresh) };
         let saved = Self::read(&text).map_err(|error| {
-            Exit::error(
-                exit::USAGE,
-                format!("{}: {error:#}; delete this file to restart the import", fresh.path.display()),
-            )
+            Exit::usage(format!("{}: {error:#}; delete this file to restart the import", fresh.path.display()))
         })?;
-        // Ignore a checkpoint of another export, cluster or home region.
         let same = (&saved.export_id, &saved.cluster, &saved.home) == (&fresh.export_id, &fresh.cluster, &fresh.home);
         Ok(if same { Self { path: fresh.path, ..saved } } else { fresh })
     }
@@ -152,17 +145,14 @@ impl Progress {
         self.installed + self.again + self.refused.values().sum::<u64>()
     }
 
-    fn count(&mut self, account: &[u8], outcome: &Told, (bar, output): (&ProgressBar, Output)) -> anyhow::Result<()> {
+    fn count(&mut self, account: &[u8], outcome: &Outcome, bar: &ProgressBar, output: Output) -> anyhow::Result<()> {
         let refusal = match outcome {
-            Told::Installed(pb::Installed { again: false, .. }) => {
-                self.installed += 1;
+            Outcome::Installed(installed) => {
+                let counter = if installed.again { &mut self.again } else { &mut self.installed };
+                *counter += 1;
                 return Ok(());
             }
-            Told::Installed(_) => {
-                self.again += 1;
-                return Ok(());
-            }
-            Told::Refused(refusal) => refusal,
+            Outcome::Refused(refusal) => refusal,
         };
         let reason = match refusal.reason() {
             PbReason::InvalidRequest => {
@@ -171,10 +161,10 @@ impl Progress {
             }
             reason => reason.as_str_name().to_owned(),
         };
-        let number = self.refused.values().sum::<u64>();
+        let printed = self.refused.values().sum::<u64>();
         match output {
             Output::Json => output::json(&json!({ "account": format_account(account), "refused": reason }))?,
-            Output::Table if number < PRINTED_REFUSALS_MAX => {
+            Output::Table if printed < PRINTED_REFUSALS_MAX => {
                 bar.suspend(|| eprintln!("{}: {reason}", format_account(account)))
             }
             Output::Table => {}

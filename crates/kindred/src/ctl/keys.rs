@@ -1,8 +1,8 @@
 //! `kindred ctl keys`: lists, rotates and retires the regions' token and ticket keys.
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, table};
-use kindred_client::{Client, Error};
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, table};
+use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{KeyPurpose, RegionKey};
 use kindred_wire::pb::edge::v1::KeyState;
 use serde_json::json;
@@ -52,8 +52,7 @@ impl Purpose {
 }
 
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
-    let to_error = |operation: &'static str| move |error: Error| rpc_error(operation, &error);
-    let mut keys = client.region_keys().await.map_err(to_error("list"))?;
+    let mut keys = client.region_keys().await.rpc_context("list")?;
     match command {
         Command::List => {}
         Command::Rotate { region, purpose, now } => {
@@ -65,20 +64,17 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
             let signing: Vec<_> = signing.map(|key| key.name.clone()).collect();
             if signing.is_empty() {
                 let in_region = region.map_or_else(String::new, |region| format!(" in region `{region}`"));
-                return Err(Exit::error(
-                    exit::FAILED,
-                    format!("no active key{in_region}; see `kindred ctl keys list`"),
-                ));
+                return Err(Exit::failed(format!("no active key{in_region}; see `kindred ctl keys list`")));
             }
             for name in signing {
-                keys = client.rotate_region_key(&name, now).await.map_err(to_error("rotate"))?;
+                keys = client.rotate_region_key(&name, now).await.rpc_context("rotate")?;
             }
         }
         Command::Retire { key } => {
             if !keys.iter().any(|known| known.name == key) {
-                return Err(Exit::error(exit::USAGE, format!("unknown key `{key}`; see `kindred ctl keys list`")));
+                return Err(Exit::usage(format!("unknown key `{key}`; see `kindred ctl keys list`")));
             }
-            keys = client.retire_region_key(&key).await.map_err(to_error("retire"))?;
+            keys = client.retire_region_key(&key).await.rpc_context("retire")?;
         }
     }
     show(&keys, output)

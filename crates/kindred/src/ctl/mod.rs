@@ -11,7 +11,6 @@ mod nodes;
 mod shards;
 mod timeline;
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kindred_cli::connect::ClusterArgs;
 use kindred_cli::output::Output;
 use kindred_wire::caller::Role;
@@ -56,8 +55,8 @@ enum Command {
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    if let Command::Recover(unit) = &args.command {
-        return crate::recover::recover(unit, args.output);
+    if let Command::Recover(recovery) = &args.command {
+        return crate::recover::recover(recovery, args.output);
     }
     let client = args.nodes.client_as(Role::Operator)?;
     match args.command {
@@ -69,23 +68,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Node(command) => nodes::run(&client, command, args.output).await,
         Command::Shard(command) => shards::run(&client, command, args.output).await,
         Command::Region(command) => shards::run_region(&client, command, args.output).await,
-        // Handled above, before connecting.
+        // Handled above.
         Command::Recover(_) => Ok(()),
     }
-}
-
-/// Returns a progress bar on standard error.
-fn bar(length: u64, unit: &'static str) -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(Some(length), ProgressDrawTarget::stderr());
-    let style = ProgressStyle::with_template("{bar:40} {human_pos} of {human_len} {msg}, {per_sec}, {eta} left");
-    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_bar()));
-    bar.with_message(unit)
-}
-
-/// Returns a progress counter on standard error, for work of unknown size.
-pub(crate) fn spinner(unit: &'static str) -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    let style = ProgressStyle::with_template("{spinner} {human_pos} {msg}, {per_sec}");
-    bar.set_style(style.unwrap_or_else(|_| ProgressStyle::default_spinner()));
-    bar.with_message(unit)
 }

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, table};
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, table};
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, NodeState, ShardStanding};
 use serde_json::{Value, json};
@@ -29,7 +29,7 @@ pub(super) struct NodeArgs {
     /// Node name.
     node: String,
     #[command(flatten)]
-    patience: WaitArgs,
+    wait_args: WaitArgs,
 }
 
 /// Flags of commands that start a background change.
@@ -67,11 +67,11 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         Command::Undrain(args) => (args, NodeState::Active, "undrain"),
         Command::Decommission(args) => (args, NodeState::Leaving, "decommission"),
     };
-    let NodeArgs { node, patience: wait_args } = args;
+    let NodeArgs { node, wait_args } = args;
     if find(&topology(client).await?, &node).is_none() {
-        return Err(Exit::error(exit::USAGE, format!("unknown node `{node}`; see `kindred ctl node list`")));
+        return Err(Exit::usage(format!("unknown node `{node}`; see `kindred ctl node list`")));
     }
-    client.set_node_state(&node, state).await.map_err(|error| rpc_error(operation, &error))?;
+    client.set_node_state(&node, state).await.rpc_context(operation)?;
     let topology = wait_args.wait(client, |topology| remaining_work(topology, &node, state)).await?;
     let current = find(&topology, &node).cloned();
     let current = current.unwrap_or_else(|| NodeStanding { name: node.clone(), ..NodeStanding::default() });
@@ -83,7 +83,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
 }
 
 pub(super) async fn topology(client: &Client) -> anyhow::Result<GetTopologyReply> {
-    client.topology().await.map_err(|error| rpc_error("get cluster topology", &error))
+    client.topology().await.rpc_context("get cluster topology")
 }
 
 fn find<'a>(topology: &'a GetTopologyReply, node: &str) -> Option<&'a NodeStanding> {

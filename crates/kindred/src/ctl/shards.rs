@@ -2,10 +2,13 @@
 
 use std::collections::BTreeSet;
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, table};
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, table};
+use kindred_cli::records::json_list;
 use kindred_client::Client;
-use kindred_wire::pb::admin::v1::{GetTopologyReply, RegionStanding, ShardStanding, SlotTransfer, Survival};
+use kindred_wire::pb::admin::v1::{
+    GetTopologyReply, MemberStanding, RegionStanding, ShardStanding, SlotTransfer, Survival,
+};
 use serde_json::{Value, json};
 
 use super::nodes::{WaitArgs, has_leader, topology};
@@ -25,14 +28,14 @@ pub(super) enum Command {
         #[arg(long, conflicts_with = "to")]
         auto: bool,
         #[command(flatten)]
-        patience: WaitArgs,
+        wait_args: WaitArgs,
     },
     /// Move half of a shard's slots to a new shard, online.
     Split {
         /// Shard id.
         shard: u32,
         #[command(flatten)]
-        patience: WaitArgs,
+        wait_args: WaitArgs,
     },
     /// Move all of a shard's slots to another shard of the same region, online.
     ///
@@ -44,7 +47,7 @@ pub(super) enum Command {
         #[arg(long, value_name = "SHARD", value_parser = clap::value_parser!(u32).range(1..))]
         into: u32,
         #[command(flatten)]
-        patience: WaitArgs,
+        wait_args: WaitArgs,
     },
     /// Transfer a shard's leadership to another voter.
     TransferLeader {
@@ -71,7 +74,7 @@ pub(super) enum RegionCommand {
         #[arg(long)]
         voters: Option<u32>,
         #[command(flatten)]
-        patience: WaitArgs,
+        wait_args: WaitArgs,
     },
 }
 
@@ -86,18 +89,16 @@ pub(super) enum FailureDomain {
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let (shard, topology) = match command {
         Command::List => return list(&topology(client).await?, |_| true, output),
-        Command::Split { shard, patience: wait_args } => {
-            return move_slots(client, (shard, None), wait_args, output).await;
-        }
-        Command::Merge { shard, into, patience: wait_args } => {
+        Command::Split { shard, wait_args } => return move_slots(client, (shard, None), wait_args, output).await,
+        Command::Merge { shard, into, wait_args } => {
             return move_slots(client, (shard, Some(into)), wait_args, output).await;
         }
-        Command::Move { shard, to, patience: wait_args, .. } => {
-            client.move_shard(shard, &to).await.map_err(|error| rpc_error("move", &error))?;
+        Command::Move { shard, to, wait_args, .. } => {
+            client.move_shard(shard, &to).await.rpc_context("move")?;
             (shard, wait_args.wait(client, |topology| remaining_work(topology, |known| known.shard == shard)).await?)
         }
         Command::TransferLeader { shard, to } => {
-            client.transfer_leader(shard, &to).await.map_err(|error| rpc_error("transfer-leader", &error))?;
+            client.transfer_leader(shard, &to).await.rpc_context("transfer-leader")?;
             (shard, topology(client).await?)
         }
     };
@@ -112,7 +113,7 @@ async fn move_slots(
 ) -> anyhow::Result<()> {
     let before = topology(client).await?;
     let started = client.move_slots(shard, into, before.map_epoch).await;
-    started.map_err(|error| rpc_error(if into.is_some() { "merge" } else { "split" }, &error))?;
+    started.rpc_context(if into.is_some() { "merge" } else { "split" })?;
     let after =
         wait_args.wait(client, |now| now.transfer.filter(|transfer| transfer.from == shard).map(progress)).await?;
     let region = before.shards.iter().find(|known| known.shard == shard).map(|known| &known.region);
@@ -131,12 +132,12 @@ fn progress(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) 
 
 pub(super) async fn run_region(client: &Client, command: RegionCommand, output: Output) -> anyhow::Result<()> {
     let before = topology(client).await?;
-    let RegionCommand::Set { region, survives, voters, patience: wait_args } = command else {
+    let RegionCommand::Set { region, survives, voters, wait_args } = command else {
         return list_regions(&before.regions, output);
     };
     let Some(known) = before.regions.iter().find(|known| known.region == region) else {
         let message = format!("unknown region `{region}`; see `kindred ctl region list`");
-        return Err(Exit::error(exit::USAGE, message));
+        return Err(Exit::usage(message));
     };
     let survives = match survives {
         Some(FailureDomain::Region) => Survival::Region,
@@ -144,7 +145,7 @@ pub(super) async fn run_region(client: &Client, command: RegionCommand, output: 
         None => known.survives(),
     };
     let set = client.set_region_policy(&region, survives, voters.unwrap_or(known.voters)).await;
-    set.map_err(|error| rpc_error("set", &error))?;
+    set.rpc_context("set")?;
     // Also wait for the directory shard, which has as many voters as the largest shard.
     let is_selected = |shard: &ShardStanding| shard.region == region || shard.region.is_empty();
     let after = wait_args.wait(client, |topology| remaining_work(topology, is_selected)).await?;
@@ -164,7 +165,6 @@ fn remaining_work(topology: &GetTopologyReply, is_selected: impl Fn(&ShardStandi
     Some(format!("shard {}: {change}{more}", first.shard))
 }
 
-/// Returns the voters if `votes` is true, otherwise the learners.
 fn members(shard: &ShardStanding, votes: bool) -> BTreeSet<&str> {
     shard.members.iter().filter(|member| member.votes == votes).map(|member| member.node.as_str()).collect()
 }
@@ -198,12 +198,17 @@ fn voters(shard: &ShardStanding) -> String {
 }
 
 fn shard_json(shard: &ShardStanding) -> Value {
-    let member = |member: &kindred_wire::pb::admin::v1::MemberStanding| json!({ "node": member.node, "votes": member.votes, "heard": member.is_heard, "behind": member.behind, "lacks_keys": member.lacks_keys });
+    let member = |member: &MemberStanding| {
+        json!({
+            "node": member.node, "votes": member.votes, "heard": member.is_heard, "behind": member.behind,
+            "lacks_keys": member.lacks_keys,
+        })
+    };
     json!({
         "shard": shard.shard,
         "region": if shard.region.is_empty() { Value::Null } else { json!(shard.region) },
         "leader": if has_leader(shard) { json!(shard.leader) } else { Value::Null },
-        "members": shard.members.iter().map(member).collect::<Vec<_>>(),
+        "members": json_list(&shard.members, member),
         "wanted": shard.wanted,
         "slots": shard.slots,
         "placed": shard.placed,
@@ -247,8 +252,8 @@ fn list(
 fn list_regions(regions: &[RegionStanding], output: Output) -> anyhow::Result<()> {
     let survives = |region: &RegionStanding| if region.survives() == Survival::Zone { "zone" } else { "region" };
     if output == Output::Json {
-        let formatted = |region: &RegionStanding| json!({ "region": region.region, "survives": survives(region), "voters": region.voters });
-        return output::json(&json!({ "regions": regions.iter().map(formatted).collect::<Vec<_>>() }));
+        let to_json = |r: &RegionStanding| json!({ "region": r.region, "survives": survives(r), "voters": r.voters });
+        return output::json(&json!({ "regions": json_list(regions, to_json) }));
     }
     let mut rows = table(&["region", "survives loss of", "voters per shard"]);
     for region in regions {
@@ -260,8 +265,6 @@ fn list_regions(regions: &[RegionStanding], output: Output) -> anyhow::Result<()
 
 #[cfg(test)]
 mod tests {
-    use kindred_wire::pb::admin::v1::MemberStanding;
-
     use super::*;
 
     #[test]

@@ -1,8 +1,8 @@
 //! `kindred ctl account ID timeline`: prints an account's retained changes and verifies their digest chain.
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, table, timestamp};
-use kindred_cli::records::{actor, describe_device, printable, session_json, tombstone_json};
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, table, timestamp};
+use kindred_cli::records::{actor, json_list, printable, session_device, session_json, tombstone_json};
 use kindred_client::{ChainError, Client, chain};
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, Digest, hex};
@@ -16,7 +16,6 @@ use serde_json::{Value, json};
 
 use super::account_migration;
 
-/// The retained history of an account.
 struct Timeline {
     /// Version and digest after the last change.
     end: (u64, Digest),
@@ -25,20 +24,18 @@ struct Timeline {
     changes: Vec<pb::SetChange>,
     /// Audit events other than links and sign-outs.
     audit_events: Vec<pb::RecordChange>,
-    /// The last completed move, if any.
     moved: Option<MoveDone>,
 }
 
 pub(super) async fn run(client: &Client, account: &AccountId, output: Output) -> anyhow::Result<()> {
-    let listed = client.sessions(account, "").await.map_err(|error| rpc_error("timeline", &error))?;
-    let account_reply =
-        client.account(account, &listed.home_region).await.map_err(|error| rpc_error("timeline", &error))?;
+    let listed = client.sessions(account, "").await.rpc_context("timeline")?;
+    let account_reply = client.account(account, &listed.home_region).await.rpc_context("timeline")?;
     let moved = account_migration::latest(&account_reply).cloned();
     let timeline = Timeline { audit_events: account_reply.past, moved, ..read(client, account, &listed).await? };
-    let told = convert::digest(&listed.set_digest, "set_digest").map_err(|error| chain_error(&error.into()))?;
-    if timeline.end.0 == listed.set_version && timeline.end.1 != told {
+    let reported = convert::digest(&listed.set_digest, "set_digest").map_err(|error| chain_error(&error.into()))?;
+    if timeline.end.0 == listed.set_version && timeline.end.1 != reported {
         let (version, expected) = timeline.end;
-        return Err(chain_error(&ChainError::OtherDigest { version, expected, told }));
+        return Err(chain_error(&ChainError::OtherDigest { version, expected, told: reported }));
     }
     match output {
         Output::Json => output::json(&json!({
@@ -46,15 +43,13 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
             "set_version": timeline.end.0,
             "set_digest": timeline.end.1.to_string(),
             "verified_from": if timeline.is_complete { "BEGINNING" } else { "FIRST_KEPT" },
-            "changes": timeline.changes.iter().map(change_json).collect::<Vec<_>>(),
+            "changes": json_list(&timeline.changes, change_json),
             "moved": timeline.moved.as_ref().map(account_migration::latest_json),
-            "record_changes": timeline.audit_events.iter().map(audit_json).collect::<Vec<_>>(),
-        })),
-        Output::Table => {
-            print(&timeline);
-            Ok(())
-        }
+            "record_changes": json_list(&timeline.audit_events, audit_json),
+        }))?,
+        Output::Table => print(&timeline),
     }
+    Ok(())
 }
 
 /// Reads and verifies the changes from the oldest retained one up to the listed version.
@@ -64,7 +59,7 @@ async fn read(client: &Client, account: &AccountId, listed: &pb::ListSessionsRep
     let (mut is_complete, mut changes) = (from == 0, Vec::new());
     let mut watch = client.watch_account(account, from, &listed.home_region);
     while at.is_none_or(|(version, _)| version < listed.set_version) {
-        match watch.next().await.map_err(|error| rpc_error("timeline", &error))? {
+        match watch.next().await.rpc_context("timeline")? {
             Event::Change(change) => {
                 at = Some(match &at {
                     Some((version, digest)) => chain::verify(*version, digest, std::slice::from_ref(&change)),
@@ -80,7 +75,7 @@ async fn read(client: &Client, account: &AccountId, listed: &pb::ListSessionsRep
                 at = Some((all.set_version, digest_of(&all.set_digest).map_err(|error| chain_error(&error))?));
             }
             Event::Deleted(_) => {
-                return Err(Exit::error(exit::REFUSED, "timeline: the account was deleted while it was being read"));
+                return Err(Exit::refused("timeline: the account was deleted while it was being read"));
             }
             Event::Heartbeat(_) | Event::Records(_) | Event::LinkRequested(_) | Event::LinkRequestOver(_) => {}
         }
@@ -95,7 +90,7 @@ fn digest_of(bytes: &[u8]) -> Result<Digest, ChainError> {
 
 fn chain_error(error: &ChainError) -> anyhow::Error {
     let message = format!("timeline: {error}; query another node with --address and keep both outputs for comparison");
-    Exit::error(exit::FAILED, message)
+    Exit::failed(message)
 }
 
 fn change_json(change: &pb::SetChange) -> Value {
@@ -105,8 +100,8 @@ fn change_json(change: &pb::SetChange) -> Value {
         "wall_ms": change.wall_ms,
         "log_index": change.log_index,
         "command": hex(&change.command),
-        "added": change.added.iter().map(session_json).collect::<Vec<_>>(),
-        "ended": change.ended.iter().map(tombstone_json).collect::<Vec<_>>(),
+        "added": json_list(&change.added, session_json),
+        "ended": json_list(&change.ended, tombstone_json),
     })
 }
 
@@ -166,7 +161,6 @@ fn print(timeline: &Timeline) {
     }
 }
 
-/// Returns a row for each ended or added session.
 fn membership_rows(change: &pb::SetChange) -> Vec<Row> {
     let row = |what: &str, session: &pb::SessionRecord, by: String, policy: u64| {
         [
@@ -174,7 +168,7 @@ fn membership_rows(change: &pb::SetChange) -> Vec<Row> {
             timestamp(change.wall_ms),
             what.to_owned(),
             hex(&session.session),
-            describe_device(&session.device.clone().unwrap_or_default()),
+            session_device(session),
             by,
             policy.to_string(),
             hex(&change.command),
@@ -214,17 +208,9 @@ fn audit_row(change: &pb::RecordChange) -> Row {
         Some(Actor::ActorOperator(name)) => format!("operator {}", printable(name)),
         None => "an unknown actor".to_owned(),
     };
-    [
-        String::new(),
-        timestamp(change.wall_ms),
-        what,
-        hex(&change.session),
-        String::new(),
-        by,
-        change.policy_version.to_string(),
-        hex(&change.command),
-        change.log_index.to_string(),
-    ]
+    let (time, policy, index) =
+        (timestamp(change.wall_ms), change.policy_version.to_string(), change.log_index.to_string());
+    [String::new(), time, what, hex(&change.session), String::new(), by, policy, hex(&change.command), index]
 }
 
 /// Formats a move. It has no log index because it spans two logs.
@@ -258,7 +244,7 @@ mod tests {
             audit_events: vec![lock(1, 600, 2_000), lock(2, 700, 3_000)],
             moved: None,
         };
-        let told = |timeline: &Timeline| -> Vec<_> {
+        let summary = |timeline: &Timeline| -> Vec<_> {
             rows(timeline).into_iter().map(|[version, _, what, .., log_index]| (version, what, log_index)).collect()
         };
         let row = |version: &str, what: &str, index: &str| (version.to_owned(), what.to_owned(), index.to_owned());
@@ -268,13 +254,13 @@ mod tests {
             row("2", "registered", "700"),
             row("", "locked", "700"),
         ];
-        assert_eq!(told(&timeline), before);
+        assert_eq!(summary(&timeline), before);
 
         timeline.moved =
             Some(MoveDone { from_region: "eu".into(), set_version: 2, wall_ms: 4_000, operator: "ops".into() });
         timeline.changes.push(change(3, 20, 6_000));
         timeline.audit_events.push(lock(3, 10, 5_000));
         let after = [row("2", "moved from eu", ""), row("", "locked", "10"), row("3", "registered", "20")];
-        assert_eq!(told(&timeline), [&before[..], &after[..]].concat());
+        assert_eq!(summary(&timeline), [&before[..], &after[..]].concat());
     }
 }

@@ -32,11 +32,8 @@ impl Checks for ChecksService {
         let verdict = if holder.is_empty() {
             self.0.check(&token)
         } else {
-            let holder = DeviceKey::from_slice(&holder);
-            self.0.check_with_key(
-                &token,
-                &holder.ok_or_else(|| Status::invalid_argument("holder must be 32 bytes or empty"))?,
-            )
+            let invalid = || Status::invalid_argument("holder must be 32 bytes or empty");
+            self.0.check_with_key(&token, &DeviceKey::from_slice(&holder).ok_or_else(invalid)?)
         };
         Ok(Response::new(to_reply(&verdict)))
     }

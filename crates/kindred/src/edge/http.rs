@@ -15,9 +15,7 @@ use kindred_wire::net::Listener;
 use super::metrics;
 use super::response::authorize;
 
-/// Concurrent connections from gateways.
 const CONNECTIONS_MAX: usize = 4_096;
-/// Concurrent connections to the operations port.
 const OPERATIONS_CONNECTIONS_MAX: usize = 64;
 
 /// Treats every request as a token check. Proxies forward their client's method and path, so this listener must serve
@@ -31,11 +29,9 @@ async fn check(State(gateway): State<Gateway>, headers: HeaderMap) -> Response {
     // Reject duplicates: upstream services might use a different one.
     let only = values.next().filter(|_| values.next().is_none());
     let response = authorize(&gateway, only.and_then(|value| value.to_str().ok()));
-    let headers = response
-        .headers
-        .into_iter()
-        .filter_map(|(name, value)| Some((HeaderName::from_static(name), HeaderValue::try_from(value).ok()?)));
-    (response.code, headers.collect::<HeaderMap>(), response.body).into_response()
+    let parse = |(name, value)| Some((HeaderName::from_static(name), HeaderValue::try_from(value).ok()?));
+    let headers: HeaderMap = response.headers.into_iter().filter_map(parse).collect();
+    (response.code, headers, response.body).into_response()
 }
 
 #[derive(Clone)]

@@ -25,7 +25,6 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (CLOCK_AHEAD, "gauge", "", "Offset of the sidecar's clock from the nodes' clock, to the second; positive if ahead"),
 ];
 
-/// Registers the help texts.
 pub(super) fn describe() {
     for (name, kind, _, help) in ALL {
         let unit = if name.ends_with("_seconds") { Unit::Seconds } else { Unit::Count };
@@ -41,7 +40,6 @@ pub(super) fn record_check(verdict: &'static str) {
 }
 
 /// Updates the gauges; called on each scrape.
-#[allow(clippy::cast_precision_loss)]
 pub(super) fn sample(status: &Status) {
     gauge!(READY).set(f64::from(u8::from(status.is_ready)));
     gauge!(AGE).set(status.age_ms.map_or(f64::NAN, |age_ms| age_ms as f64 / 1_000.0));

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_cli::connect::ClusterArgs;
-use kindred_cli::output::{Exit, exit};
+use kindred_cli::output::Exit;
 use kindred_cli::process;
 use kindred_client::gateway::{Gateway, Options};
 use kindred_core::env::Env;
@@ -32,7 +32,6 @@ use crate::telemetry;
 
 /// Each connection multiplexes many checks.
 const GRPC_CONNECTIONS_MAX: usize = 1_024;
-/// Descriptors for gRPC reflection.
 const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
 
 #[derive(Debug, clap::Args)]
@@ -58,10 +57,12 @@ pub struct Args {
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
     /// Fail-static window: how long to keep accepting sessions while no node is reachable.
-    #[arg(long, value_name = "SECONDS", default_value_t = 86_400, value_parser = clap::value_parser!(u64).range(60..=86_400))]
+    #[arg(long, value_name = "SECONDS", default_value_t = 86_400,
+          value_parser = clap::value_parser!(u64).range(60..=86_400))]
     failstatic: u64,
     /// Capacity of the verified-token cache, in sessions. Each takes at most 128 bytes.
-    #[arg(long, value_name = "COUNT", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
+    #[arg(long, value_name = "COUNT", default_value_t = 1_000_000,
+          value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
     /// Log filter.
     #[arg(long, default_value = "info")]
@@ -74,7 +75,7 @@ pub struct Args {
 /// Serves until SIGTERM or SIGINT.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     telemetry::init(&kindred_cli::config::Telemetry { log: args.log, ..Default::default() })
-        .map_err(|error| Exit::error(exit::USAGE, format!("--log: {error:#}")))?;
+        .map_err(|error| Exit::usage(format!("--log: {error:#}")))?;
     if args.lifeline {
         process::watch_parent();
     }
@@ -138,5 +139,5 @@ async fn listen_unauthenticated(address: &str) -> anyhow::Result<Box<dyn Listene
 
 async fn listen(address: &str) -> anyhow::Result<Box<dyn Listener>> {
     let listener = Arc::new(Tcp).listen(address.to_owned()).await;
-    listener.map_err(|error| Exit::error(exit::USAGE, format!("cannot listen on {address}: {error}")))
+    listener.map_err(|error| Exit::usage(format!("cannot listen on {address}: {error}")))
 }

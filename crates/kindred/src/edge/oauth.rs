@@ -49,7 +49,6 @@ fn token(form: &[u8]) -> Option<Cow<'_, str>> {
     tokens.next().is_none().then_some(token)
 }
 
-/// Builds an OAuth error response with status 400.
 fn bad_request(error: &str, description: &str) -> Response {
     let body = json!({ "error": error, "error_description": description });
     (StatusCode::BAD_REQUEST, JSON, body.to_string()).into_response()

@@ -15,7 +15,6 @@ use super::metrics;
 /// Bearer token challenge (RFC 6750 §3).
 const CHALLENGE: &str = "Bearer realm=\"kindred\"";
 
-/// The response to a gateway's authorization request.
 pub(super) struct AuthResponse {
     pub(super) code: StatusCode,
     /// Header names are lowercase.
@@ -24,7 +23,6 @@ pub(super) struct AuthResponse {
     pub(super) body: String,
 }
 
-/// Checks the value of an `Authorization` header.
 pub(super) fn authorize(gateway: &Gateway, authorization: Option<&str>) -> AuthResponse {
     let Some(token) = authorization.and_then(bearer) else {
         metrics::record_check(NO_TOKEN.verdict);
@@ -136,9 +134,8 @@ mod tests {
         let undetermined = from_verdict(&Verdict::Undetermined { retry_after_ms: 1_200 });
         assert_eq!(undetermined.code, StatusCode::SERVICE_UNAVAILABLE);
         assert!(undetermined.headers.contains(&("retry-after", "2".to_owned())));
-        let problems = TokenError::ALL
-            .iter()
-            .flat_map(|p| [from_verdict(&Verdict::Stale(*p)), from_verdict(&Verdict::Malformed(*p))]);
+        let responses = |p: &TokenError| [from_verdict(&Verdict::Stale(*p)), from_verdict(&Verdict::Malformed(*p))];
+        let problems = TokenError::ALL.iter().flat_map(responses);
         for other in problems.chain([undetermined, from_verdict(&Verdict::Suspended { since_ms: 1 })]) {
             assert!(other.body.contains("KEEP") && !other.body.contains("SIGNED_OUT"), "{}", other.body);
         }

@@ -1,14 +1,13 @@
 //! Pairing by typed code, confirmed by a match number that the owner compares on both devices.
 
-use kindred_cli::output::{Exit, Output, exit};
+use kindred_cli::output::{Exit, Output};
 use kindred_client::Approve;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{DeviceKey, SessionId, TicketId};
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
 
-use super::{Phone, confirm, finish_request, show, ticket_from_reply, usage};
+use super::{Phone, confirm, finish_request, show, ticket_from_reply};
 
-/// The parsed `--code` and `--number` flags.
 pub(super) struct TypedCode {
     pub(super) code: Code,
     /// The match number on the companion's screen, if given.
@@ -17,15 +16,14 @@ pub(super) struct TypedCode {
 
 impl TypedCode {
     pub(super) fn parse(code: &str, number: Option<&str>) -> anyhow::Result<Self> {
-        let invalid_code = || anyhow::anyhow!("a pairing code must be eight consonants: XXXX-XXXX");
-        let invalid_number = || anyhow::anyhow!("--number must be four digits");
-        let code = usage(Code::parse(code).ok_or_else(invalid_code))?;
-        let number = number.map(|number| usage(MatchNumber::parse(number).ok_or_else(invalid_number))).transpose()?;
+        let invalid_code = || Exit::usage("a pairing code must be eight consonants: XXXX-XXXX");
+        let invalid_number = || Exit::usage("--number must be four digits");
+        let code = Code::parse(code).ok_or_else(invalid_code)?;
+        let number = number.map(|number| MatchNumber::parse(number).ok_or_else(invalid_number)).transpose()?;
         Ok(Self { code, number })
     }
 }
 
-/// The link request that a correct code identifies.
 struct LinkRequest {
     reply: ScanTicketReply,
     ticket: TicketId,
@@ -48,33 +46,28 @@ impl Phone {
         if yes && typed.number.is_none() {
             let error =
                 "--yes skips the match number prompt; pass the number shown on the other device with --number NNNN";
-            return Err(Exit::error(exit::USAGE, error));
+            return Err(Exit::usage(error));
         }
-        let link_request = self.scan_typed(&typed.code).await?;
-        match self.output {
-            Output::Table => print!("{}", show::describe_request(&self.member, &link_request.reply)),
-            // The prompt goes to standard error, so that standard output holds only JSON.
-            Output::Json if !yes => eprint!("{}", show::describe_request(&self.member, &link_request.reply)),
-            Output::Json => {}
-        }
-        let number = link_request.number();
+        let link = self.scan_typed(&typed.code).await?;
+        self.show_request(&link.reply, yes);
+        let number = link.number();
         check_numbers_match(typed.number.unwrap_or(number), number)?;
         if !yes && !confirm(&format!("Does the other device also show {number}, and do you want to link it?"))? {
-            return self.deny(&link_request.ticket).await;
+            return self.deny(&link.ticket).await;
         }
-        self.approve_matched(&link_request, replacing).await
+        self.approve_matched(&link, replacing).await
     }
 
     pub(super) async fn scan_code(&mut self, typed: &TypedCode) -> anyhow::Result<()> {
-        let link_request = self.scan_typed(&typed.code).await?;
-        show::scanned(&self.member, &link_request.reply, self.output)?;
+        let link = self.scan_typed(&typed.code).await?;
+        show::scanned(&self.member, &link.reply, self.output)?;
         if self.output == Output::Table {
             println!(
                 "If the other device also shows {number}, run: kindred phone --keys {} approve --code {} --number \
                  {number}",
                 self.file.path().display(),
                 typed.code.formatted(),
-                number = link_request.number(),
+                number = link.number(),
             );
         }
         Ok(())
@@ -82,27 +75,27 @@ impl Phone {
 
     /// Submits the code again to get the device key, then approves if the given match number is correct.
     pub(super) async fn approve_code(&mut self, typed: &TypedCode, replacing: Option<SessionId>) -> anyhow::Result<()> {
-        let link_request = self.scan_typed(&typed.code).await?;
-        let number = typed.number.ok_or_else(|| Exit::error(exit::USAGE, "--code requires --number NNNN"))?;
-        check_numbers_match(number, link_request.number())?;
-        self.approve_matched(&link_request, replacing).await
+        let link = self.scan_typed(&typed.code).await?;
+        let number = typed.number.ok_or_else(|| Exit::usage("--code requires --number NNNN"))?;
+        check_numbers_match(number, link.number())?;
+        self.approve_matched(&link, replacing).await
     }
 
     async fn scan_typed(&mut self, code: &Code) -> anyhow::Result<LinkRequest> {
         let request = self.file.begin(&format!("scan code {}", code.formatted()))?;
         let result = self.client.scan_code(&mut self.member, code, request).await;
         let reply = finish_request(&mut self.file, "scan", result)?;
-        let no_key = || Exit::error(exit::FAILED, "scan: the reply has no device key");
+        let no_key = || Exit::failed("scan: the reply has no device key");
         let device_key = DeviceKey::from_slice(&reply.device_key).ok_or_else(no_key)?;
         Ok(LinkRequest { ticket: ticket_from_reply(&reply)?, device_key, reply })
     }
 
-    async fn approve_matched(&mut self, link_request: &LinkRequest, replaces: Option<SessionId>) -> anyhow::Result<()> {
-        let (ticket, device_key) = (link_request.ticket, link_request.device_key);
+    async fn approve_matched(&mut self, link: &LinkRequest, replaces: Option<SessionId>) -> anyhow::Result<()> {
+        let (ticket, device_key) = (link.ticket, link.device_key);
         let approval = Approve { ticket, device_key, replaces, envelope: Vec::new() };
         let suffix = replaces.map_or_else(String::new, |session| format!(" replacing {session}"));
         let request = self.file.begin(&format!("approve {ticket}{suffix}"))?;
-        let result = self.client.approve_with_number(&self.member, &approval, link_request.number(), request).await;
+        let result = self.client.approve_with_number(&self.member, &approval, link.number(), request).await;
         let receipt = finish_request(&mut self.file, "approve", result)?;
         show::linked(&self.member, &receipt, replaces, self.output)
     }
@@ -117,7 +110,7 @@ fn check_numbers_match(displayed: MatchNumber, expected: MatchNumber) -> anyhow:
         "the other device shows {displayed}, but this request has {expected}: it comes from a different device; do \
          not approve it"
     );
-    Err(Exit::error(exit::REFUSED, error))
+    Err(Exit::refused(error))
 }
 
 #[cfg(test)]
@@ -128,7 +121,7 @@ mod tests {
     fn malformed_code_or_number_is_usage_error() {
         for (code, number) in [("BCDF-GHJ", None), ("hello you", None), ("BCDF-GHJK", Some("42"))] {
             let Err(error) = TypedCode::parse(code, number) else { panic!("{code} {number:?} was accepted") };
-            assert_eq!(error.downcast_ref::<Exit>().unwrap().code, exit::USAGE);
+            assert_eq!(error.downcast_ref::<Exit>().unwrap().code, kindred_cli::output::exit::USAGE);
         }
         assert_eq!(TypedCode::parse("bcdf ghjk", Some("0042")).unwrap().code.formatted(), "BCDF-GHJK");
     }

@@ -1,7 +1,7 @@
 //! `kindred phone`: acts as an account's primary device.
 
 mod code;
-pub mod manage;
+mod manage;
 mod reconcile;
 mod show;
 pub(crate) mod view;
@@ -10,10 +10,10 @@ mod watch;
 use std::io::{BufRead as _, IsTerminal as _, Write as _};
 use std::path::PathBuf;
 
-use kindred_cli::connect::{self, ClusterArgs, is_final, rpc_error};
+use kindred_cli::connect::{self, ClusterArgs, RpcContext as _, is_final, rpc_error};
 use kindred_cli::keys::{KeyFile, account_id, session_id};
-use kindred_cli::output::{Exit, Output, exit};
-use kindred_client::{Approve, Client, LinkedDevice, Qr};
+use kindred_cli::output::{Exit, Output};
+use kindred_client::{Approve, Client, Error, LinkedDevice, Qr};
 use kindred_core::id::{DeviceKey, SessionId, TicketId, unhex};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
@@ -22,6 +22,7 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 
 use self::code::TypedCode;
+use crate::session::manage::Companions;
 use crate::session::wait::Wait;
 use crate::session::why::{self, SessionSelector};
 
@@ -155,7 +156,7 @@ enum Command {
         new_keys: PathBuf,
         /// Whether to keep or end the companions' sessions.
         #[arg(long, value_enum)]
-        companions: manage::Companions,
+        companions: Companions,
         /// Device name of the new phone. Defaults to its key file's name.
         #[arg(long)]
         name: Option<String>,
@@ -180,10 +181,10 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     match args.command {
         Command::Register { .. } => Ok(()),
         Command::Pair { code: Some(code), number, yes, replacing, .. } => {
-            phone.pair_code(&TypedCode::parse(&code, number.as_deref())?, yes, parse_replaced_session(replacing)?).await
+            phone.pair_code(&TypedCode::parse(&code, number.as_deref())?, yes, parse_replacing(replacing)?).await
         }
         Command::Pair { qr, yes, replacing, .. } => {
-            phone.pair(&parse_qr(&qr.unwrap_or_default())?, yes, parse_replaced_session(replacing)?).await
+            phone.pair(&parse_qr(&qr.unwrap_or_default())?, yes, parse_replacing(replacing)?).await
         }
         Command::Scan { code: Some(code), .. } => phone.scan_code(&TypedCode::parse(&code, None)?).await,
         Command::Scan { qr, .. } => {
@@ -196,20 +197,20 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             Ok(())
         }
         Command::Approve { code: Some(code), number, replacing, .. } => {
-            phone.approve_code(&TypedCode::parse(&code, number.as_deref())?, parse_replaced_session(replacing)?).await
+            phone.approve_code(&TypedCode::parse(&code, number.as_deref())?, parse_replacing(replacing)?).await
         }
         Command::Approve { qr, replacing, .. } => {
-            phone.approve(&parse_qr(&qr.unwrap_or_default())?, parse_replaced_session(replacing)?).await
+            phone.approve(&parse_qr(&qr.unwrap_or_default())?, parse_replacing(replacing)?).await
         }
         Command::Watch => phone.watch().await,
         Command::Deny { ticket } => phone.deny(&parse_ticket(&ticket)?).await,
         Command::List => phone.list().await,
         Command::Reconcile { list, adopt } => phone.reconcile(list, adopt).await,
-        Command::Unlink { session, wait } => phone.unlink(&usage(session_id(&session))?, wait).await,
+        Command::Unlink { session, wait } => phone.unlink(&session_id(&session).map_err(Exit::usage)?, wait).await,
         Command::UnlinkOthers => phone.unlink_others().await,
         Command::Limit { limit } => phone.limit(limit).await,
-        Command::Pin { session } => phone.pin(&usage(session_id(&session))?, true).await,
-        Command::Unpin { session } => phone.pin(&usage(session_id(&session))?, false).await,
+        Command::Pin { session } => phone.pin(&session_id(&session).map_err(Exit::usage)?, true).await,
+        Command::Unpin { session } => phone.pin(&session_id(&session).map_err(Exit::usage)?, false).await,
         Command::RotateKey => phone.rotate().await,
         Command::Replace { new_keys, companions, name } => phone.replace(&new_keys, companions, name.as_deref()).await,
         Command::Delete { yes } => phone.delete(yes).await,
@@ -223,17 +224,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 }
 
 async fn register(client: &Client, args: &Args, account: &str, home: &str, name: Option<&str>) -> anyhow::Result<()> {
-    let id = usage(account_id(account))?;
+    let id = account_id(account).map_err(Exit::usage)?;
     let mut file = KeyFile::open_or_create(&args.keys)?;
     if let (Some(known), Some(session)) = (&file.account, &file.session) {
-        return Err(Exit::error(
-            exit::USAGE,
-            format!(
-                "{} is already registered to account {known} (session {session}); use a different --keys file for \
+        return Err(Exit::usage(format!(
+            "{} is already registered to account {known} (session {session}); use a different --keys file for \
                  another account",
-                args.keys.display()
-            ),
-        ));
+            args.keys.display()
+        )));
     }
     let device = connect::device(client, &mut file).await?;
     let info = connect::device_info("phone", name, &args.keys);
@@ -242,8 +240,7 @@ async fn register(client: &Client, args: &Args, account: &str, home: &str, name:
     let request = file.begin(&pending_key)?;
     let result = client.register(&device, &id, &info, home, request).await;
     let (member, reply) = finish_request(&mut file, &operation, result)?;
-    (file.account, file.session) = (Some(id.to_string()), Some(member.session.to_string()));
-    file.save()?;
+    file.save_session(&id, member.session)?;
     show::registered(&member, &reply, &args.keys, args.output)
 }
 
@@ -258,8 +255,8 @@ struct Phone {
 impl Phone {
     /// Loads the key file and fetches the account's current auth epoch and home region.
     async fn open(client: Client, args: &Args) -> anyhow::Result<Self> {
-        let mut file = KeyFile::open(&args.keys).map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))?;
-        let (account, session) = (usage(file.account())?, usage(file.session())?);
+        let mut file = KeyFile::open(&args.keys).map_err(Exit::usage)?;
+        let (account, session) = (file.account().map_err(Exit::usage)?, file.session().map_err(Exit::usage)?);
         let device = connect::device(&client, &mut file).await?;
         let (auth_epoch, home_region) = match client.account(&account, "").await {
             Ok(found) => (found.auth_epoch, found.home_region),
@@ -274,17 +271,20 @@ impl Phone {
 
     async fn pair(&mut self, qr: &Qr, yes: bool, replacing: Option<SessionId>) -> anyhow::Result<()> {
         let reply = self.scan(qr).await?;
-        match self.output {
-            Output::Table => print!("{}", show::describe_request(&self.member, &reply)),
-            // The prompt goes to standard error, so that standard output holds only JSON.
-            Output::Json if !yes => eprint!("{}", show::describe_request(&self.member, &reply)),
-            Output::Json => {}
-        }
+        self.show_request(&reply, yes);
         if !yes && !confirm("Link this device?")? {
-            let ticket = ticket_from_reply(&reply)?;
-            return self.deny(&ticket).await;
+            return self.deny(&ticket_from_reply(&reply)?).await;
         }
         self.approve(qr, replacing).await
+    }
+
+    fn show_request(&self, reply: &ScanTicketReply, yes: bool) {
+        match self.output {
+            Output::Table => print!("{}", show::describe_request(&self.member, reply)),
+            // The prompt goes to standard error, so that standard output holds only JSON.
+            Output::Json if !yes => eprint!("{}", show::describe_request(&self.member, reply)),
+            Output::Json => {}
+        }
     }
 
     async fn scan(&mut self, qr: &Qr) -> anyhow::Result<ScanTicketReply> {
@@ -292,8 +292,7 @@ impl Phone {
         let result = self.client.scan(&mut self.member, &qr.reference, request).await;
         let reply = finish_request(&mut self.file, "scan", result)?;
         if DeviceKey::from_slice(&reply.device_key) != Some(qr.device_key) {
-            return Err(Exit::error(
-                exit::REFUSED,
+            return Err(Exit::refused(
                 "scan: the ticket's device key does not match the one in the QR code; do not approve it",
             ));
         }
@@ -301,7 +300,7 @@ impl Phone {
     }
 
     async fn approve(&mut self, qr: &Qr, replaces: Option<SessionId>) -> anyhow::Result<()> {
-        let ticket = usage(qr.ticket().ok_or_else(|| anyhow::anyhow!("the QR code has no ticket id")))?;
+        let ticket = qr.ticket().ok_or_else(|| Exit::usage("the QR code has no ticket id"))?;
         let approval = Approve { ticket, device_key: qr.device_key, replaces, envelope: Vec::new() };
         let suffix = replaces.map_or_else(String::new, |session| format!(" replacing {session}"));
         let request = self.file.begin(&format!("approve {ticket}{suffix}"))?;
@@ -331,10 +330,8 @@ impl Phone {
         }
         let reply = finish_request(&mut self.file, "unlink", result)?;
         show::ended(reply.tombstone.as_ref(), reply.already_ended, self.output)?;
-        match wait {
-            Some(wait) => wait.until_rejected(&self.client, reply.position, self.output).await,
-            None => Ok(()),
-        }
+        let Some(wait) = wait else { return Ok(()) };
+        wait.until_rejected(&self.client, reply.position, self.output).await
     }
 
     async fn unlink_others(&mut self) -> anyhow::Result<()> {
@@ -346,21 +343,16 @@ impl Phone {
 }
 
 /// Clears the pending request id once the outcome is definite. Until then, repeating the command reuses it.
-fn finish_request<T>(
-    file: &mut KeyFile,
-    operation: &str,
-    result: Result<T, kindred_client::Error>,
-) -> anyhow::Result<T> {
+fn finish_request<T>(file: &mut KeyFile, operation: &str, result: Result<T, Error>) -> anyhow::Result<T> {
     if result.as_ref().err().is_none_or(is_final) {
         file.complete()?;
     }
-    result.map_err(|error| rpc_error(operation, &error))
+    result.rpc_context(operation)
 }
 
 fn parse_qr(text: &str) -> anyhow::Result<Qr> {
-    usage(Qr::parse(text).ok_or_else(|| {
-        anyhow::anyhow!("not a Kindred QR code; its text starts with kindred://link/1? and must be quoted in the shell")
-    }))
+    let message = "not a Kindred QR code; its text starts with kindred://link/1? and must be quoted in the shell";
+    Qr::parse(text).ok_or_else(|| Exit::usage(message))
 }
 
 fn parse_ticket(text: &str) -> anyhow::Result<TicketId> {
@@ -368,26 +360,20 @@ fn parse_ticket(text: &str) -> anyhow::Result<TicketId> {
         Some(ticket) => Some(ticket),
         None => parse_qr(text)?.ticket(),
     };
-    usage(ticket.ok_or_else(|| anyhow::anyhow!("a ticket id must be 32 hex digits")))
+    ticket.ok_or_else(|| Exit::usage("a ticket id must be 32 hex digits"))
 }
 
 fn ticket_from_reply(reply: &ScanTicketReply) -> anyhow::Result<TicketId> {
-    TicketId::from_slice(&reply.ticket).ok_or_else(|| Exit::error(exit::FAILED, "scan: the reply has no ticket id"))
+    TicketId::from_slice(&reply.ticket).ok_or_else(|| Exit::failed("scan: the reply has no ticket id"))
 }
 
-fn parse_replaced_session(replacing: Option<String>) -> anyhow::Result<Option<SessionId>> {
-    replacing.map(|text| usage(session_id(&text))).transpose()
+fn parse_replacing(replacing: Option<String>) -> anyhow::Result<Option<SessionId>> {
+    replacing.map(|text| session_id(&text).map_err(Exit::usage)).transpose()
 }
 
-fn usage<T>(result: anyhow::Result<T>) -> anyhow::Result<T> {
-    result.map_err(|error| Exit::error(exit::USAGE, format!("{error:#}")))
-}
-
-/// Prompts for confirmation. Fails if standard input is not a terminal.
 fn confirm(question: &str) -> anyhow::Result<bool> {
     if !std::io::stdin().is_terminal() {
-        return Err(Exit::error(
-            exit::USAGE,
+        return Err(Exit::usage(
             "cannot prompt because standard input is not a terminal; add --yes (`scan` previews a link request)",
         ));
     }
@@ -407,6 +393,6 @@ mod tests {
         let id = "07".repeat(16);
         assert_eq!(parse_ticket(&id).unwrap(), TicketId([7; 16]));
         let error = parse_ticket("nonsense").unwrap_err();
-        assert_eq!(error.downcast_ref::<Exit>().unwrap().code, exit::USAGE);
+        assert_eq!(error.downcast_ref::<Exit>().unwrap().code, kindred_cli::output::exit::USAGE);
     }
 }

@@ -1,8 +1,10 @@
 //! `kindred phone reconcile`: compares the local view with the cluster.
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit, table};
-use kindred_cli::records::{describe_device, describe_tombstone, session_json, tombstone_json};
+use std::collections::BTreeMap;
+
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, table};
+use kindred_cli::records::{describe_tombstone, json_list, session_json, tombstone_json};
 use kindred_client::{View, request_id};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
@@ -11,6 +13,7 @@ use kindred_wire::pb::session::v1::unexpected_session::Standing;
 use serde_json::{Value, json};
 
 use super::Phone;
+use super::show::change_lines;
 
 impl Phone {
     pub(super) async fn reconcile(&self, list: bool, adopt: bool) -> anyhow::Result<()> {
@@ -19,13 +22,12 @@ impl Phone {
         let reply = if list {
             // The call changes nothing, so its request id need not be persisted.
             let request = request_id(&kindred_client::env::real());
-            let reply = self.client.reconcile_signed(&self.member, &view.by_list(), request).await;
-            reply.map_err(|error| rpc_error("reconcile", &error))?
+            self.client.reconcile_signed(&self.member, &view.by_list(), request).await
         } else {
-            let reply = self.client.reconcile(&self.member.account, &view.by_digest(), &self.member.home_region).await;
-            reply.map_err(|error| rpc_error("reconcile", &error))?
+            self.client.reconcile(&self.member.account, &view.by_digest(), &self.member.home_region).await
         };
-        view.apply_reconcile(&reply).map_err(|broken| self.chain_error("reconcile", &broken))?;
+        let reply = reply.rpc_context("reconcile")?;
+        view.apply_reconcile(&reply).map_err(|error| self.chain_error("reconcile", &error))?;
         let diverged = match &reply.result {
             Some(Reconciled::Diverged(diverged)) => Some(diverged),
             _ => None,
@@ -40,31 +42,32 @@ impl Phone {
         if diverged.is_some() && !adopt {
             let message =
                 format!("{} was not changed; add --adopt to replace it with the cluster's state", self.view.display());
-            return Err(Exit::error(exit::FAILED, message));
+            return Err(Exit::failed(message));
         }
         self.save_view(&view)
     }
 }
 
 fn as_json(from: u64, view: &View, reply: &pb::ReconcileReply) -> Value {
+    let sessions: BTreeMap<_, _> = view.sessions().iter().map(|(id, seq)| (id.to_string(), seq)).collect();
     let mut value = json!({
         "from": from,
         "set_version": reply.set_version,
         "set_digest": hex(&reply.set_digest),
-        "sessions": view.sessions().iter().map(|(id, seq)| (id.to_string(), (*seq).into())).collect::<serde_json::Map<_, _>>(),
+        "sessions": sessions,
     });
     let rest = match &reply.result {
         Some(Reconciled::InSync(_)) => json!({ "result": "IN_SYNC" }),
         Some(Reconciled::Behind(behind)) => json!({
             "result": "BEHIND",
-            "changes": behind.changes.iter().map(change_json).collect::<Vec<_>>(),
+            "changes": json_list(&behind.changes, change_json),
             "snapshot": behind.snapshot.is_some(),
-            "ended": behind.ended.iter().map(tombstone_json).collect::<Vec<_>>(),
+            "ended": json_list(&behind.ended, tombstone_json),
         }),
         Some(Reconciled::Diverged(diverged)) => json!({
             "result": "DIVERGED",
-            "unexpected": diverged.unexpected.iter().map(unexpected_json).collect::<Vec<_>>(),
-            "missing": diverged.missing.iter().map(session_json).collect::<Vec<_>>(),
+            "unexpected": json_list(&diverged.unexpected, unexpected_json),
+            "missing": json_list(&diverged.missing, session_json),
             "digest": diverged.digest.as_ref().map(|digest| {
                 json!({ "set_version": digest.set_version, "set_digest": hex(&digest.set_digest) })
             }),
@@ -80,8 +83,8 @@ fn as_json(from: u64, view: &View, reply: &pb::ReconcileReply) -> Value {
 fn change_json(change: &pb::SetChange) -> Value {
     json!({
         "set_version": change.version,
-        "added": change.added.iter().map(session_json).collect::<Vec<_>>(),
-        "ended": change.ended.iter().map(tombstone_json).collect::<Vec<_>>(),
+        "added": json_list(&change.added, session_json),
+        "ended": json_list(&change.ended, tombstone_json),
     })
 }
 
@@ -110,7 +113,9 @@ fn lines(from: u64, view: &View, reply: &pb::ReconcileReply) -> Vec<String> {
             let count = behind.changes.len();
             let mut lines =
                 vec![format!("BEHIND by {count} changes: updated from set version {from} to {}", reply.set_version)];
-            lines.extend(behind.changes.iter().flat_map(change_lines));
+            for change in &behind.changes {
+                lines.extend(change_lines(change).map(|line| format!("  {} {line}", change.version)));
+            }
             lines
         }
         Some(Reconciled::Diverged(diverged)) => {
@@ -126,16 +131,6 @@ fn lines(from: u64, view: &View, reply: &pb::ReconcileReply) -> Vec<String> {
     }
 }
 
-fn change_lines(change: &pb::SetChange) -> Vec<String> {
-    let device = |session: &pb::SessionRecord| describe_device(&session.device.clone().unwrap_or_default());
-    let linked = change.added.iter().map(|s| format!("  {} linked: {} {}", change.version, hex(&s.session), device(s)));
-    let ended = change.ended.iter().map(|t| {
-        let session = t.session.clone().unwrap_or_default();
-        format!("  {} ended: {} {}: {}", change.version, hex(&session.session), device(&session), describe_tombstone(t))
-    });
-    linked.chain(ended).collect()
-}
-
 fn difference_table(diverged: &pb::Diverged) -> String {
     let mut rows = table(&["session", "seq", "difference"]);
     for unexpected in &diverged.unexpected {
@@ -147,11 +142,8 @@ fn difference_table(diverged: &pb::Diverged) -> String {
         rows.add_row([hex(&unexpected.session), unexpected.seq.to_string(), status]);
     }
     for session in &diverged.missing {
-        rows.add_row([
-            hex(&session.session),
-            session.seq.to_string(),
-            "is live but missing from the local view".to_owned(),
-        ]);
+        let status = "is live but missing from the local view".to_owned();
+        rows.add_row([hex(&session.session), session.seq.to_string(), status]);
     }
     rows.to_string()
 }

@@ -2,9 +2,10 @@
 
 use std::path::Path;
 
-use kindred_cli::output::{self, Exit, Output, exit, fields, table, timestamp};
+use kindred_cli::output::{self, Exit, Output, fields, table, timestamp};
 use kindred_cli::records::{
-    self, describe_device, device_json, print_tombstone, printable, role, session_json, suspension_json, tombstone_json,
+    self, describe_device, device_json, json_list, print_tombstone, printable, role, session_device, session_json,
+    suspension_json, tombstone_json,
 };
 use kindred_client::LinkedDevice;
 use kindred_core::code::MatchNumber;
@@ -31,15 +32,13 @@ pub(super) fn registered(
             "log_index": reply.log_index,
         }));
     }
-    print!(
-        "{}",
-        fields(&[
-            ("account", member.account.to_string()),
-            ("home region", member.home_region.clone()),
-            ("session", format!("{} (this phone, the primary)", member.session)),
-            ("keys", keys.display().to_string()),
-        ])
-    );
+    let rows = [
+        ("account", member.account.to_string()),
+        ("home region", member.home_region.clone()),
+        ("session", format!("{} (this phone, the primary)", member.session)),
+        ("keys", keys.display().to_string()),
+    ];
+    print!("{}", fields(&rows));
     Ok(())
 }
 
@@ -63,13 +62,11 @@ pub(super) fn scanned(member: &LinkedDevice, reply: &ScanTicketReply, output: Ou
     }))
 }
 
-/// Returns the match number, if the approval requires one.
 fn match_number(reply: &ScanTicketReply) -> Option<MatchNumber> {
     let (key, ticket) = (DeviceKey::from_slice(&reply.device_key)?, TicketId::from_slice(&reply.ticket)?);
     reply.number_match.then(|| MatchNumber::of(&key, &ticket))
 }
 
-/// Describes a link request to the owner who decides on it.
 pub(super) fn describe_request(member: &LinkedDevice, reply: &ScanTicketReply) -> String {
     let requester = reply.requester.clone().unwrap_or_default();
     let location =
@@ -123,13 +120,8 @@ pub(super) fn linked(
 }
 
 pub(super) fn denied(ticket: &TicketId, output: Output) -> anyhow::Result<()> {
-    match output {
-        Output::Json => output::json(&json!({ "denied": ticket.to_string() })),
-        Output::Table => {
-            println!("denied ticket {ticket}; it can no longer be linked");
-            Ok(())
-        }
-    }
+    let text = format!("denied ticket {ticket}; it can no longer be linked");
+    output.print(&json!({ "denied": ticket.to_string() }), text)
 }
 
 pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, output: Output) -> anyhow::Result<()> {
@@ -140,7 +132,7 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
             "set_version": reply.set_version,
             "companion_limit": reply.companion_limit,
             "locked": reply.locked,
-            "sessions": reply.sessions.iter().map(session_json).collect::<Vec<_>>(),
+            "sessions": json_list(&reply.sessions, session_json),
         }));
     }
     let mut rows = table(&["session", "seq", "role", "device", "linked", "last seen", ""]);
@@ -155,7 +147,7 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
             hex(&session.session),
             session.seq.to_string(),
             role(session).to_owned(),
-            describe_device(&session.device.clone().unwrap_or_default()),
+            session_device(session),
             timestamp(session.linked_wall_ms),
             day(session.seen_wall_ms),
             note.to_owned(),
@@ -200,7 +192,7 @@ pub(super) fn suspended(suspension: &pb::Suspension, retry_after_ms: u64, output
         records::describe_suspension(suspension),
         retry_after_ms.div_ceil(1000)
     );
-    Err(Exit::error(exit::UNAVAILABLE, text))
+    Err(Exit::unavailable(text))
 }
 
 pub(super) fn ended_others(reply: &pb::UnlinkOthersReply, output: Output) -> anyhow::Result<()> {
@@ -208,13 +200,22 @@ pub(super) fn ended_others(reply: &pb::UnlinkOthersReply, output: Output) -> any
         return output::json(&json!({
             "set_version": reply.set_version,
             "auth_epoch": reply.auth_epoch,
-            "tombstones": reply.tombstones.iter().map(tombstone_json).collect::<Vec<_>>(),
+            "tombstones": json_list(&reply.tombstones, tombstone_json),
         }));
     }
     println!("sessions ended: {}; this phone's session is unaffected", reply.tombstones.len());
     for tombstone in &reply.tombstones {
         let session = tombstone.session.clone().unwrap_or_default();
-        println!("  {}  {}", hex(&session.session), describe_device(&session.device.unwrap_or_default()));
+        println!("  {}  {}", hex(&session.session), session_device(&session));
     }
     Ok(())
+}
+
+/// Describes each added and ended session.
+pub(super) fn change_lines(change: &pb::SetChange) -> impl Iterator<Item = String> {
+    let linked = change.added.iter().map(|s| format!("linked: {} {}", hex(&s.session), session_device(s)));
+    linked.chain(change.ended.iter().map(|t| {
+        let session = t.session.clone().unwrap_or_default();
+        format!("ended: {} {}: {}", hex(&session.session), session_device(&session), records::describe_tombstone(t))
+    }))
 }

@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use anyhow::Context as _;
-use kindred_cli::connect::rpc_error;
+use kindred_cli::connect::RpcContext as _;
 use kindred_cli::keys::session_id;
-use kindred_cli::output::{Exit, exit};
+use kindred_cli::output::Exit;
 use kindred_client::{ChainError, View};
 use kindred_core::id::{Digest, unhex};
 use kindred_wire::pb::session::v1 as pb;
@@ -41,14 +41,10 @@ impl Phone {
             Ok(View::from_parts(&self.member.account, view.0, view.1, view.2))
         });
         parsed.map_err(|error| {
-            Exit::error(
-                exit::USAGE,
-                format!("view file {}: {error:#}; use a different --view file", self.view.display()),
-            )
+            Exit::usage(format!("view file {}: {error:#}; use a different --view file", self.view.display()))
         })
     }
 
-    /// Saves the view atomically.
     pub(super) fn save_view(&self, view: &View) -> anyhow::Result<()> {
         let saved = ViewFile {
             account: self.member.account.to_string(),
@@ -67,51 +63,37 @@ impl Phone {
         let mut view = self.load_view()?;
         for _ in 0..ATTEMPTS_MAX {
             let reply = self.client.reconcile(&self.member.account, &view.by_digest(), &self.member.home_region).await;
-            let reply = reply.map_err(|error| rpc_error("reconcile", &error))?;
+            let reply = reply.rpc_context("reconcile")?;
             if let Some(Reconciled::Diverged(_)) = reply.result {
-                return Err(self.diverged_error());
+                return Err(Exit::failed(format!(
+                    "the cluster's session set has diverged from {}; run `kindred phone reconcile` to see the \
+                     differences",
+                    self.view.display()
+                )));
             }
-            view.apply_reconcile(&reply).map_err(|broken| self.chain_error("reconcile", &broken))?;
+            view.apply_reconcile(&reply).map_err(|error| self.chain_error("reconcile", &error))?;
             let list = self.client.sessions(&self.member.account, &self.member.home_region).await;
-            let list = list.map_err(|error| rpc_error("list", &error))?;
+            let list = list.rpc_context("list")?;
             if list.set_version <= view.version() {
-                view.list(&list).map_err(|broken| self.chain_error("list", &broken))?;
+                view.list(&list).map_err(|error| self.chain_error("list", &error))?;
                 self.save_view(&view)?;
                 return Ok((view, list));
             }
         }
-        Err(Exit::error(
-            exit::UNAVAILABLE,
-            "list: the session set changed during every attempt to verify it; try again",
-        ))
+        Err(Exit::unavailable("list: the session set changed during every attempt to verify it; try again"))
     }
 
-    /// Builds the error for a reply that is inconsistent with the local view.
     pub(super) fn chain_error(&self, operation: &str, error: &ChainError) -> anyhow::Error {
-        Exit::error(
-            exit::FAILED,
-            format!(
-                "{operation}: {error}; {} was not changed; run `kindred phone reconcile` to see the differences",
-                self.view.display()
-            ),
-        )
-    }
-
-    fn diverged_error(&self) -> anyhow::Error {
-        Exit::error(
-            exit::FAILED,
-            format!(
-                "the cluster's session set has diverged from {}; run `kindred phone reconcile` to see the differences",
-                self.view.display()
-            ),
-        )
+        Exit::failed(format!(
+            "{operation}: {error}; {} was not changed; run `kindred phone reconcile` to see the differences",
+            self.view.display()
+        ))
     }
 }
 
 /// Set version, digest, and sequence numbers by session id.
 pub(crate) type Parts = (u64, Digest, BTreeMap<kindred_core::id::SessionId, u64>);
 
-/// Parses a view file into its account id and contents.
 pub(crate) fn parse(text: &str) -> anyhow::Result<(String, Parts)> {
     let saved: ViewFile = serde_json::from_str(text)?;
     let digest = unhex(&saved.set_digest).and_then(|bytes| Digest::from_slice(&bytes)).context("set_digest")?;

@@ -1,14 +1,15 @@
 //! `kindred phone watch`: streams account events.
 
-use kindred_cli::connect::rpc_error;
+use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Output};
-use kindred_cli::records::{describe_device, describe_tombstone, device_json, printable, session_json, tombstone_json};
+use kindred_cli::records::{describe_device, device_json, json_list, printable, session_json, tombstone_json};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use serde_json::{Value, json};
 
 use super::Phone;
+use super::show::change_lines;
 
 impl Phone {
     /// Prints changes and link requests until Ctrl-C or account deletion. Fails on an event that is inconsistent with
@@ -20,7 +21,7 @@ impl Phone {
             eprintln!("watching {} from set version {from}; press Ctrl-C to stop", self.member.account);
         }
         let account = self.client.account(&self.member.account, &self.member.home_region).await;
-        let account = account.map_err(|error| rpc_error("get account", &error))?;
+        let account = account.rpc_context("get account")?;
         let watch = self.client.watch_account(&self.member.account, from, &self.member.home_region);
         let mut watch = watch.after_records(account.record_version);
         loop {
@@ -29,8 +30,8 @@ impl Phone {
                 _ = tokio::signal::ctrl_c() => return Ok(()),
                 next = watch.next() => next,
             };
-            let event = next.map_err(|error| rpc_error("watch the account", &error))?;
-            view.event(&event).map_err(|broken| self.chain_error("watch the account", &broken))?;
+            let event = next.rpc_context("watch the account")?;
+            view.event(&event).map_err(|error| self.chain_error("watch the account", &error))?;
             if matches!(event, Event::Change(_) | Event::Snapshot(_)) {
                 self.save_view(&view)?;
             }
@@ -51,14 +52,14 @@ fn as_json(event: &Event) -> Value {
             "event": "snapshot",
             "set_version": snapshot.set_version,
             "set_digest": hex(&snapshot.set_digest),
-            "sessions": snapshot.sessions.iter().map(session_json).collect::<Vec<_>>(),
+            "sessions": json_list(&snapshot.sessions, session_json),
         }),
         Event::Change(change) => json!({
             "event": "change",
             "set_version": change.version,
             "set_digest": hex(&change.digest),
-            "added": change.added.iter().map(session_json).collect::<Vec<_>>(),
-            "ended": change.ended.iter().map(tombstone_json).collect::<Vec<_>>(),
+            "added": json_list(&change.added, session_json),
+            "ended": json_list(&change.ended, tombstone_json),
             "log_index": change.log_index,
         }),
         Event::Heartbeat(beat) => json!({ "event": "heartbeat", "set_version": beat.set_version }),
@@ -77,7 +78,7 @@ fn as_json(event: &Event) -> Value {
             "auth_epoch": records.auth_epoch,
             "locked": records.locked,
             "companion_limit": records.companion_limit,
-            "sessions": records.sessions.iter().map(session_json).collect::<Vec<_>>(),
+            "sessions": json_list(&records.sessions, session_json),
         }),
         Event::Deleted(end) => {
             json!({ "event": "deleted", "set_version": end.set_version, "log_index": end.log_index })
@@ -91,15 +92,7 @@ fn lines(event: &Event) -> Vec<String> {
         Event::Snapshot(snapshot) => {
             vec![format!("set version {}: {} sessions", snapshot.set_version, snapshot.sessions.len())]
         }
-        Event::Change(change) => {
-            let device = |session: &pb::SessionRecord| describe_device(&session.device.clone().unwrap_or_default());
-            let linked = change.added.iter().map(|s| format!("linked: {} {}", hex(&s.session), device(s)));
-            let ended = change.ended.iter().map(|t| {
-                let session = t.session.clone().unwrap_or_default();
-                format!("ended: {} {}: {}", hex(&session.session), device(&session), describe_tombstone(t))
-            });
-            linked.chain(ended).collect()
-        }
+        Event::Change(change) => change_lines(change).collect(),
         Event::Heartbeat(_) => Vec::new(),
         Event::Records(records) => vec![describe_records(records)],
         Event::Deleted(_) => vec!["the account was deleted".into()],

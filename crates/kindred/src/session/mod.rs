@@ -1,4 +1,5 @@
 //! Session commands shared by `phone` and `ctl account`.
 
+pub mod manage;
 pub mod wait;
 pub mod why;

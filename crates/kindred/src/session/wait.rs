@@ -4,8 +4,9 @@ use std::num::NonZeroU32;
 use std::str::FromStr;
 use std::time::Duration;
 
-use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, exit};
+use anyhow::Context as _;
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output};
 use kindred_client::{Client, RetryPolicy};
 use kindred_wire::pb::edge::v1::AwaitReply;
 use kindred_wire::pb::session::v1::ShardPosition;
@@ -21,7 +22,6 @@ const RETRY_POLICY: RetryPolicy = RetryPolicy {
     pause_max: Duration::from_secs(1),
 };
 
-/// How many gateways to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Wait {
     /// All gateways that subscribe to revocations.
@@ -48,12 +48,10 @@ impl Wait {
         position: Option<ShardPosition>,
         output: Output,
     ) -> anyhow::Result<()> {
-        let position =
-            position.ok_or_else(|| anyhow::anyhow!("--wait: the node returned no log position to wait for"))?;
+        let position = position.context("--wait: the node returned no log position to wait for")?;
         let gateways = if let Self::Count(count) = self { count.get() } else { 0 };
         let reply = client.clone().with_retry_policy(RETRY_POLICY).await_applied(position, gateways, WAIT_MS).await;
-        let reply =
-            reply.map_err(|error| rpc_error("the session has ended, but waiting for gateways failed", &error))?;
+        let reply = reply.rpc_context("the session has ended, but waiting for gateways failed")?;
         let message = self.describe(&reply);
         match output {
             Output::Json => output::json(&json!({
@@ -65,7 +63,7 @@ impl Wait {
             Output::Table if reply.reached => println!("{message}"),
             Output::Table => {}
         }
-        if reply.reached { Ok(()) } else { Err(Exit::error(exit::UNAVAILABLE, message)) }
+        if reply.reached { Ok(()) } else { Err(Exit::unavailable(message)) }
     }
 
     fn describe(self, reply: &AwaitReply) -> String {

@@ -1,8 +1,9 @@
 //! The `why` command, which explains a sign-out to a device or an operator.
 
-use kindred_cli::connect::rpc_error;
+use anyhow::Context as _;
+use kindred_cli::connect::RpcContext as _;
 use kindred_cli::keys::session_id;
-use kindred_cli::output::{self, Exit, Output, exit, timestamp};
+use kindred_cli::output::{self, Exit, Output, timestamp};
 use kindred_cli::records::{
     describe_suspension, print_tombstone, printable, session_json, suspension_json, tombstone_json,
 };
@@ -31,21 +32,21 @@ pub struct SessionSelector {
 impl SessionSelector {
     /// Returns `None` if no session was specified.
     pub fn to_proto(&self) -> anyhow::Result<Option<Which>> {
-        let usage = |error: anyhow::Error| Exit::error(exit::USAGE, format!("{error:#}"));
         Ok(Some(match self {
             Self { token: Some(token), .. } => Which::Token(token.clone()),
             Self { device_key: Some(key), .. } => {
                 let key = unhex(key).and_then(|bytes| DeviceKey::from_slice(&bytes));
-                let key = key.ok_or_else(|| Exit::error(exit::USAGE, "--device-key must be 64 hex digits"))?;
+                let key = key.ok_or_else(|| Exit::usage("--device-key must be 64 hex digits"))?;
                 Which::DeviceKey(raw(key.as_bytes()))
             }
-            Self { session: Some(session), .. } => Which::Session(raw(session_id(session).map_err(usage)?.as_bytes())),
+            Self { session: Some(session), .. } => {
+                Which::Session(raw(session_id(session).map_err(Exit::usage)?.as_bytes()))
+            }
             Self { .. } => return Ok(None),
         }))
     }
 }
 
-/// Queries the session's status and prints it.
 pub async fn explain(
     client: &Client,
     account: &AccountId,
@@ -55,9 +56,8 @@ pub async fn explain(
 ) -> anyhow::Result<()> {
     // The token may belong to an account with a different home region.
     let home_region = if matches!(which, Which::Token(_)) { "" } else { home_region };
-    let reply = client.why(account, which, home_region).await.map_err(|error| rpc_error("why", &error))?;
-    let answer = reply.answer.as_ref();
-    let answer = answer.ok_or_else(|| anyhow::anyhow!("why: empty reply; the node may run a different version"))?;
+    let reply = client.why(account, which, home_region).await.rpc_context("why")?;
+    let answer = reply.answer.as_ref().context("why: empty reply; the node may run a different version")?;
     if output == Output::Json {
         return output::json(&match answer {
             Answer::Ended(tombstone) => json!({ "ended": tombstone_json(tombstone), "advice": reply.advice }),

@@ -1,27 +1,26 @@
 //! A three-member etcd cluster. Calls go to its leader over gRPC, just as Kindred's go to the node in the account's
 //! home region.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
+use kindred_cli::launcher::free_ports;
 use kindred_wire::net::{Net, Tcp};
 use tonic::transport::Channel;
 
 use super::process::{Server, poll_until};
 use super::store::{Store, key, record};
-use crate::harness::open_channel;
+use crate::harness::open_channels;
 use crate::harness::raw_rpc::CALL_TIMEOUT;
 
-/// Generated from `tools/bench/proto/etcd.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
 mod proto {
     tonic::include_proto!("etcdserverpb");
 }
 
-use kindred_cli::launcher::free_ports;
 use proto::kv_client::KvClient;
 use proto::maintenance_client::MaintenanceClient;
 use proto::{compare, request_op};
@@ -34,7 +33,6 @@ const QUOTA_BYTES: u64 = 8 << 30;
 
 pub(super) struct Etcd {
     pub(super) servers: Vec<Server>,
-    addresses: Vec<String>,
     /// Indexed by connection number, then member.
     channels: Vec<Vec<Channel>>,
     /// Index of the member that receives calls.
@@ -51,7 +49,7 @@ impl Etcd {
         let mut servers = Vec::new();
         for number in 0..MEMBERS {
             let name = format!("e{number}");
-            let data: PathBuf = dir.join(&name);
+            let data = dir.join(&name);
             let flags = [
                 ("name", name.clone()),
                 ("data-dir", data.display().to_string()),
@@ -66,27 +64,16 @@ impl Etcd {
                 ("log-level", "error".to_owned()),
             ];
             let flags = flags.into_iter().map(|(flag, value)| format!("--{flag}={value}")).collect();
-            servers.push(Server::start(
-                &format!("etcd {name}"),
-                program,
-                flags,
-                dir.join(format!("{name}.log")),
-                None,
-            )?);
+            let log = dir.join(format!("{name}.log"));
+            servers.push(Server::start(&format!("etcd {name}"), program, flags, log, None)?);
         }
         let addresses: Vec<_> = ports[..MEMBERS].iter().map(|port| format!("127.0.0.1:{port}")).collect();
-        let mut etcd = Self { servers, addresses, channels: Vec::new(), leader: 0, record: record().into() };
-        etcd.connect(connections)?;
+        let net: Arc<dyn Net> = Arc::new(Tcp);
+        let channels = open_channels(&net, &addresses, connections)?;
+        let mut etcd = Self { servers, channels, leader: 0, record: record().into() };
+
         etcd.wait_converged().await?;
         Ok(etcd)
-    }
-
-    fn connect(&mut self, connections: usize) -> anyhow::Result<()> {
-        let net: Arc<dyn Net> = Arc::new(Tcp);
-        let connect_all =
-            || self.addresses.iter().map(|address| open_channel(&net, address)).collect::<anyhow::Result<Vec<_>>>();
-        self.channels = (0..connections).map(|_| connect_all()).collect::<anyhow::Result<_>>()?;
-        Ok(())
     }
 
     /// Restarts all members. Reads are several times slower right after loading than after a restart, and the
@@ -95,9 +82,7 @@ impl Etcd {
         for server in &mut self.servers {
             server.stop(STOP_TIMEOUT).await;
         }
-        for server in &mut self.servers {
-            server.spawn()?;
-        }
+        self.servers.iter_mut().try_for_each(Server::spawn)?;
         self.wait_converged().await
     }
 
@@ -114,12 +99,8 @@ impl Etcd {
             let first = &members[0];
             ensure!(first.leader != 0, "no leader");
             ensure!(members.iter().all(|member| member.leader == first.leader), "members disagree on the leader");
-            let applied = |member: &proto::StatusResponse| member.raft_applied_index;
-            let applied_indexes: Vec<_> = members.iter().map(applied).collect();
-            ensure!(
-                applied_indexes.iter().all(|index| *index == applied_indexes[0]),
-                "applied indexes differ: {applied_indexes:?}"
-            );
+            let applied: Vec<_> = members.iter().map(|member| member.raft_applied_index).collect();
+            ensure!(applied.iter().all(|index| *index == applied[0]), "applied indexes differ: {applied:?}");
             let is_leader = |member: &proto::StatusResponse| {
                 member.header.as_ref().is_some_and(|header| header.member_id == member.leader)
             };
@@ -153,23 +134,17 @@ impl Etcd {
             target_union: Some(compare::TargetUnion::Version(i64::try_from(version).unwrap_or(i64::MAX))),
         };
         let put = request_op::Request::RequestPut(proto::PutRequest { key, value: self.record.clone() });
-        let request = proto::TxnRequest { compare: vec![compare], success: vec![put.into()] };
+        let request =
+            proto::TxnRequest { compare: vec![compare], success: vec![proto::RequestOp { request: Some(put) }] };
         let mut client = KvClient::new(self.channel(worker, member));
         Ok(with_timeout(client.txn(request)).await?.succeeded)
     }
 
-    /// Reads the version of an account's record linearizably through the given member.
     pub(super) async fn version(&self, worker: usize, member: usize, account: usize) -> Result<u64, String> {
         let mut client = KvClient::new(self.channel(worker, member));
         let reply = with_timeout(client.range(proto::RangeRequest { key: key(account).into() })).await?;
         let record = reply.kvs.first().ok_or("no such key")?;
         u64::try_from(record.version).map_err(|error| error.to_string())
-    }
-}
-
-impl From<request_op::Request> for proto::RequestOp {
-    fn from(request: request_op::Request) -> Self {
-        Self { request: Some(request) }
     }
 }
 

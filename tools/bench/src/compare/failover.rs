@@ -10,13 +10,13 @@ use kindred_core::id::{AccountId, RegionIndex};
 use tokio::time::Instant;
 
 use super::etcd::Etcd;
-use super::results::median;
+use super::results::{median, ratio};
 use super::store::{Peer, next_worker_account};
-use super::targets::ratio;
+use crate::loadgen::stats::error_label;
+
 use crate::harness::fixtures::TicketOrigin;
 use crate::harness::{Harness, spinner};
 
-/// Number of concurrent writers.
 const IN_FLIGHT: usize = 64;
 /// The leader is killed after 1/N of the writes.
 const KILL_AFTER_DIVISOR: usize = 4;
@@ -49,7 +49,6 @@ impl Gaps {
         ratio(kindred_median, etcd_median).ok_or_else(|| "the baseline is zero".to_owned())
     }
 
-    /// Records the gap of one kill, or the error that invalidated it.
     pub(super) fn record(gaps: &mut Vec<f64>, rejected: &mut Vec<String>, kill: anyhow::Result<f64>) {
         match kill {
             Ok(gap_ms) => gaps.push(gap_ms),
@@ -58,7 +57,6 @@ impl Gaps {
     }
 }
 
-/// How long a writer waits before it tries the next node.
 fn attempt_timeout(worker: usize) -> Duration {
     ATTEMPT_MIN + ATTEMPT_STEP * u32::try_from(worker).unwrap_or(u32::MAX)
 }
@@ -109,17 +107,17 @@ async fn measure_gap(
 }
 
 /// Kills the leader of the accounts' shard under link load, then restarts it and waits for it to catch up.
-pub(super) async fn kill_kindred(lab: &mut Harness<'_>, writes: usize) -> anyhow::Result<f64> {
-    let ready = lab.prepare_approvals(TicketOrigin::HomeRegion, writes).await?;
+pub(super) async fn kill_kindred(harness: &mut Harness<'_>, writes: usize) -> anyhow::Result<f64> {
+    let ready = harness.prepare_approvals(TicketOrigin::HomeRegion, writes).await?;
     let any = AccountId::new(b"any").context("account id")?;
-    let shard = lab.shard_map().account(RegionIndex(0), &any).context("find the accounts' shard")?;
-    let leader = lab.failpoints.leader(shard, LEADER_TIMEOUT).await?;
-    let mut gateways = lab.cluster.gateways();
+    let shard = harness.shard_map().account(RegionIndex(0), &any).context("find the accounts' shard")?;
+    let leader = harness.failpoints.leader(shard, LEADER_TIMEOUT).await?;
+    let mut gateways = harness.cluster.gateways();
     // As in the other workloads, clients try the node in the home region first.
     gateways.rotate_left(leader);
     let attempts = u32::try_from(WRITE_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis()).unwrap_or(u32::MAX);
-    let connections = (0..lab.channels.len())
-        .map(|_| Ok(Client::connect(lab.net.clone(), &gateways)?))
+    let connections = (0..harness.channels.len())
+        .map(|_| Ok(Client::connect(harness.net.clone(), &gateways)?))
         .collect::<anyhow::Result<Vec<_>>>()?;
     let client = |worker: usize| {
         let retry_policy = RetryPolicy {
@@ -132,20 +130,18 @@ pub(super) async fn kill_kindred(lab: &mut Harness<'_>, writes: usize) -> anyhow
     };
     let clients: Vec<_> = (0..IN_FLIGHT).map(client).collect();
     let write = async |worker: usize, number: usize| {
-        let message = ready[number].message.clone();
-        let sent = clients[worker].send_approval(message).await;
-        sent.map(|_| ()).map_err(crate::workloads::pairing::error_label)
+        clients[worker].send_approval(ready[number].message.clone()).await.map(drop).map_err(error_label)
     };
     let bar = spinner("links while the leader is killed");
-    let nodes = &mut lab.cluster.nodes;
+    let nodes = &mut harness.cluster.nodes;
     let gap_ms = measure_gap(ready.len(), write, || nodes[leader].kill()).await;
     bar.finish_and_clear();
-    if !lab.cluster.nodes[leader].is_running() {
-        lab.cluster.nodes[leader].spawn()?;
+    if !harness.cluster.nodes[leader].is_running() {
+        harness.cluster.nodes[leader].spawn()?;
     }
-    lab.cluster.wait_ready(READY_TIMEOUT).await?;
-    lab.wait_caught_up().await?;
-    lab.wait_for_home_leaders().await?;
+    harness.cluster.wait_ready(READY_TIMEOUT).await?;
+    harness.wait_caught_up().await?;
+    harness.wait_for_home_leaders().await?;
     gap_ms
 }
 

@@ -21,7 +21,8 @@ mod targets;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use kindred_cli::output::{Exit, Output, exit};
+use kindred_cli::failpoints::Replicas;
+use kindred_cli::output::{Exit, Output};
 use kindred_core::env::Env;
 use kindred_wire::pb::session::v1::Level;
 use tokio::time::Instant;
@@ -34,12 +35,12 @@ use self::report::{Report, is_kindred_only};
 use self::results::{Point, Results, Sample, System, Workload};
 use self::store::{Peer, Store};
 use self::targets::{DEFAULT_IN_FLIGHT, LeaderStability};
-use super::args::{ClusterArgs, Mix};
+
 use crate::harness::fixtures::TicketOrigin;
-use crate::harness::{Harness, Measurement, count_new_terms, print_status};
+use crate::harness::{ClusterArgs, Harness, Measurement, count_new_terms, print_status};
 use crate::loadgen::driver::Pace;
 use crate::loadgen::schedule::{Arrivals, Schedule};
-use crate::workloads::validate::KeyDistribution;
+use crate::workloads::validate::{KeyDistribution, Mix};
 use crate::workloads::watch::FanOut;
 
 /// Gives 16 Raft groups: five in each of three regions, plus the directory shard.
@@ -50,14 +51,14 @@ const MANY_GROUPS_BATCH_FACTOR: u32 = 5;
 /// The default mix of `kindred bench`.
 const MIX: Mix = Mix { validate: 90, link: 5, list: 5 };
 const ZIPF: f64 = 0.99;
-/// Pairings per measurement.
 const PAIRINGS: usize = 1_000;
 const FAN_OUT: FanOut = FanOut { watchers: 100, accounts: 4, changes: 50 };
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Systems to compare with, comma separated.
-    #[arg(long, value_enum, value_delimiter = ',', default_values_t = [PeerSystem::Etcd, PeerSystem::Postgres, PeerSystem::Redis])]
+    #[arg(long, value_enum, value_delimiter = ',',
+          default_values_t = [PeerSystem::Etcd, PeerSystem::Postgres, PeerSystem::Redis])]
     peers: Vec<PeerSystem>,
     /// Number of concurrent calls. Give several values for a sweep.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256],
@@ -98,7 +99,6 @@ enum PeerSystem {
     Redis,
 }
 
-/// Executable of each selected system.
 struct Programs {
     etcd: Option<PathBuf>,
     postgres: Option<PathBuf>,
@@ -112,7 +112,6 @@ struct Peers {
     redis: Option<Peer<Redis>>,
 }
 
-/// Runs the comparison and prints the report. Fails if any measurement was rejected.
 pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let programs = Programs::find(&args.peers)?;
     let env = kindred_client::env::real();
@@ -123,10 +122,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         let dir = args.local.data.clone().map_or_else(|| temporary.path().to_owned(), |dir| dir.join("peers"));
         let is_used = std::fs::read_dir(&dir).is_ok_and(|mut entries| entries.next().is_some());
         if is_used {
-            return Err(Exit::error(
-                exit::USAGE,
-                format!("{} is not empty; pass a different --data directory", dir.display()),
-            ));
+            return Err(Exit::usage(format!("{} is not empty; pass a different --data directory", dir.display())));
         }
         std::fs::create_dir_all(&dir)?;
         // PostgreSQL may run as another user, which must be able to traverse this directory.
@@ -161,13 +157,10 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     }
     match report.rejected() {
         0 => Ok(()),
-        rejected => {
-            Err(Exit::error(exit::FAILED, format!("{rejected} measurements were rejected; see the reasons above")))
-        }
+        rejected => Err(Exit::failed(format!("{rejected} measurements were rejected; see the reasons above"))),
     }
 }
 
-/// Measures links and reads once on each system.
 async fn measure_all(
     args: &Args,
     harness: &Harness<'_>,
@@ -190,13 +183,15 @@ async fn measure_all(
         let check = harness.check_replicas(&before, workload).await;
         record_sample(results, Point { workload, in_flight, system: System::Kindred }, &measurement, &check);
         if !is_kindred_only(workload) {
-            peers.measure_all(results, workload, in_flight, duration).await?;
+            let at = |system| Point { workload, in_flight, system };
+            measure_peer(&mut peers.etcd, results, at(System::Etcd), duration).await?;
+            measure_peer(&mut peers.postgres, results, at(System::Postgres), duration).await?;
+            measure_peer(&mut peers.redis, results, at(System::Redis), duration).await?;
         }
     }
     Ok(())
 }
 
-/// Measures the mixed workload, pairings, watch fan-out and open-loop links.
 async fn measure_kindred_only(args: &Args, harness: &Harness<'_>, results: &mut Results) -> anyhow::Result<()> {
     let (duration, pace) = (Duration::from_secs(u64::from(args.seconds)), Pace::Closed(DEFAULT_IN_FLIGHT));
     let at = |workload| Point { workload, in_flight: DEFAULT_IN_FLIGHT, system: System::Kindred };
@@ -231,7 +226,6 @@ fn record_sample(results: &mut Results, point: Point, measurement: &Measurement,
     results.add(point, sample);
 }
 
-/// Kills Kindred's leader and etcd's leader alternately.
 async fn measure_failovers(
     args: &Args,
     harness: &mut Harness<'_>,
@@ -270,12 +264,8 @@ async fn measure_many_groups(args: &Args, env: &Env, results: &mut Results) -> a
                 harness.shard_links(harness.batch_size, &pace).await?
             };
             let check = harness.check_replicas(&before, workload).await;
-            record_sample(
-                results,
-                Point { workload, in_flight: DEFAULT_IN_FLIGHT, system: System::Kindred },
-                &measurement,
-                &check,
-            );
+            let point = Point { workload, in_flight: DEFAULT_IN_FLIGHT, system: System::Kindred };
+            record_sample(results, point, &measurement, &check);
         }
     }
     harness.cluster.kill_all();
@@ -285,11 +275,7 @@ async fn measure_many_groups(args: &Args, env: &Env, results: &mut Results) -> a
 impl Harness<'_> {
     /// Fails unless all nodes are running and all replicas applied the same entries. Read workloads write only ticks,
     /// so for them the replicas need only converge.
-    async fn check_replicas(
-        &self,
-        before: &kindred_cli::failpoints::Replicas,
-        workload: Workload,
-    ) -> anyhow::Result<()> {
+    async fn check_replicas(&self, before: &Replicas, workload: Workload) -> anyhow::Result<()> {
         match workload {
             Workload::Read | Workload::ReadStream => self.wait_caught_up().await.map(drop),
             _ => self.check_all_applied(before).await.map(drop),
@@ -322,7 +308,6 @@ impl Programs {
 }
 
 impl Peers {
-    /// Starts each system and loads its records. etcd is restarted after loading.
     async fn start(programs: &Programs, dir: &Path, connections: usize) -> anyhow::Result<Self> {
         let mut peers = Self { etcd: None, postgres: None, redis: None };
         if let Some(program) = &programs.etcd {
@@ -342,20 +327,6 @@ impl Peers {
             peers.redis = Some(Peer::load(Redis::start(program, &dir.join("redis")).await?).await?);
         }
         Ok(peers)
-    }
-
-    /// Measures the workload once on each system.
-    async fn measure_all(
-        &mut self,
-        results: &mut Results,
-        workload: Workload,
-        in_flight: usize,
-        duration: Duration,
-    ) -> anyhow::Result<()> {
-        let at = |system| Point { workload, in_flight, system };
-        measure_peer(&mut self.etcd, results, at(System::Etcd), duration).await?;
-        measure_peer(&mut self.postgres, results, at(System::Postgres), duration).await?;
-        measure_peer(&mut self.redis, results, at(System::Redis), duration).await
     }
 }
 

@@ -51,9 +51,8 @@ impl Postgres {
             }
             let (name, log) = (format!("postgres p{number}"), dir.join(format!("p{number}.log")));
             // SIGQUIT stops the server immediately and, unlike SIGKILL, releases its shared memory.
-            Ok::<_, anyhow::Error>(
-                Server::start(&name, &bin.join("postgres"), arguments, log, user)?.with_shutdown_signal("QUIT"),
-            )
+            Server::start(&name, &bin.join("postgres"), arguments, log, user)
+                .map(|server| server.with_shutdown_signal("QUIT"))
         };
         let settings = ["synchronous_commit=on".to_owned(), "synchronous_standby_names=ANY 1 (*)".to_owned()];
         let mut postgres = Self { connections: Vec::new(), servers: Vec::new(), port: ports[0], record: record() };
@@ -78,7 +77,6 @@ impl Postgres {
     }
 }
 
-/// Settings shared by all three servers.
 fn common_settings(port: u16) -> [String; 6] {
     [
         format!("port={port}"),
@@ -171,9 +169,8 @@ pub(super) fn user() -> anyhow::Result<Option<User>> {
     }
     let passwd = std::fs::read_to_string("/etc/passwd").context("read /etc/passwd")?;
     let found = process::user(&passwd, "postgres").or_else(|| process::user(&passwd, "nobody"));
-    found
-        .map(Some)
-        .context("PostgreSQL cannot run as root, and neither user `postgres` nor `nobody` exists; run as another user")
+    let message = "PostgreSQL cannot run as root, and neither user `postgres` nor `nobody` exists; run as another user";
+    found.map(Some).context(message)
 }
 
 /// Debian's PostgreSQL program directories, newest version first.

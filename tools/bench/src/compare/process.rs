@@ -5,7 +5,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::output::{Exit, exit};
+use kindred_cli::output::Exit;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -13,14 +13,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Polls between the shutdown signal and SIGKILL: two seconds in total.
 const SHUTDOWN_POLLS_MAX: u32 = 40;
 
-/// The user that a server runs as. PostgreSQL refuses to run as root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct User {
     pub(super) uid: u32,
     pub(super) gid: u32,
 }
 
-/// A server process, killed on drop.
 pub(super) struct Server {
     name: String,
     log: PathBuf,
@@ -32,7 +30,6 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Starts `program` with its output appended to `log`.
     pub(super) fn start(
         name: &str,
         program: &Path,
@@ -61,7 +58,6 @@ impl Server {
         Ok(())
     }
 
-    /// Sends SIGKILL and waits for the process to exit.
     pub(super) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
@@ -93,7 +89,6 @@ impl Server {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    /// Fails if the process has exited.
     pub(super) fn check(&mut self) -> anyhow::Result<()> {
         anyhow::ensure!(self.is_running(), "{} has exited; see {}", self.name, self.log.display());
         Ok(())
@@ -154,28 +149,22 @@ pub(super) async fn poll_until<T>(
     }
 }
 
-/// Looks for `program` on `PATH`, then in the given directories.
 pub(super) fn find(program: &str, extra_dirs: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs: Vec<_> = std::env::split_paths(&path).chain(extra_dirs.iter().cloned()).collect();
     dirs.into_iter().map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
-/// A one-line usage error that names the packages to install.
 pub(super) fn missing_programs_error(programs: &[(&str, &str)]) -> anyhow::Error {
     let names: Vec<_> = programs.iter().map(|(program, _)| *program).collect();
     let packages: Vec<_> = programs.iter().map(|(_, package)| *package).collect();
-    Exit::error(
-        exit::USAGE,
-        format!(
-            "{} not found; run `apt-get install {}` or scripts/bench-peers, or select fewer systems with --peers",
-            names.join(", "),
-            packages.join(" ")
-        ),
-    )
+    Exit::usage(format!(
+        "{} not found; run `apt-get install {}` or scripts/bench-peers, or select fewer systems with --peers",
+        names.join(", "),
+        packages.join(" ")
+    ))
 }
 
-/// Looks up a user in passwd(5) text.
 pub(super) fn user(passwd: &str, name: &str) -> Option<User> {
     let line = passwd.lines().find(|line| line.split(':').next() == Some(name))?;
     let mut numbers = line.split(':').skip(2).map(str::parse);
@@ -196,7 +185,7 @@ mod tests {
     #[test]
     fn missing_program_is_one_line_usage_error() {
         let error = missing_programs_error(&[("etcd", "etcd-server"), ("redis-server", "redis-server")]);
-        assert_eq!(error.downcast_ref::<Exit>().unwrap().code, exit::USAGE);
+        assert_eq!(error.downcast_ref::<Exit>().unwrap().code, kindred_cli::output::exit::USAGE);
         let text = error.to_string();
         assert!(text.contains("apt-get install etcd-server redis-server") && text.lines().count() == 1, "{text}");
     }

@@ -32,28 +32,18 @@ pub(super) struct Redis {
 impl Redis {
     pub(super) async fn start(program: &Path, dir: &Path) -> anyhow::Result<Self> {
         let ports = free_ports(3)?;
+        let master_port = ports[0].to_string();
         let mut servers = Vec::new();
         for (number, port) in ports.iter().enumerate() {
             let data = dir.join(format!("r{number}"));
             std::fs::create_dir_all(&data)?;
-            let mut flags = vec![
-                ("port", port.to_string()),
-                ("bind", "127.0.0.1".to_owned()),
-                ("dir", data.display().to_string()),
-                ("appendonly", "yes".to_owned()),
-                ("appendfsync", "always".to_owned()),
-                ("save", String::new()),
-                ("repl-diskless-sync-delay", "0".to_owned()),
-            ];
+            let (port, data) = (port.to_string(), data.display().to_string());
+            let mut flags = vec!["--port", &port, "--bind", "127.0.0.1", "--dir", &data, "--appendonly", "yes"];
+            flags.extend(["--appendfsync", "always", "--save", "", "--repl-diskless-sync-delay", "0"]);
             if number > 0 {
-                flags.push(("replicaof", format!("127.0.0.1 {}", ports[0])));
+                flags.extend(["--replicaof", "127.0.0.1", &master_port]);
             }
-            let split = |(flag, value): (&str, String)| {
-                let values: Vec<_> =
-                    if flag == "replicaof" { value.split(' ').map(str::to_owned).collect() } else { vec![value] };
-                std::iter::once(format!("--{flag}")).chain(values).collect::<Vec<_>>()
-            };
-            let flags = flags.into_iter().flat_map(split).collect();
+            let flags = flags.into_iter().map(str::to_owned).collect();
             let log = dir.join(format!("r{number}.log"));
             servers.push(Server::start(&format!("redis r{number}"), program, flags, log, None)?);
         }

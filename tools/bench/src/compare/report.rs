@@ -9,8 +9,8 @@ use kindred_core::env::Env;
 use serde_json::{Value, json};
 
 use super::failover::Gaps;
-use super::results::{Point, Results, System, Workload, median};
-use super::targets::{LeaderStability, TargetResult, Verdict, evaluate, ratio};
+use super::results::{Point, Results, System, Workload, median, ratio};
+use super::targets::{LeaderStability, TargetResult, Verdict, evaluate};
 use super::{Args, Programs};
 
 pub(super) struct Report {
@@ -21,19 +21,16 @@ pub(super) struct Report {
     pub(super) environment: Vec<(&'static str, String)>,
 }
 
-/// One row of the results table.
 pub(super) struct Row {
     pub(super) point: Point,
     /// The cells after workload, system and concurrency, or the reason for rejection.
     pub(super) cells: Result<[String; 6], String>,
 }
 
-/// Column headers of [`Row::cells`].
 pub(super) const COLUMN_HEADERS: [&str; 6] =
     ["per second", "lowest to highest", "Kindred ÷ it", "p50 ms", "p99 ms", "cores"];
 
 impl Report {
-    /// Combines the results with a description of the environment.
     pub(super) fn new(
         args: &Args,
         programs: &Programs,
@@ -61,7 +58,6 @@ impl Report {
         Self { results, gaps, stability, environment }
     }
 
-    /// Number of rejected points and leader kills.
     pub(super) fn rejected(&self) -> usize {
         self.results.rejected().len() + self.gaps.rejected.len()
     }
@@ -120,13 +116,14 @@ impl Report {
             grid.add_row(vec![result.name, ratio, result.target, label]);
         }
         println!("{grid}\n");
-        let environment: Vec<_> = self.environment.iter().map(|(name, value)| (*name, value.clone())).collect();
-        print!("{}", output::fields(&environment));
-        println!("cores: CPU use of the servers + the single-threaded load generator; {IDLE_NOTE}");
+        print!("{}", output::fields(&self.environment));
+        println!(
+            "cores: CPU use of the servers + the single-threaded load generator; the systems not being measured run \
+             idle"
+        );
         Ok(())
     }
 
-    /// Summarizes the write gaps, or returns `None` if no leader was killed.
     pub(super) fn gap_summary(&self) -> Option<String> {
         let describe = |name: &str, gaps: &[f64]| {
             let worst = gaps.iter().copied().fold(0.0, f64::max);
@@ -166,18 +163,16 @@ impl Report {
             };
             json!({ "what": result.name, "target": result.target, "ratio": ratio, "verdict": label })
         };
+        let facts: serde_json::Map<_, _> = self.environment.iter().map(|(k, v)| ((*k).to_owned(), json!(v))).collect();
         json!({
-            "facts": self.environment.iter().map(|(name, value)| ((*name).to_owned(), json!(value))).collect::<serde_json::Map<_, _>>(),
-            "points": self.results.0.iter().map(point).collect::<Vec<_>>(),
+            "facts": facts,
+            "points": self.results.0.iter().map(point).collect::<Value>(),
             "gaps_ms": { "kindred": self.gaps.kindred_ms, "etcd": self.gaps.etcd_ms, "rejected": self.gaps.rejected },
             "targets": self.target_results().into_iter().map(result).collect::<Vec<_>>(),
         })
     }
 }
 
-pub(super) const IDLE_NOTE: &str = "the systems not being measured run idle";
-
-/// The ratio and verdict cells of a target.
 pub(super) fn verdict_cells(verdict: &Verdict) -> (String, String) {
     match verdict {
         Verdict::Pass(ratio) => (format!("{ratio:.2}"), "PASS".to_owned()),
@@ -186,12 +181,10 @@ pub(super) fn verdict_cells(verdict: &Verdict) -> (String, String) {
     }
 }
 
-/// True for workloads that run only against Kindred.
 pub(super) fn is_kindred_only(workload: Workload) -> bool {
     !matches!(workload, Workload::Link | Workload::Read)
 }
 
-/// Describes how the server binary was compiled.
 fn optimisation() -> String {
     let level = server_binary().map(|binary| first_output_line(Command::new(binary).arg("opt-level")));
     match level.as_deref().unwrap_or("unknown") {
@@ -202,7 +195,6 @@ fn optimisation() -> String {
     }
 }
 
-/// Runs a command and returns the first line of its stdout.
 fn first_output_line(command: &mut Command) -> String {
     let output = command.output().map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&output).lines().next().unwrap_or("unknown").to_owned()

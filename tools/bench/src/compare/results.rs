@@ -27,13 +27,11 @@ impl System {
 pub(super) enum Workload {
     /// A link; for the other systems, a compare-and-set of one record.
     Link,
-    /// Links batched by the Rust client.
     LinkStream,
     /// Links submitted directly to the leader of one Raft group.
     LinkShard,
     /// A linearizable validation; for the other systems, a read.
     Read,
-    /// Batched linearizable validations.
     ReadStream,
     /// Validations, links and listings with Zipf-distributed sessions.
     Mixed,
@@ -41,7 +39,6 @@ pub(super) enum Workload {
     Pairing,
     /// From a change until every watch has reported it.
     Watch,
-    /// Links in an open loop.
     LinkOpen,
     /// `Link` on a cluster with 16 Raft groups.
     LinkManyGroups,
@@ -70,7 +67,6 @@ impl Workload {
     }
 }
 
-/// One combination of workload, concurrency and system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Point {
     pub(super) workload: Workload,
@@ -78,7 +74,6 @@ pub(super) struct Point {
     pub(super) system: System,
 }
 
-/// One measurement of a point.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Sample {
     pub(super) per_second: f64,
@@ -126,7 +121,6 @@ pub(super) struct Summary {
     pub(super) generator_cores: f64,
 }
 
-/// All samples, by point.
 #[derive(Default)]
 pub(super) struct Results(pub(super) BTreeMap<Point, Vec<Sample>>);
 
@@ -155,7 +149,6 @@ impl Results {
         })
     }
 
-    /// Points that have a rejected sample, with the reason.
     pub(super) fn rejected(&self) -> Vec<(Point, String)> {
         self.0.keys().filter_map(|point| Some((*point, self.summary(*point).err()?))).collect()
     }
@@ -169,6 +162,10 @@ pub(super) fn median(mut values: Vec<f64>) -> Option<f64> {
         odd if odd % 2 == 1 => Some(values[middle]),
         _ => Some(f64::midpoint(values[middle - 1], values[middle])),
     }
+}
+
+pub(super) fn ratio(subject: f64, baseline: f64) -> Option<f64> {
+    (baseline > 0.0).then(|| subject / baseline)
 }
 
 #[cfg(test)]

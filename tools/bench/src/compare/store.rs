@@ -8,11 +8,9 @@ use crate::loadgen::driver::{Pace, RunLength, drive};
 
 /// About the size of a session set with a few companions.
 pub(super) const RECORD_BYTES: usize = 700;
-/// Number of records, one per account.
 pub(super) const ACCOUNTS: usize = 3_000;
 const LOAD_CONCURRENCY: usize = 64;
 
-/// A replicated system under comparison.
 pub(super) trait Store {
     /// Opens connections for `in_flight` concurrent calls. Not measured.
     async fn prepare(&mut self, in_flight: usize) -> anyhow::Result<()>;
@@ -28,7 +26,6 @@ pub(super) trait Store {
     fn pids(&self) -> Vec<u32>;
 }
 
-/// A store loaded with records.
 pub(super) struct Peer<S> {
     pub(super) store: S,
     /// Current version of each account's record.
@@ -36,7 +33,6 @@ pub(super) struct Peer<S> {
 }
 
 impl<S: Store> Peer<S> {
-    /// Creates all records.
     pub(super) async fn load(mut store: S) -> anyhow::Result<Self> {
         store.prepare(LOAD_CONCURRENCY).await?;
         let next = Cell::new(0);

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::failover::Gaps;
-use super::results::{Point, Results, System, Workload};
+use super::results::Workload::{Link, LinkManyGroups, LinkShard, LinkShardManyGroups, LinkStream, Read, ReadStream};
+use super::results::{Point, Results, System, Workload, ratio};
 
 /// Concurrency of the measurements that do not sweep it.
 pub(super) const DEFAULT_IN_FLIGHT: usize = 64;
@@ -29,11 +30,8 @@ impl LeaderStability {
             0 => Verdict::Pass(0.0),
             count => Verdict::Miss(count as f64),
         };
-        TargetResult {
-            name: format!("elections without a reason in {minutes:.0} busy minutes"),
-            target: "0".to_owned(),
-            verdict,
-        }
+        let name = format!("elections without a reason in {minutes:.0} busy minutes");
+        TargetResult { name, target: "0".to_owned(), verdict }
     }
 }
 
@@ -62,11 +60,9 @@ enum Bound {
 pub(super) enum Verdict {
     Pass(f64),
     Miss(f64),
-    /// The target could not be evaluated, for the given reason.
     Inconclusive(String),
 }
 
-/// One row of the targets table.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct TargetResult {
     pub(super) name: String,
@@ -99,87 +95,48 @@ const fn etcd(workload: Workload, in_flight: usize) -> Point {
     Point { workload, in_flight, system: System::Etcd }
 }
 
+const fn min_rate(name: &'static str, subject: Point, baseline: Point, ratio: f64) -> Target {
+    Target { name, metric: Metric::PerSecond, subject, baseline, bound: Bound::AtLeast(ratio) }
+}
+
+const fn max_p99(name: &'static str, subject: Point, baseline: Point, ratio: f64) -> Target {
+    Target { name, metric: Metric::P99, subject, baseline, bound: Bound::AtMost(ratio) }
+}
+
 const TARGETS: [Target; 11] = [
-    Target {
-        name: "public link ÷ etcd compare-and-set, 64 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::Link, 64),
-        baseline: etcd(Workload::Link, 64),
-        bound: Bound::AtLeast(2.5),
-    },
-    Target {
-        name: "public link ÷ etcd compare-and-set, 256 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::Link, 256),
-        baseline: etcd(Workload::Link, 256),
-        bound: Bound::AtLeast(4.0),
-    },
-    Target {
-        name: "p99 of public link ÷ etcd's, 64 in flight",
-        metric: Metric::P99,
-        subject: kindred(Workload::Link, 64),
-        baseline: etcd(Workload::Link, 64),
-        bound: Bound::AtMost(0.2),
-    },
-    Target {
-        name: "p99 of public link ÷ etcd's, 256 in flight",
-        metric: Metric::P99,
-        subject: kindred(Workload::Link, 256),
-        baseline: etcd(Workload::Link, 256),
-        bound: Bound::AtMost(0.2),
-    },
-    Target {
-        name: "coalesced links ÷ etcd compare-and-set, 256 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::LinkStream, 256),
-        baseline: etcd(Workload::Link, 256),
-        bound: Bound::AtLeast(6.0),
-    },
-    Target {
-        name: "linearizable validate, unary ÷ etcd read, 64 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::Read, 64),
-        baseline: etcd(Workload::Read, 64),
-        bound: Bound::AtLeast(2.5),
-    },
-    Target {
-        name: "linearizable validate, unary ÷ etcd read, 256 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::Read, 256),
-        baseline: etcd(Workload::Read, 256),
-        bound: Bound::AtLeast(2.5),
-    },
-    Target {
-        name: "linearizable validate, 512 to a message ÷ etcd read, 64 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::ReadStream, 64),
-        baseline: etcd(Workload::Read, 64),
-        bound: Bound::AtLeast(80.0),
-    },
-    Target {
-        name: "linearizable validate, 512 to a message ÷ etcd read, 256 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::ReadStream, 256),
-        baseline: etcd(Workload::Read, 256),
-        bound: Bound::AtLeast(80.0),
-    },
-    Target {
-        name: "shard-level links, 16 groups ÷ 1 group, 64 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::LinkShardManyGroups, DEFAULT_IN_FLIGHT),
-        baseline: kindred(Workload::LinkShard, DEFAULT_IN_FLIGHT),
-        bound: Bound::AtLeast(2.0 / 3.0),
-    },
-    Target {
-        name: "public links, 16 groups ÷ 1 group, 64 in flight",
-        metric: Metric::PerSecond,
-        subject: kindred(Workload::LinkManyGroups, DEFAULT_IN_FLIGHT),
-        baseline: kindred(Workload::Link, DEFAULT_IN_FLIGHT),
-        bound: Bound::AtLeast(2.0 / 3.0),
-    },
+    min_rate("public link ÷ etcd compare-and-set, 64 in flight", kindred(Link, 64), etcd(Link, 64), 2.5),
+    min_rate("public link ÷ etcd compare-and-set, 256 in flight", kindred(Link, 256), etcd(Link, 256), 4.0),
+    max_p99("p99 of public link ÷ etcd's, 64 in flight", kindred(Link, 64), etcd(Link, 64), 0.2),
+    max_p99("p99 of public link ÷ etcd's, 256 in flight", kindred(Link, 256), etcd(Link, 256), 0.2),
+    min_rate("coalesced links ÷ etcd compare-and-set, 256 in flight", kindred(LinkStream, 256), etcd(Link, 256), 6.0),
+    min_rate("linearizable validate, unary ÷ etcd read, 64 in flight", kindred(Read, 64), etcd(Read, 64), 2.5),
+    min_rate("linearizable validate, unary ÷ etcd read, 256 in flight", kindred(Read, 256), etcd(Read, 256), 2.5),
+    min_rate(
+        "linearizable validate, 512 to a message ÷ etcd read, 64 in flight",
+        kindred(ReadStream, 64),
+        etcd(Read, 64),
+        80.0,
+    ),
+    min_rate(
+        "linearizable validate, 512 to a message ÷ etcd read, 256 in flight",
+        kindred(ReadStream, 256),
+        etcd(Read, 256),
+        80.0,
+    ),
+    min_rate(
+        "shard-level links, 16 groups ÷ 1 group, 64 in flight",
+        kindred(LinkShardManyGroups, DEFAULT_IN_FLIGHT),
+        kindred(LinkShard, DEFAULT_IN_FLIGHT),
+        2.0 / 3.0,
+    ),
+    min_rate(
+        "public links, 16 groups ÷ 1 group, 64 in flight",
+        kindred(LinkManyGroups, DEFAULT_IN_FLIGHT),
+        kindred(Link, DEFAULT_IN_FLIGHT),
+        2.0 / 3.0,
+    ),
 ];
 
-/// Evaluates all targets in report order.
 pub(super) fn evaluate(results: &Results, gaps: &Gaps, stability: LeaderStability) -> Vec<TargetResult> {
     let measured = TARGETS.iter().map(|target| {
         let verdict = target.ratio(results).map_or_else(Verdict::Inconclusive, |ratio| target.bound.evaluate(ratio));
@@ -204,10 +161,6 @@ impl Target {
     }
 }
 
-pub(super) fn ratio(subject: f64, baseline: f64) -> Option<f64> {
-    (baseline > 0.0).then(|| subject / baseline)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -215,30 +168,27 @@ mod tests {
     use crate::compare::results::tests::sample;
 
     fn verdict(results: &Results, what: &str) -> Verdict {
-        evaluate(results, &Gaps::default(), LeaderStability::default())
-            .into_iter()
-            .find(|result| result.name == what)
-            .unwrap()
-            .verdict
+        let all = evaluate(results, &Gaps::default(), LeaderStability::default());
+        all.into_iter().find(|result| result.name == what).unwrap().verdict
     }
 
     #[test]
     fn target_passes_at_bound_and_misses_beyond() {
         let mut results = Results::default();
-        results.add(kindred(Workload::Link, 64), sample(5_000.0, 21.0));
-        results.add(etcd(Workload::Link, 64), sample(2_000.0, 100.0));
+        results.add(kindred(Link, 64), sample(5_000.0, 21.0));
+        results.add(etcd(Link, 64), sample(2_000.0, 100.0));
         assert_eq!(verdict(&results, TARGETS[0].name), Verdict::Pass(2.5));
         assert_eq!(verdict(&results, TARGETS[2].name), Verdict::Miss(0.21), "a latency target is an upper bound");
-        results.add(kindred(Workload::Link, 64), sample(4_000.0, 1.0));
+        results.add(kindred(Link, 64), sample(4_000.0, 1.0));
         assert_eq!(verdict(&results, TARGETS[0].name), Verdict::Miss(2.25), "uses the median of both samples");
     }
 
     #[test]
     fn rejected_point_is_inconclusive() {
         let mut results = Results::default();
-        results.add(kindred(Workload::Read, 64), sample(90_000.0, 1.0));
+        results.add(kindred(Read, 64), sample(90_000.0, 1.0));
         let dead = Sample { rejected: Some("etcd e2 has exited".to_owned()), ..sample(1.0, 1.0) };
-        results.add(etcd(Workload::Read, 64), dead);
+        results.add(etcd(Read, 64), dead);
         assert_eq!(verdict(&results, TARGETS[5].name), Verdict::Inconclusive("etcd: etcd e2 has exited".to_owned()));
     }
 

@@ -10,7 +10,7 @@ use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_wire::caller::Role;
 use kindred_wire::convert::{device, raw};
 use kindred_wire::pb::admin::v1::AccountBundle;
-use kindred_wire::pb::admin::v1::import_result::Result as Told;
+use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
 use kindred_wire::pb::session::v1 as session;
 
 use super::fixtures::device_info;
@@ -18,13 +18,11 @@ use super::{Harness, progress};
 
 /// The primary plus the default limit of companions.
 const SESSIONS_PER_ACCOUNT: usize = 1 + COMPANION_LIMIT_DEFAULT as usize;
-/// Accounts per import request.
 const PAGE_SIZE: usize = 64;
 const CONCURRENCY: usize = 6;
 /// Import increments the bundle's `auth_epoch`, which is 1.
 const AUTH_EPOCH: u64 = 2;
 
-/// An account's devices and their keys.
 pub(crate) struct TestAccount {
     /// Index of the account's home region.
     pub(crate) home: usize,
@@ -46,7 +44,7 @@ impl Harness<'_> {
             let (bundles, accounts): (Vec<_>, Vec<_>) =
                 generated.collect::<anyhow::Result<Vec<_>>>()?.into_iter().unzip();
             for (_, result) in install(&operator, "", &export_id, Ok(bundles)).await? {
-                ensure!(matches!(result, Told::Installed(_)), "account import failed: {result:?}");
+                ensure!(matches!(result, Outcome::Installed(_)), "account import failed: {result:?}");
             }
             bar.inc(sizes.iter().sum::<usize>() as u64);
             Ok::<_, anyhow::Error>(accounts)
@@ -56,7 +54,6 @@ impl Harness<'_> {
         Ok(pages.into_iter().collect::<anyhow::Result<Vec<_>>>()?.into_iter().flatten().collect())
     }
 
-    /// Generates an account and its import bundle.
     fn generate_account(&self, number: usize, sessions: usize) -> anyhow::Result<(AccountBundle, TestAccount)> {
         let (env, home) = (self.fixtures.env, number % self.fixtures.homes);
         let (account, home_region) = (AccountId::new(&env.random::<16>()), self.fixtures.regions[home].clone());

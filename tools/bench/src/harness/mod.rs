@@ -3,12 +3,13 @@
 pub(crate) mod bulk_import;
 pub(crate) mod fixtures;
 pub(crate) mod raw_rpc;
-pub(crate) mod replica_check;
+mod replica_check;
 pub(crate) mod shard_client;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::future::Future;
+use std::path::PathBuf;
+
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,10 +25,9 @@ use kindred_wire::net::{Net, channel};
 use tokio::time::Instant;
 use tonic::transport::Channel;
 
-use super::args::ClusterArgs;
+use self::fixtures::{Fixtures, LiveSession};
 use crate::loadgen::cpu::{CpuTimer, CpuUsage};
 use crate::loadgen::stats::CallStats;
-use fixtures::{Fixtures, LiveSession};
 
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -35,14 +35,35 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 const LEADER_PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// A running cluster and the connections to it.
+/// Options of the local cluster, shared by all commands that start one.
+#[derive(Debug, Clone, clap::Args)]
+pub(super) struct ClusterArgs {
+    /// Links to prepare and then measure per batch. Batches are needed because a ticket expires after 160 s.
+    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
+    pub(super) round: u32,
+    /// Connections per node.
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub(super) connections: u32,
+    /// Keep the servers' data and logs in this directory.
+    #[arg(long, value_name = "DIR")]
+    pub(super) data: Option<PathBuf>,
+    /// Log filter of the nodes.
+    #[arg(long, default_value = "warn,openraft=error")]
+    pub(super) log: String,
+    /// Worker threads per node.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub(super) threads: u32,
+    /// Disable TLS, both between nodes and for clients.
+    #[arg(long)]
+    pub(super) plaintext: bool,
+}
+
 pub(super) struct Harness<'a> {
     pub(super) cluster: Cluster,
     pub(super) failpoints: FailpointClients,
     pub(super) fixtures: Fixtures<'a>,
     /// Raw channels to the gateway port, indexed by connection number, then node.
     pub(super) channels: Vec<Vec<Channel>>,
-    /// Sessions available for validation.
     pub(super) live_sessions: RefCell<Vec<LiveSession>>,
     /// Links prepared per batch.
     pub(super) batch_size: usize,
@@ -51,7 +72,6 @@ pub(super) struct Harness<'a> {
     pub(super) net: Arc<dyn Net>,
 }
 
-/// Call statistics and CPU use of one run.
 pub(super) struct Measurement {
     pub(super) stats: CallStats,
     pub(super) cpu: CpuUsage,
@@ -62,7 +82,6 @@ impl Measurement {
         Ok(Self { stats: CallStats::new()?, cpu: CpuUsage::default() })
     }
 
-    /// Merges another run of the same workload.
     pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.cpu.add(other.cpu);
         self.stats.add(&other.stats)
@@ -97,9 +116,7 @@ impl<'a> Harness<'a> {
             FailpointClients::new(&net, cluster.nodes.iter().map(|n| (n.name.as_str(), n.gateway.as_str())))?;
         let fixtures =
             Fixtures::new(env, pinned_clients(&net, &gateways, RetryPolicy::default())?, homes as usize).await?;
-        let connect_all =
-            || gateways.iter().map(|gateway| open_channel(&net, gateway)).collect::<anyhow::Result<Vec<_>>>();
-        let channels = (0..local.connections).map(|_| connect_all()).collect::<anyhow::Result<_>>()?;
+        let channels = open_channels(&net, &gateways, local.connections as usize)?;
         let (live_sessions, batch_size) = (RefCell::default(), local.round as usize);
         let harness =
             Self { cluster, failpoints, fixtures, channels, live_sessions, batch_size, shards_per_region, net };
@@ -137,7 +154,6 @@ impl<'a> Harness<'a> {
         self.cluster.nodes.iter().filter_map(NodeProcess::pid).collect()
     }
 
-    /// Waits for all replicas to catch up and returns their applied positions.
     pub(super) async fn wait_caught_up(&self) -> anyhow::Result<Replicas> {
         self.failpoints.wait_converged(CATCH_UP_TIMEOUT).await
     }
@@ -158,12 +174,19 @@ impl<'a> Harness<'a> {
         terms
     }
 
-    /// Runs `run` and records the CPU use of the nodes.
+    /// Measures `run` on the nodes, then clears `bar`.
     pub(super) async fn measure(
         &self,
+        bar: &ProgressBar,
         run: impl Future<Output = anyhow::Result<CallStats>>,
     ) -> anyhow::Result<Measurement> {
-        measure(self.pids(), run).await
+        measure(self.pids(), run).await.inspect(|_| bar.finish_and_clear())
+    }
+
+    /// One client per node that never retries, so that every failure shows up in the results.
+    pub(super) fn single_attempt_clients(&self) -> anyhow::Result<Vec<Client>> {
+        let policy = RetryPolicy { attempts: 1, attempt: raw_rpc::CALL_TIMEOUT, ..RetryPolicy::default() };
+        pinned_clients(&self.net, &self.cluster.gateways(), policy)
     }
 }
 
@@ -172,7 +195,6 @@ pub(super) fn count_new_terms(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32,
     after.iter().map(|(shard, term)| term.saturating_sub(before.get(shard).copied().unwrap_or(*term))).sum()
 }
 
-/// Runs `run` and records the CPU use of the processes `pids`.
 pub(super) async fn measure(
     pids: Vec<u32>,
     run: impl Future<Output = anyhow::Result<CallStats>>,
@@ -182,16 +204,17 @@ pub(super) async fn measure(
     Ok(Measurement { stats, cpu: timer.stop() })
 }
 
-pub(super) fn open_channel(net: &Arc<dyn Net>, address: &str) -> anyhow::Result<Channel> {
-    Ok(channel(net.clone(), address)?)
+/// Returns channels indexed by connection number, then address.
+pub(super) fn open_channels(
+    net: &Arc<dyn Net>,
+    addresses: &[String],
+    connections: usize,
+) -> anyhow::Result<Vec<Vec<Channel>>> {
+    (0..connections).map(|_| addresses.iter().map(|address| Ok(channel(net.clone(), address)?)).collect()).collect()
 }
 
 /// Returns one client per node, each pinned to its node.
-pub(super) fn pinned_clients(
-    net: &Arc<dyn Net>,
-    gateways: &[String],
-    retry_policy: RetryPolicy,
-) -> anyhow::Result<Vec<Client>> {
+fn pinned_clients(net: &Arc<dyn Net>, gateways: &[String], retry_policy: RetryPolicy) -> anyhow::Result<Vec<Client>> {
     let client = |gateway: &String| {
         let client = Client::connect(net.clone(), std::slice::from_ref(gateway))?;
         Ok(client.with_retry_policy(retry_policy))
@@ -201,8 +224,16 @@ pub(super) fn pinned_clients(
 
 /// A progress bar on stderr, drawn only on a terminal. Stdout is reserved for results.
 pub(super) fn progress(length: usize, message: &str) -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(Some(length as u64), ProgressDrawTarget::stderr());
-    if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {bar:32.cyan/white.dim} {pos}/{len} {msg}") {
+    start_bar(Some(length as u64), "{spinner:.cyan} {bar:32.cyan/white.dim} {pos}/{len} {msg}", message)
+}
+
+pub(super) fn spinner(message: &str) -> ProgressBar {
+    start_bar(None, "{spinner:.cyan} {elapsed} {msg}", message)
+}
+
+fn start_bar(length: Option<u64>, template: &str, message: &str) -> ProgressBar {
+    let bar = ProgressBar::with_draw_target(length, ProgressDrawTarget::stderr());
+    if let Ok(style) = ProgressStyle::with_template(template) {
         bar.set_style(style.progress_chars("━━─"));
     }
     bar.set_message(message.to_owned());
@@ -210,18 +241,6 @@ pub(super) fn progress(length: usize, message: &str) -> ProgressBar {
     bar
 }
 
-/// A spinner for work of unknown length.
-pub(super) fn spinner(message: &str) -> ProgressBar {
-    let bar = ProgressBar::with_draw_target(None, ProgressDrawTarget::stderr());
-    if let Ok(style) = ProgressStyle::with_template("{spinner:.cyan} {elapsed} {msg}") {
-        bar.set_style(style);
-    }
-    bar.set_message(message.to_owned());
-    bar.enable_steady_tick(Duration::from_millis(120));
-    bar
-}
-
-/// Prints a status line to stderr.
 pub(super) fn print_status(line: &str) {
     let dim = if std::io::stderr().is_terminal() { ("\x1b[2m", "\x1b[0m") } else { ("", "") };
     eprintln!("{}{line}{}", dim.0, dim.1);

@@ -26,10 +26,11 @@ pub(crate) async fn unary<R: Message + Default + 'static>(
         grpc.ready().await.map_err(|error| Status::unavailable(error.to_string()))?;
         grpc.unary(Request::new(request), PathAndQuery::from_static(path), PreEncodedCodec(PhantomData)).await
     };
-    match tokio::time::timeout(CALL_TIMEOUT, call).await {
-        Ok(reply) => Ok(reply?.into_inner()),
-        Err(_) => Err(Status::deadline_exceeded("no answer in time")),
-    }
+    Ok(with_timeout(call).await?.into_inner())
+}
+
+async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(|_| Status::deadline_exceeded("no answer in time"))?
 }
 
 /// A bidirectional stream with one request in flight at a time.
@@ -54,7 +55,6 @@ impl<R: Message + Default + 'static> RequestStream<R> {
         Self { requests, opening: Box::pin(replies), replies: None }
     }
 
-    /// Sends a request and waits for its reply.
     pub(crate) async fn call(&mut self, message: Bytes) -> Result<R, Status> {
         let ended = || Status::unavailable("the stream has ended");
         let reply = async {
@@ -67,10 +67,7 @@ impl<R: Message + Default + 'static> RequestStream<R> {
             self.replies = Some(replies);
             Ok(reply)
         };
-        match tokio::time::timeout(CALL_TIMEOUT, reply).await {
-            Ok(reply) => reply,
-            Err(_) => Err(Status::deadline_exceeded("no answer in time")),
-        }
+        with_timeout(reply).await
     }
 }
 

@@ -31,8 +31,9 @@ pub(crate) fn check_applied_entries(before: &Replicas, after: &Replicas) -> anyh
 
 #[cfg(test)]
 mod tests {
-    use super::*;
     use kindred_cli::failpoints::ApplyProgress;
+
+    use super::*;
 
     fn node(index: u64, entries: u64) -> BTreeMap<u32, ApplyProgress> {
         BTreeMap::from([(100, ApplyProgress { index, entries })])
@@ -42,10 +43,8 @@ mod tests {
     fn skipped_entries_fail_check() {
         let before = vec![node(5, 5), node(5, 2)];
         assert_eq!(check_applied_entries(&before, &vec![node(9, 9), node(9, 6)]).unwrap()[&100], 4);
-        assert!(
-            check_applied_entries(&before, &vec![node(9, 9), node(9, 3)]).is_err(),
-            "skipped entries through a snapshot"
-        );
+        let through_snapshot = vec![node(9, 9), node(9, 3)];
+        assert!(check_applied_entries(&before, &through_snapshot).is_err());
         assert!(check_applied_entries(&before, &before.clone()).is_err(), "nothing applied");
     }
 }

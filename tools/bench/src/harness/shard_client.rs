@@ -7,27 +7,26 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Bytes, BytesMut};
+use kindred_cli::config::{Config, Overrides};
 use kindred_core::id::ShardId;
 use kindred_replica::raft::codec::Compact as _;
+use kindred_wire::net::channel;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 
+use super::Harness;
 use super::raw_rpc::CALL_TIMEOUT;
-use super::{Harness, open_channel};
 
-/// Generated from `kindred/raft/v1/peer.proto`.
 #[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
 mod proto {
     tonic::include_proto!("kindred.raft.v1");
 }
 
-use kindred_cli::config::{Config, Overrides};
 use proto::peer_client::PeerClient;
 use proto::{Failure, Frame, Frames, Kind};
 
 const QUEUED_MAX: usize = 4_096;
-/// Submissions per message.
 const BATCH_MAX: usize = 256;
 /// Decoding limit. One message can carry many replies.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
@@ -49,7 +48,7 @@ impl ShardClient {
         let nodes = &harness.cluster.nodes;
         let leader = harness.failpoints.leader(shard, LEADER_TIMEOUT).await?;
         let name = &nodes[(leader + 1) % nodes.len()].name;
-        let config = Config::load(&nodes[leader].dir.join("kindred.toml"), Overrides::default())?;
+        let config = Config::load(&nodes[leader].config(), Overrides::default())?;
         let net = kindred_cli::connect::net(harness.cluster.tls.as_deref(), name)?;
         let (queue, frames) = mpsc::channel(QUEUED_MAX);
         let mut hello = BytesMut::new();
@@ -61,7 +60,7 @@ impl ShardClient {
         name.clone().write_to(&mut hello);
         queue.send(frame(0, 0, Kind::Hello, hello.freeze())).await.context("greet")?;
         let mut client =
-            PeerClient::new(open_channel(&net, &config.listen.node)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
+            PeerClient::new(channel(net, &config.listen.node)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut replies = client.exchange(batch_frames(frames)).await.context("connect to the leader")?.into_inner();
         let first = replies.message().await.context("read the leader's handshake reply")?;
         let Some(handshake_reply) = first.and_then(|frames| frames.frames.into_iter().next()) else {
@@ -73,7 +72,6 @@ impl ShardClient {
         Ok(Self { shard, queue, pending, correlation: AtomicU64::new(1) })
     }
 
-    /// Submits an encoded command and waits for the reply.
     pub(crate) async fn submit(&self, payload: Bytes) -> Result<Bytes, String> {
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed);
         let (sender, receiver) = oneshot::channel();
@@ -97,7 +95,6 @@ fn frame(shard: u32, correlation: u64, kind: Kind, payload: Bytes) -> Frame {
     Frame { shard, replica: 0, correlation, kind: kind.into(), payload, failure: Failure::None.into() }
 }
 
-/// Batches queued frames into messages.
 fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frames> + Send + 'static {
     futures::stream::unfold(queue, |mut queue| async move {
         let mut frames = Vec::new();

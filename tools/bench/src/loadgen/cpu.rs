@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// CPU use during one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub(crate) struct CpuUsage {
     pub(crate) wall: Duration,
@@ -22,7 +21,6 @@ impl CpuUsage {
         self.generator_s += other.generator_s;
     }
 
-    /// Average cores used by the servers.
     pub(crate) fn server_cores(&self) -> f64 {
         self.servers_s / self.wall.as_secs_f64().max(f64::EPSILON)
     }
@@ -40,7 +38,6 @@ pub(crate) struct CpuTimer {
 }
 
 impl CpuTimer {
-    /// `pids` are the server processes.
     pub(crate) fn start(pids: Vec<u32>) -> Self {
         let before = (servers_s(&pids), own_s());
         Self { pids, started: Instant::now(), before }
@@ -55,7 +52,6 @@ impl CpuTimer {
     }
 }
 
-/// Fields of `/proc/PID/stat`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Stat {
     parent: u32,

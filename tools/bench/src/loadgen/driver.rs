@@ -28,9 +28,7 @@ pub(crate) enum RunLength {
 
 #[derive(Clone, Debug)]
 pub(crate) enum Pace {
-    /// Closed loop with this many calls in flight.
     Closed(usize),
-    /// Open loop on this schedule.
     Open(Schedule),
 }
 
@@ -130,7 +128,7 @@ async fn open_loop<T>(
 /// The measurement window of a closed loop: from the end of the warm-up until calls stop being started. Only calls that
 /// complete within it are measured, which excludes ramp-up and drain.
 struct MeasurementWindow {
-    span: RunLength,
+    length: RunLength,
     started_at: Instant,
     started: u64,
     from: Option<Instant>,
@@ -140,7 +138,7 @@ struct MeasurementWindow {
 
 impl MeasurementWindow {
     fn new(length: RunLength, started_at: Instant) -> anyhow::Result<Self> {
-        Ok(Self { span: length, started_at, started: 0, from: None, until: None, stats: CallStats::new()? })
+        Ok(Self { length, started_at, started: 0, from: None, until: None, stats: CallStats::new()? })
     }
 
     /// Returns whether another call may start, and counts it if so.
@@ -148,7 +146,7 @@ impl MeasurementWindow {
         if self.until.is_some() {
             return false;
         }
-        let is_warm = match self.span {
+        let is_warm = match self.length {
             RunLength::Calls(calls) => {
                 if self.started >= calls {
                     self.close(now);
@@ -171,7 +169,6 @@ impl MeasurementWindow {
         true
     }
 
-    /// Ends the window; no further call starts.
     fn close(&mut self, now: Instant) {
         self.until.get_or_insert(now);
     }

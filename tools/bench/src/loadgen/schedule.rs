@@ -16,7 +16,6 @@ pub(crate) enum Arrivals {
     Constant,
 }
 
-/// Start times of the calls in an open loop.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Schedule {
     arrivals: Arrivals,
@@ -54,7 +53,6 @@ impl Schedule {
     }
 }
 
-/// Picks key indexes from a Zipf or uniform distribution.
 pub(crate) struct KeyPicker {
     count: usize,
     zipf: Option<Zipf<f64>>,
@@ -69,7 +67,6 @@ impl KeyPicker {
         Ok(Self { count, zipf: zipf.context("invalid Zipf exponent")?, rng: StdRng::seed_from_u64(seed) })
     }
 
-    /// Returns an index in `0..count`.
     pub(crate) fn pick(&mut self) -> usize {
         match &self.zipf {
             // Zipf samples are integers in `1..=count`.

@@ -11,7 +11,6 @@ use tonic::Status;
 /// Upper bound of the histogram. Longer latencies are clamped to it.
 const LATENCY_US_MAX: u64 = 120_000_000;
 
-/// Reported quantiles.
 pub(crate) const QUANTILES: [(&str, f64); 5] =
     [("p50", 0.5), ("p90", 0.9), ("p99", 0.99), ("p99.9", 0.999), ("max", 1.0)];
 
@@ -36,7 +35,6 @@ impl CallStats {
         Ok(Self { elapsed, operations_per_call, latency_us, kinds: BTreeMap::new(), errors: BTreeMap::new() })
     }
 
-    /// Records a successful call.
     pub(crate) fn record(&mut self, latency: Duration, kind: Option<&'static str>) {
         let us = u64::try_from(latency.as_micros()).unwrap_or(u64::MAX);
         self.latency_us.saturating_record(us);
@@ -50,7 +48,6 @@ impl CallStats {
         *self.errors.entry(name).or_default() += 1;
     }
 
-    /// Merges another run of the same workload.
     pub(crate) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.elapsed += other.elapsed;
         self.operations_per_call = other.operations_per_call;
@@ -80,7 +77,6 @@ impl CallStats {
 
     pub(crate) fn per_second(&self) -> f64 {
         let seconds = self.elapsed.as_secs_f64();
-        // The count is small enough to convert to `f64` exactly.
         if seconds > 0.0 { self.succeeded() as f64 / seconds } else { 0.0 }
     }
 
@@ -107,6 +103,10 @@ impl CallStats {
 /// The label under which a failed call is counted: its `Reason`, or else its gRPC code.
 pub(crate) fn status_label(status: &Status) -> String {
     Reason::of(status).map_or_else(|| format!("{:?}", status.code()), |reason| reason.name().to_owned())
+}
+
+pub(crate) fn error_label(error: kindred_client::Error) -> String {
+    error.status().map_or_else(|| "malformed answer".to_owned(), status_label)
 }
 
 #[cfg(test)]

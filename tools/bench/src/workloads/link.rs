@@ -5,26 +5,25 @@ use std::cell::Cell;
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kindred_client::RetryPolicy;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_core::model::TicketState;
-use kindred_core::state_machine::command::{CommitResult, Envelope, Outcome, Principal, Submission};
+use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
+use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_store::codec::{decode_committed, encode_submission};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1::{ApproveTicketReply, ApproveTicketRequest};
 use prost::Message as _;
 
-use super::pairing::error_label;
 use crate::harness::fixtures::{LiveSession, SignedApproval, TicketOrigin};
-use crate::harness::raw_rpc::{CALL_TIMEOUT, unary};
+use crate::harness::raw_rpc::unary;
 use crate::harness::shard_client::ShardClient;
-use crate::harness::{Harness, Measurement, pinned_clients, progress};
+use crate::harness::{Harness, Measurement, progress};
 use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
-use crate::loadgen::stats::status_label;
+use crate::loadgen::stats::{error_label, status_label};
 
-pub(crate) const APPROVE: &str = "/kindred.pairing.v1.Pairing/ApproveTicket";
+const APPROVE: &str = "/kindred.pairing.v1.Pairing/ApproveTicket";
 /// Same as the frontend's proposal timeout.
 const PROPOSE_TIMEOUT_MS: u64 = 5_000;
 
@@ -43,19 +42,13 @@ impl Harness<'_> {
 
     /// Measures home-region links through the Rust client, which batches concurrent approvals.
     pub(crate) async fn batched_links(&self, count: usize, pace: &Pace) -> anyhow::Result<Measurement> {
-        // No retries: a failure must show up in the results.
-        let retry_policy = RetryPolicy { attempts: 1, attempt: CALL_TIMEOUT, ..RetryPolicy::default() };
         let gateways =
-            (0..self.channels.len()).map(|_| pinned_clients(&self.net, &self.cluster.gateways(), retry_policy));
-        let gateways = gateways.collect::<anyhow::Result<Vec<_>>>()?;
+            self.channels.iter().map(|_| self.single_attempt_clients()).collect::<anyhow::Result<Vec<_>>>()?;
         let approve = async |worker: usize, item: &SignedApproval| {
             let gateway = &gateways[worker % gateways.len()][item.home];
             let receipt = gateway.send_approval(item.message.clone()).await.map_err(error_label)?;
-            self.live_sessions.borrow_mut().push(LiveSession {
-                home: item.home,
-                account: item.account.clone(),
-                session: receipt.session,
-            });
+            let account = item.account.clone();
+            self.live_sessions.borrow_mut().push(LiveSession { home: item.home, account, session: receipt.session });
             Ok(None)
         };
         self.run_batches((TicketOrigin::HomeRegion, count, pace), |item| item, approve).await
@@ -78,8 +71,7 @@ impl Harness<'_> {
                 bar.inc(1);
                 result
             };
-            total.add(&self.measure(drive(pace, RunLength::Calls(size as u64), next, call)).await?)?;
-            bar.finish_and_clear();
+            total.add(&self.measure(&bar, drive(pace, RunLength::Calls(size as u64), next, call)).await?)?;
         }
         Ok(total)
     }
@@ -97,7 +89,6 @@ impl Harness<'_> {
         Ok(approvals)
     }
 
-    /// Calls `ApproveTicket` and records the new session.
     pub(crate) async fn approve(&self, worker: usize, item: &EncodedApproval) -> CallResult {
         let channel = self.channel(worker, item.home);
         let reply: ApproveTicketReply =
@@ -131,8 +122,7 @@ impl Harness<'_> {
                 let committed = client.submit(payload.clone()).await?;
                 expect_linked(&decode_committed(&committed).map_err(|_| "malformed answer".to_owned())?)
             };
-            total.add(&self.measure(drive(pace, RunLength::Calls(work.len() as u64), next, call)).await?)?;
-            bar.finish_and_clear();
+            total.add(&self.measure(&bar, drive(pace, RunLength::Calls(work.len() as u64), next, call)).await?)?;
         }
         Ok(total)
     }
@@ -156,7 +146,7 @@ pub(crate) fn encode_approval(item: SignedApproval) -> EncodedApproval {
 
 /// Builds the submission that a frontend would send for this approval. `None` if the link would span two shards.
 fn submission(map: &ShardMap, item: SignedApproval) -> Option<(ShardId, Bytes)> {
-    // QR tickets need no confirmation number.
+    // QR tickets need no match number.
     let ApproveTicketRequest { proof, approval, envelope, .. } = item.message;
     let (proof, key) = convert::decode_proof(proof).ok()?;
     let approval = convert::decode_approval(approval).ok()?;
@@ -167,12 +157,7 @@ fn submission(map: &ShardMap, item: SignedApproval) -> Option<(ShardId, Bytes)> 
     }
     let principal = Principal::Session { session: proof.session?, key, auth_epoch: proof.auth_epoch };
     let (request, ticket) = (proof.request, approval.ticket);
-    let command = kindred_core::state_machine::command::Command::Approve {
-        ticket,
-        approval,
-        envelope: envelope.to_vec(),
-        number: None,
-    };
+    let command = Command::Approve { ticket, approval, envelope: envelope.to_vec(), number: None };
     let envelope = Envelope { request, policy_version: 0, principal, command };
     let (proof, timeout_ms) = (Some(proof), PROPOSE_TIMEOUT_MS);
     let submission = Submission { envelope, proof, possession: None, reference: None, propose_within_ms: timeout_ms };

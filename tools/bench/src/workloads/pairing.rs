@@ -2,30 +2,20 @@
 
 use std::cell::Cell;
 
-use anyhow::Context as _;
 use futures::StreamExt as _;
-use kindred_cli::connect::rpc_error;
-use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Qr, RetryPolicy, request_id};
-use kindred_core::id::AccountId;
+use kindred_client::{Approve, Client, Device, Qr, request_id};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_core::model::Requester;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 
-use crate::harness::fixtures::device_info;
+use crate::harness::fixtures::{Owner, device_info};
 use crate::harness::raw_rpc::CALL_TIMEOUT;
-use crate::harness::{Harness, Measurement, pinned_clients, progress};
+use crate::harness::{Harness, Measurement, progress};
 use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
-use crate::loadgen::stats::status_label;
+use crate::loadgen::stats::error_label;
 
-/// Concurrent registrations.
 const REGISTER_CONCURRENCY: usize = 32;
-
-/// A primary and the index of its home region.
-pub(crate) struct Owner {
-    pub(crate) home: usize,
-    pub(crate) primary: LinkedDevice,
-}
 
 impl Harness<'_> {
     /// Measures complete pairings, including signing. The companion opens and watches a ticket in the home region; the
@@ -37,9 +27,7 @@ impl Harness<'_> {
             Pace::Open(_) => count.max(100),
         };
         let owners = self.register_owners(count.div_ceil(per_account)).await?;
-        // No retries: a failure must show up in the results.
-        let retry_policy = RetryPolicy { attempts: 1, attempt: CALL_TIMEOUT, ..RetryPolicy::default() };
-        let clients = pinned_clients(&self.net, &self.cluster.gateways(), retry_policy)?;
+        let clients = self.single_attempt_clients()?;
         let bar = progress(count, "pairings");
         let cursor = Cell::new(0);
         let next = || {
@@ -52,9 +40,7 @@ impl Harness<'_> {
             bar.inc(1);
             paired.unwrap_or_else(|_| Err("not told in time".to_owned()))
         };
-        let measurement = self.measure(drive(pace, RunLength::Calls(count as u64), next, call)).await?;
-        bar.finish_and_clear();
-        Ok(measurement)
+        self.measure(&bar, drive(pace, RunLength::Calls(count as u64), next, call)).await
     }
 
     async fn pair(&self, client: &Client, owner: &Owner) -> CallResult {
@@ -92,7 +78,7 @@ impl Harness<'_> {
     pub(crate) async fn register_owners(&self, count: usize) -> anyhow::Result<Vec<Owner>> {
         let bar = progress(count, "accounts");
         let registrations = futures::stream::iter(0..count).map(async |number| {
-            let owner = self.register_owner(number % self.fixtures.homes).await;
+            let owner = self.fixtures.register(number % self.fixtures.homes).await;
             bar.inc(1);
             owner
         });
@@ -100,20 +86,4 @@ impl Harness<'_> {
         bar.finish_and_clear();
         owners.into_iter().collect()
     }
-
-    async fn register_owner(&self, home: usize) -> anyhow::Result<Owner> {
-        let fixtures = &self.fixtures;
-        let account = AccountId::new(&fixtures.env.random::<16>()).context("account id")?;
-        let device = Device::new(&fixtures.env.random(), fixtures.cluster);
-        let (region, request) = (&fixtures.regions[home], request_id(fixtures.env));
-        let registered =
-            fixtures.clients[home].register(&device, &account, &device_info("phone"), region, request).await;
-        let (primary, _) = registered.map_err(|error| rpc_error("register", &error))?;
-        Ok(Owner { home, primary })
-    }
-}
-
-/// The label under which a client error is counted.
-pub(crate) fn error_label(error: Error) -> String {
-    error.status().map_or_else(|| "malformed answer".to_owned(), status_label)
 }

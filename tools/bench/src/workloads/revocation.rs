@@ -11,9 +11,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout};
 
-use super::pairing::{Owner, error_label};
+use crate::harness::fixtures::Owner;
 use crate::harness::{Harness, Measurement, progress, spinner};
-use crate::loadgen::stats::CallStats;
+use crate::loadgen::stats::{CallStats, error_label};
 
 const FEEDS_PER_CLIENT: usize = 50;
 /// Time allowed for all feeds to catch up, or to deliver a revocation.
@@ -22,7 +22,6 @@ const DELIVERY_TIMEOUT: Duration = Duration::from_secs(30);
 enum GatewayEvent {
     /// The gateway has caught up with every shard.
     CaughtUp,
-    /// The gateway received this session's revocation at this time.
     Revoked(SessionId, Instant),
 }
 
@@ -42,16 +41,15 @@ impl Harness<'_> {
         let bar = spinner("waiting for gateways to catch up");
         let mut ready = 0;
         while ready < gateways {
-            let next = timeout(DELIVERY_TIMEOUT, events.recv())
-                .await
-                .context("timed out waiting for the gateways to catch up")?;
+            let next = timeout(DELIVERY_TIMEOUT, events.recv()).await;
+            let next = next.context("timed out waiting for the gateways to catch up")?;
             ready += usize::from(matches!(next, Some(GatewayEvent::CaughtUp)));
         }
         bar.finish_and_clear();
 
         let owners = self.register_owners(self.fixtures.homes).await?;
         let bar = progress(unlinks, "sessions unlinked");
-        let ended = async {
+        let run = async {
             let (mut stats, started) = (CallStats::new()?, Instant::now());
             for owner in owners.iter().cycle().take(unlinks) {
                 match self.link_and_unlink(owner).await {
@@ -63,8 +61,7 @@ impl Harness<'_> {
             stats.elapsed = started.elapsed();
             Ok(stats)
         };
-        let measurement = self.measure(ended).await?;
-        bar.finish_and_clear();
+        let measurement = self.measure(&bar, run).await?;
         ensure!(feeds.len() == gateways, "a revocation feed ended unexpectedly");
         Ok(measurement)
     }
@@ -88,9 +85,8 @@ async fn record_latencies(
 ) -> anyhow::Result<()> {
     let (replied_at, mut received) = (Instant::now(), 0);
     while received < gateways {
-        let next = timeout(DELIVERY_TIMEOUT, events.recv())
-            .await
-            .context("timed out waiting for the revocation to reach all gateways")?;
+        let next = timeout(DELIVERY_TIMEOUT, events.recv()).await;
+        let next = next.context("timed out waiting for the revocation to reach all gateways")?;
         if let Some(GatewayEvent::Revoked(session, at)) = next
             && session == ended
         {

@@ -11,7 +11,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use super::link::{EncodedApproval, encode_approval};
-use crate::args::Mix;
+
 use crate::harness::fixtures::{LiveSession, TicketOrigin};
 use crate::harness::raw_rpc::unary;
 use crate::harness::{Harness, Measurement, spinner};
@@ -22,7 +22,14 @@ use crate::loadgen::stats::status_label;
 const VALIDATE: &str = "/kindred.session.v1.Session/Validate";
 const LIST: &str = "/kindred.session.v1.Session/ListSessions";
 
-/// The distribution from which sessions are picked.
+/// Composition of the mixed workload, in percent.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Mix {
+    pub(crate) validate: u32,
+    pub(crate) link: u32,
+    pub(crate) list: u32,
+}
+
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyDistribution {
     /// Zipf exponent; 0 is uniform.
@@ -30,14 +37,12 @@ pub(crate) struct KeyDistribution {
     pub(crate) seed: u64,
 }
 
-/// Encoded `Validate` and `ListSessions` requests for one session.
 struct SessionRequests {
     home: usize,
     validate: Bytes,
     list: Bytes,
 }
 
-/// One call of the mixed workload.
 enum Call<'a> {
     Validate(&'a SessionRequests),
     List(&'a SessionRequests),
@@ -58,9 +63,7 @@ impl Harness<'_> {
         let bar = spinner(&format!("validations, {}", level.as_str_name()));
         let next = || requests.get(keys.borrow_mut().pick());
         let call = async |worker: usize, item: &SessionRequests| self.validate(worker, item).await;
-        let measurement = self.measure(drive(pace, RunLength::Time(duration), next, call)).await?;
-        bar.finish_and_clear();
-        Ok(measurement)
+        self.measure(&bar, drive(pace, RunLength::Time(duration), next, call)).await
     }
 
     /// Measures a random mix of validations, links and listings. Pauses to prepare more approvals when they run out.
@@ -75,15 +78,11 @@ impl Harness<'_> {
         let keys = RefCell::new(KeyPicker::new(requests.len(), popularity.zipf, popularity.seed)?);
         let (mut measurement, mut remaining) = (Measurement::new()?, duration);
         while !remaining.is_zero() {
-            let approvals: Vec<_> = match mix.link {
+            let signed = match mix.link {
                 0 => Vec::new(),
-                _ => self
-                    .prepare_approvals(TicketOrigin::HomeRegion, self.batch_size)
-                    .await?
-                    .into_iter()
-                    .map(encode_approval)
-                    .collect(),
+                _ => self.prepare_approvals(TicketOrigin::HomeRegion, self.batch_size).await?,
             };
+            let approvals: Vec<_> = signed.into_iter().map(encode_approval).collect();
             let started = Instant::now();
             measurement.add(&self.mixed_batch((mix, remaining), pace, (&requests, &keys), &approvals).await?)?;
             remaining = remaining.saturating_sub(started.elapsed());
@@ -115,22 +114,14 @@ impl Harness<'_> {
             Call::List(request) => self.list(worker, request).await.map(|_| Some("list")),
             Call::Link(approval) => self.approve(worker, approval).await.map(|_| Some("link")),
         };
-        let measurement = self.measure(drive(pace, RunLength::Time(duration), next, call)).await?;
-        bar.finish_and_clear();
-        Ok(measurement)
+        self.measure(&bar, drive(pace, RunLength::Time(duration), next, call)).await
     }
 
     async fn validate(&self, worker: usize, request: &SessionRequests) -> CallResult {
         let channel = self.channel(worker, request.home);
         let reply: session::ValidateReply =
             unary(channel, VALIDATE, request.validate.clone()).await.map_err(|status| status_label(&status))?;
-        match reply.verdict {
-            Some(Verdict::Valid(_)) => Ok(None),
-            Some(Verdict::Undetermined(undetermined)) => {
-                Err(format!("UNDETERMINED {}", undetermined.reason().as_str_name()))
-            }
-            _ => Err("wrong verdict".to_owned()),
-        }
+        expect_valid(reply.verdict.as_ref())
     }
 
     async fn list(&self, worker: usize, request: &SessionRequests) -> CallResult {
@@ -151,12 +142,17 @@ impl Harness<'_> {
                 ..session::ValidateRequest::default()
             };
             let list = session::ListSessionsRequest { account, home_region };
-            SessionRequests {
-                home: live.home,
-                validate: validate.encode_to_vec().into(),
-                list: list.encode_to_vec().into(),
-            }
+            let (validate, list) = (validate.encode_to_vec().into(), list.encode_to_vec().into());
+            SessionRequests { home: live.home, validate, list }
         };
         self.live_sessions.borrow().iter().map(request).collect()
+    }
+}
+
+pub(super) fn expect_valid(verdict: Option<&Verdict>) -> CallResult {
+    match verdict {
+        Some(Verdict::Valid(_)) => Ok(None),
+        Some(Verdict::Undetermined(verdict)) => Err(format!("UNDETERMINED {}", verdict.reason().as_str_name())),
+        _ => Err("wrong verdict".to_owned()),
     }
 }

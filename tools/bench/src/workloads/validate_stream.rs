@@ -1,17 +1,16 @@
 //! Batched validations on `ValidateStream`.
 
-use std::cell::{Cell, RefCell};
+use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as session;
-use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use prost::Message as _;
 use tokio::sync::Mutex;
 
-use super::validate::KeyDistribution;
+use super::validate::{KeyDistribution, expect_valid};
 use crate::harness::raw_rpc::RequestStream;
 use crate::harness::{Harness, Measurement, spinner};
 use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
@@ -26,7 +25,6 @@ const MESSAGES_PER_REGION: usize = 64;
 /// Each stream has one message in flight at a time.
 const STREAMS_MAX: usize = 256;
 
-/// An encoded message and the home region of its accounts.
 struct Batch {
     home: usize,
     message: Bytes,
@@ -36,7 +34,6 @@ struct Batch {
 type StreamSlot = Mutex<Option<(usize, RequestStream<session::ValidateStreamReply>)>>;
 
 impl Harness<'_> {
-    /// Measures batched linearizable validations of live sessions.
     pub(crate) async fn streamed_validations(
         &self,
         duration: Duration,
@@ -51,9 +48,9 @@ impl Harness<'_> {
         let next = || batches.get(cursor.replace(cursor.get() + 1) % batches.len().max(1));
         let call =
             async |worker: usize, item: &Batch| self.validate_batch(&slots[worker % slots.len()], worker, item).await;
-        let mut measurement = self.measure(drive(pace, RunLength::Time(duration), next, call)).await?;
+        let mut measurement = self.measure(&bar, drive(pace, RunLength::Time(duration), next, call)).await?;
         measurement.stats.operations_per_call = VALIDATIONS_PER_MESSAGE as u64;
-        bar.finish_and_clear();
+
         Ok(measurement)
     }
 
@@ -69,13 +66,7 @@ impl Harness<'_> {
             return Err("wrong number of verdicts".to_owned());
         }
         for reply in &reply.replies {
-            match &reply.verdict {
-                Some(Verdict::Valid(_)) => {}
-                Some(Verdict::Undetermined(undetermined)) => {
-                    return Err(format!("UNDETERMINED {}", undetermined.reason().as_str_name()));
-                }
-                _ => return Err("wrong verdict".to_owned()),
-            }
+            expect_valid(reply.verdict.as_ref())?;
         }
         Ok(None)
     }
@@ -92,12 +83,11 @@ impl Harness<'_> {
         let homes: Vec<_> = by_home.iter().enumerate().filter(|(_, questions)| !questions.is_empty()).collect();
         let mut keys = Vec::new();
         for (_, questions) in &homes {
-            keys.push(RefCell::new(KeyPicker::new(questions.len(), popularity.zipf, popularity.seed)?));
+            keys.push(KeyPicker::new(questions.len(), popularity.zipf, popularity.seed)?);
         }
         for batch in 0..MESSAGES_PER_REGION as u64 {
-            for ((home, questions), keys) in homes.iter().zip(&keys) {
-                let picked =
-                    (0..VALIDATIONS_PER_MESSAGE).filter_map(|_| questions.get(keys.borrow_mut().pick()).cloned());
+            for ((home, questions), keys) in homes.iter().zip(&mut keys) {
+                let picked = (0..VALIDATIONS_PER_MESSAGE).filter_map(|_| questions.get(keys.pick()).cloned());
                 let message = session::ValidateStreamRequest {
                     batch,
                     level: session::Level::Linearizable.into(),

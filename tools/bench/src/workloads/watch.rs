@@ -12,10 +12,10 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::link::encode_approval;
-use super::pairing::{Owner, error_label};
-use crate::harness::fixtures::SignedApproval;
-use crate::harness::{Harness, Measurement, progress, spinner};
-use crate::loadgen::stats::CallStats;
+
+use crate::harness::fixtures::{Owner, SignedApproval};
+use crate::harness::{Harness, Measurement, measure, progress, spinner};
+use crate::loadgen::stats::{CallStats, error_label};
 
 /// Time allowed for all watches to start, or to report a change.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
@@ -29,7 +29,6 @@ pub(crate) struct FanOut {
     pub(crate) changes: usize,
 }
 
-/// The set versions reported by the watches on one account.
 struct WatchProgress {
     /// Per version: how many watches reported it, and when the last one did.
     versions: RefCell<BTreeMap<u64, (usize, Instant)>>,
@@ -40,9 +39,9 @@ impl Harness<'_> {
     /// Measures the latency until the last watch reports each change. Watches are spread over the nodes.
     pub(crate) async fn fan_out(&self, shape: FanOut) -> anyhow::Result<Measurement> {
         let owners = self.register_owners(shape.accounts).await?;
-        let tracker: Vec<_> =
+        let trackers: Vec<_> =
             owners.iter().map(|_| WatchProgress { versions: RefCell::default(), progress: Notify::new() }).collect();
-        let watches = owners.iter().zip(&tracker).flat_map(|(owner, tracker)| {
+        let watches = owners.iter().zip(&trackers).flat_map(|(owner, tracker)| {
             (0..shape.watchers).map(move |number| {
                 let client = &self.fixtures.clients[number % self.fixtures.clients.len()];
                 let region = &self.fixtures.regions[owner.home];
@@ -51,7 +50,7 @@ impl Harness<'_> {
         });
         let changes = async {
             let bar = spinner("starting watches");
-            for tracker in &tracker {
+            for tracker in &trackers {
                 // Every watch first reports the registration, which is version 1.
                 tracker.wait_for(1, shape.watchers).await.context("timed out waiting for the watches to start")?;
             }
@@ -59,7 +58,7 @@ impl Harness<'_> {
             let bar = progress(shape.accounts * shape.changes, "changes delivered");
             let stats = RefCell::new(CallStats::new()?);
             let started = Instant::now();
-            let all = owners.iter().zip(&tracker).map(async |(owner, tracker)| {
+            let all = owners.iter().zip(&trackers).map(async |(owner, tracker)| {
                 for number in 0..shape.changes {
                     self.change(owner, tracker, shape.watchers, number % 2 == 0, &stats).await?;
                     bar.inc(1);
@@ -76,7 +75,7 @@ impl Harness<'_> {
             let first_error = futures::future::select_all(watches.map(Box::pin)).await.0;
             Err(anyhow::anyhow!("a watch ended unexpectedly: {first_error}"))
         };
-        self.measure(async {
+        measure(self.pids(), async {
             tokio::select! {
                 biased;
                 stats = changes => stats,
@@ -167,7 +166,6 @@ impl WatchProgress {
         tokio::time::timeout(DELIVERY_TIMEOUT, all).await.ok()
     }
 
-    /// The highest version that any watch has reported.
     fn latest_version(&self) -> u64 {
         self.versions.borrow().last_key_value().map_or(0, |(version, _)| *version)
     }

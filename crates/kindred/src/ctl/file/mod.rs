@@ -11,7 +11,6 @@ use kindred_wire::pb::admin::v1::export_frame::Frame;
 use prost::Message as _;
 use ring::digest::{Context, SHA256};
 
-/// The format version that this build reads and writes.
 pub const FORMAT: u32 = 1;
 /// Far larger than a page of accounts.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
@@ -36,6 +35,10 @@ pub enum Error {
     /// The file ends before its trailer.
     #[error("{path}: incomplete export; finish it with `kindred ctl export --out FILE --resume`")]
     Incomplete { path: PathBuf },
+}
+
+fn io_error(path: &Path) -> impl Fn(std::io::Error) -> Error {
+    move |error| Error::Io { path: path.to_owned(), error }
 }
 
 /// How much of a file has been read or written.
@@ -68,7 +71,6 @@ pub struct Reader {
     pub header: pb::ExportHeader,
 }
 
-/// Result of [`Reader::next`].
 pub enum Next {
     Accounts(pb::ExportAccountsReply),
     /// The end of a complete file.
@@ -78,10 +80,8 @@ pub enum Next {
 }
 
 impl Reader {
-    /// Opens a file and reads its header.
     pub fn open(path: &Path) -> Result<Self, Error> {
-        let io = |error| Error::Io { path: path.to_owned(), error };
-        let input = BufReader::with_capacity(1 << 20, File::open(path).map_err(io)?);
+        let input = BufReader::with_capacity(1 << 20, File::open(path).map_err(io_error(path))?);
         let (extent, header) = (Extent::default(), pb::ExportHeader::default());
         let mut reader = Self { path: path.to_owned(), input, hash: Context::new(&SHA256), extent, header };
         match reader.frame()? {
@@ -95,7 +95,6 @@ impl Reader {
         }
     }
 
-    /// Reads the next page of accounts.
     pub fn next(&mut self) -> Result<Next, Error> {
         if self.extent.is_complete {
             return Ok(Next::End);
@@ -129,10 +128,9 @@ impl Reader {
         Ok(self.extent)
     }
 
-    /// Size of the file in bytes.
     pub fn len(&self) -> Result<u64, Error> {
         let metadata = self.input.get_ref().metadata();
-        metadata.map(|m| m.len()).map_err(|error| Error::Io { path: self.path.clone(), error })
+        metadata.map(|m| m.len()).map_err(io_error(&self.path))
     }
 
     fn consume(&mut self, bytes: &[u8]) {
@@ -176,7 +174,7 @@ impl Reader {
         match self.input.read_exact(buffer) {
             Ok(()) => Ok(true),
             Err(error) if error.kind() == std::io::ErrorKind::UnexpectedEof => Ok(false),
-            Err(error) => Err(Error::Io { path: self.path.clone(), error }),
+            Err(error) => Err(io_error(&self.path)(error)),
         }
     }
 }
@@ -192,13 +190,9 @@ impl Writer {
     /// Creates a file and writes its header. Fails if `path` exists.
     pub fn create(path: &Path, header: pb::ExportHeader) -> Result<Self, Error> {
         let options = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
-        let file = options.map_err(|error| Error::Io { path: path.to_owned(), error })?;
-        let mut writer = Self {
-            path: path.to_owned(),
-            output: BufWriter::with_capacity(1 << 20, file),
-            hash: Context::new(&SHA256),
-            extent: Extent::default(),
-        };
+        let file = options.map_err(io_error(path))?;
+        let (output, hash) = (BufWriter::with_capacity(1 << 20, file), Context::new(&SHA256));
+        let mut writer = Self { path: path.to_owned(), output, hash, extent: Extent::default() };
         writer.write(Frame::Header(header))?;
         writer.flush()?;
         Ok(writer)
@@ -209,10 +203,9 @@ impl Writer {
         let mut reader = Reader::open(path)?;
         while let Next::Accounts(_) = reader.next()? {}
         let Reader { hash, extent, .. } = reader;
-        let io = |error| Error::Io { path: path.to_owned(), error };
-        let mut file = OpenOptions::new().write(true).open(path).map_err(io)?;
-        file.set_len(extent.offset).map_err(io)?;
-        file.seek(SeekFrom::End(0)).map_err(io)?;
+        let mut file = OpenOptions::new().write(true).open(path).map_err(io_error(path))?;
+        file.set_len(extent.offset).map_err(io_error(path))?;
+        file.seek(SeekFrom::End(0)).map_err(io_error(path))?;
         Ok(Self { path: path.to_owned(), output: BufWriter::with_capacity(1 << 20, file), hash, extent })
     }
 
@@ -221,33 +214,28 @@ impl Writer {
         self.write(Frame::Accounts(reply))
     }
 
-    /// Writes the trailer and syncs.
     pub fn finish(&mut self) -> Result<(), Error> {
         let sha256 = self.hash.clone().finish().as_ref().to_vec().into();
         let (accounts, too_large) = (self.extent.accounts, self.extent.too_large);
         self.write(Frame::Trailer(pb::ExportTrailer { accounts, too_large, sha256 }))?;
         self.extent.is_complete = true;
         self.flush()?;
-        self.output.get_ref().sync_all().map_err(|error| self.io(error))
+        self.output.get_ref().sync_all().map_err(io_error(&self.path))
     }
 
     /// Flushes to the operating system without syncing.
     pub fn flush(&mut self) -> Result<(), Error> {
-        self.output.flush().map_err(|error| Error::Io { path: self.path.clone(), error })
+        self.output.flush().map_err(io_error(&self.path))
     }
 
     fn write(&mut self, frame: Frame) -> Result<(), Error> {
         let bytes = pb::ExportFrame { frame: Some(frame) }.encode_length_delimited_to_vec();
-        self.output.write_all(&bytes).map_err(|error| self.io(error))?;
+        self.output.write_all(&bytes).map_err(io_error(&self.path))?;
         self.hash.update(&bytes);
         self.extent.offset += bytes.len() as u64;
         Ok(())
     }
-
-    fn io(&self, error: std::io::Error) -> Error {
-        Error::Io { path: self.path.clone(), error }
-    }
 }
 
 #[cfg(test)]
-mod tests;
+pub(crate) mod tests;

@@ -12,8 +12,7 @@ fn page(n: u8) -> pb::ExportAccountsReply {
     pb::ExportAccountsReply { accounts: vec![bundle], cursor, ..pb::ExportAccountsReply::default() }
 }
 
-/// Writes a complete file of three pages.
-fn complete_file(dir: &Path) -> PathBuf {
+pub(crate) fn complete_file(dir: &Path) -> PathBuf {
     let path = dir.join("accounts.kindred");
     let mut writer = Writer::create(&path, header()).unwrap();
     (1..=3).for_each(|n| writer.add(page(n)).unwrap());
