@@ -60,7 +60,7 @@ fn every_required_bug_is_a_mutant_or_pending() {
 #[test]
 fn registry_matches_source() {
     let registry = Registry::load(&directory()).unwrap();
-    let described: BTreeMap<_, _> = registry.mutants.iter().map(|m| (m.name.clone(), m.bug.clone())).collect();
+    let described: BTreeSet<_> = registry.mutants.iter().map(|mutant| mutant.name.clone()).collect();
     assert_eq!(listed(), described, "{LIST} and simulations/mutants/*.toml differ");
     let sites = call_sites();
     for mutant in &registry.mutants {
@@ -83,7 +83,7 @@ fn registry_matches_source() {
         assert!(checks.iter().any(|check| mutant.runtime_check.starts_with(check)), "{}", mutant.name);
     }
     for name in sites.keys() {
-        assert!(described.contains_key(name), "the source refers to mutant {name}, which is not in the registry");
+        assert!(described.contains(name), "the source refers to mutant {name}, which is not in the registry");
     }
 }
 
@@ -101,7 +101,7 @@ fn stand_ins_of_pending_mutants_exist() {
 #[cfg(not(kindred_mutants))]
 fn normal_build_contains_no_mutant() {
     let binary = fs::read(env!("CARGO_BIN_EXE_sim")).unwrap();
-    let names: Vec<_> = listed().into_keys().collect();
+    let names: Vec<_> = listed().into_iter().collect();
     assert_eq!(found_in(&binary, &names), Vec::<&str>::new());
     // Positive control for the search.
     assert_eq!(found_in(&binary, &["grpc-status".to_owned()]), ["grpc-status"]);
@@ -125,16 +125,11 @@ fn found_in<'n>(binary: &[u8], names: &'n [String]) -> Vec<&'n str> {
     found.into_iter().collect()
 }
 
-/// Name and description of each mutant in `kindred-core`. Parsed from source, because a normal build omits the list.
-fn listed() -> BTreeMap<String, String> {
-    let lines = text(Path::new(LIST));
-    let entries = lines.lines().filter_map(|line| line.trim().strip_prefix("mutant(\"")?.strip_suffix("\"),"));
-    entries
-        .map(|entry| {
-            let (name, bug) = entry.split_once("\", \"").expect("a name and a description");
-            (name.to_owned(), bug.to_owned())
-        })
-        .collect()
+/// The name of each mutant in `kindred-core`. Parsed from source, because a normal build omits the list.
+fn listed() -> BTreeSet<String> {
+    let source = text(Path::new(LIST));
+    let names = source.lines().filter_map(|line| line.strip_prefix("    \"")?.strip_suffix("\","));
+    names.map(str::to_owned).collect()
 }
 
 /// The files that test for each mutant.
