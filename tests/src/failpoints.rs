@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use kindred_wire::net::{Net, channel};
 
-#[allow(missing_docs, clippy::all, clippy::pedantic)]
+#[allow(clippy::all, clippy::pedantic)]
 pub mod pb {
     tonic::include_proto!("kindred.testing.v1");
 }

@@ -1,5 +1,5 @@
 //! Code generated from `proto/`, where the messages and services are documented.
-#![allow(missing_docs, clippy::all, rustdoc::all)]
+#![allow(clippy::all, rustdoc::all)]
 
 macro_rules! packages {
     ($($name:ident $package:tt,)*) => {$(

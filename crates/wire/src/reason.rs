@@ -31,7 +31,6 @@ macro_rules! reasons {
     ($($name:ident: $code:ident, $retry:ident, $advice:literal;)*) => {
         /// Why a call was refused or failed.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-        #[allow(missing_docs, reason = "the variants are documented in kindred/error/v1/error.proto")]
         pub enum Reason { $($name),* }
 
         impl Reason {

@@ -39,8 +39,8 @@ pub struct Report {
     /// Longest time from a node kill, other than a power loss, to the next acknowledged mutation. `None` if there was
     /// no such kill, or if one was never followed by a mutation.
     pub failover_ms: Option<u64>,
-    /// Whether linearizable reads after the last power loss confirmed every session: VALID for each acknowledged
-    /// session that no command names, SIGNED_OUT for each acknowledged end. `None` without a power loss.
+    /// Whether every acknowledged link and sign-out survived the last power loss, as shown by linearizable reads.
+    /// `None` without a power loss.
     pub durable_after_power_loss: Option<bool>,
     /// Checkers for which the history has no input: no `tickets` or `leader` note, `serve` step or gateway operation. A
     /// clean report does not cover them.

@@ -29,7 +29,7 @@ pub(super) struct Args {
     #[arg(long, value_delimiter = ',', value_name = "PER_SECOND", conflicts_with = "in_flight",
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(super) rate: Vec<u32>,
-    /// Arrival process of the open loop.
+    /// How requests are spaced in time when --rate is set.
     #[arg(long, value_enum, default_value_t)]
     pub(super) arrivals: Arrivals,
     /// Links per measurement.

@@ -38,8 +38,8 @@ impl AdmissionContext<'_> {
         if has_proof { self.keys.nonce(self.shard, self.now_ms) } else { Vec::new() }
     }
 
-    /// An Unlink forwarded from a suspension ([`crate::account::suspension`]) is exempt: the suspending shard checked
-    /// its nonce, under a key that this region may not have.
+    /// Rejects a proof whose nonce is missing or stale. An Unlink forwarded from a suspension is exempt: the suspending
+    /// shard checked its nonce, under a key that this region may not have.
     fn check_nonce(&self, submission: &Submission, proof: &DeviceProof) -> Result<(), Rejection> {
         let Envelope { principal, command, .. } = &submission.envelope;
         let is_from_suspension = *principal == Principal::Cluster && matches!(command, Command::Unlink { .. });

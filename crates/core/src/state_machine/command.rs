@@ -27,8 +27,8 @@ pub struct Entry {
     pub wall_ms: u64,
     /// Seed from which each command's randomness is derived.
     pub entropy: [u8; 32],
-    /// Whether new sessions get a status-list index. False in entries that predate status lists, which another replica
-    /// may have applied with an older release.
+    /// Whether new sessions get a status-list index. False in entries written before status lists existed, so that
+    /// every release applies them identically.
     pub assigns_status_indexes: bool,
     /// At most [`crate::limits::ENTRY_COMMANDS_MAX`].
     pub commands: Vec<Envelope>,

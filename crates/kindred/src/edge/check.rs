@@ -11,7 +11,7 @@ use self::pb::checks_server::{Checks, ChecksServer};
 use super::metrics;
 use super::response::VerdictText;
 
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 mod pb {
     tonic::include_proto!("kindred.sidecar.v1");
 }

@@ -9,7 +9,7 @@ use self::pb::authorization_server::{Authorization, AuthorizationServer};
 use self::pb::check_response::HttpResponse;
 use super::response::{AuthResponse, authorize};
 
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 mod pb {
     tonic::include_proto!("envoy.service.auth.v3");
 }

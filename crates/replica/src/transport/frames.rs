@@ -9,7 +9,7 @@ use tokio::sync::mpsc;
 use crate::cluster::incarnation::Incarnations;
 use crate::raft::codec::{Compact, Malformed, compact_struct, read_bytes};
 
-#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
+#[allow(clippy::all, clippy::pedantic, clippy::unwrap_used)]
 pub mod proto {
     tonic::include_proto!("kindred.raft.v1");
 }

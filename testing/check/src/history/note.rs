@@ -103,7 +103,6 @@ pub struct StoredTicket {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[expect(missing_docs, reason = "the states are defined in docs/concepts.md")]
 pub enum TicketState {
     Open,
     Scanned,

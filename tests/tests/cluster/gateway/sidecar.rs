@@ -31,11 +31,11 @@ use plain::checks_client::ChecksClient;
 
 use crate::support::{KillOnDrop, addresses, restart_all, start_with_users, wait_ready};
 
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 mod envoy {
     tonic::include_proto!("envoy.service.auth.v3");
 }
-#[allow(missing_docs, clippy::all)]
+#[allow(clippy::all)]
 mod plain {
     tonic::include_proto!("kindred.sidecar.v1");
 }

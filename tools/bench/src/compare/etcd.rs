@@ -16,7 +16,7 @@ use super::store::{Store, key, record};
 use crate::harness::open_channels;
 use crate::harness::raw_rpc::CALL_TIMEOUT;
 
-#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
+#[allow(clippy::all, clippy::pedantic, clippy::unwrap_used)]
 mod proto {
     tonic::include_proto!("etcdserverpb");
 }

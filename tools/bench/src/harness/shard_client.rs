@@ -18,7 +18,7 @@ use tonic::Streaming;
 use super::Harness;
 use super::raw_rpc::CALL_TIMEOUT;
 
-#[allow(missing_docs, clippy::all, clippy::pedantic, clippy::unwrap_used)]
+#[allow(clippy::all, clippy::pedantic, clippy::unwrap_used)]
 mod proto {
     tonic::include_proto!("kindred.raft.v1");
 }
