@@ -71,7 +71,7 @@ impl Topology {
 
 pub struct Options {
     pub binary: PathBuf,
-    /// Root directory for all nodes. `None` uses a temporary directory.
+    /// Root directory for all nodes' files. `None` uses a temporary directory.
     pub data: Option<PathBuf>,
     pub failpoints: bool,
     /// The nodes' log filter. Each node logs to `node.log` in its directory.
@@ -86,7 +86,7 @@ pub struct Options {
 }
 
 pub struct Cluster {
-    /// In region order.
+    /// The node processes, in the order of [`REGIONS`].
     pub nodes: Vec<NodeProcess>,
     /// Directory of the certificates; `None` in plaintext mode.
     pub tls: Option<PathBuf>,
@@ -208,8 +208,8 @@ struct Secrets {
 }
 
 impl Secrets {
-    /// Reuses an existing key file and regenerates the certificates. Reopening the bootstrap window is safe here,
-    /// because the data of all nodes is stored beside the key file.
+    /// Creates the key file if it is missing, and reissues the certificates. An existing key file gets a new bootstrap
+    /// window, which is safe here because the data of all nodes is stored beside it.
     fn create(root: &Path, is_plaintext: bool, env: &Env) -> anyhow::Result<Self> {
         let keks = root.join("key-encryption-key");
         let regions: Vec<_> = REGIONS.map(String::from).to_vec();

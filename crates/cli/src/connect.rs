@@ -21,7 +21,7 @@ const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 /// Flags that select the cluster.
 #[derive(Debug, Clone, clap::Args)]
 pub struct ClusterArgs {
-    /// Gateway addresses of the nodes, comma-separated. If one does not respond, the next is tried.
+    /// Nodes' client API addresses (listen.gateway), comma-separated. If one does not respond, the next is tried.
     #[arg(
         long,
         value_name = "HOST:PORT",

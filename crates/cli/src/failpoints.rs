@@ -23,7 +23,7 @@ pub struct ApplyProgress {
     pub entries: u64,
 }
 
-/// Replicas by shard, for each node.
+/// For each node, the progress of its replicas by shard id.
 pub type Replicas = Vec<BTreeMap<u32, ApplyProgress>>;
 
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub struct FailpointClients {
 }
 
 impl FailpointClients {
-    /// Connects lazily. `nodes` yields names and gateway addresses.
+    /// Creates a client for each `(name, gateway address)` in `nodes`. Each connects on first use.
     pub fn new<'a>(net: &Arc<dyn Net>, nodes: impl IntoIterator<Item = (&'a str, &'a str)>) -> anyhow::Result<Self> {
         let (mut names, mut channels) = (Vec::new(), Vec::new());
         for (name, gateway) in nodes {

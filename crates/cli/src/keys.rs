@@ -30,7 +30,7 @@ pub struct KeyFile {
     path: PathBuf,
 }
 
-/// A repeated operation reuses its request id, so that it gets the result of the first attempt.
+/// An unfinished operation and its request id. A retry reuses the id and gets the first attempt's result.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Pending {

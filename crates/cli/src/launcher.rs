@@ -32,8 +32,8 @@ pub struct NodeProcess {
     pub web: String,
     /// Holds `kindred.toml`, `node.log` and the data directory.
     pub dir: PathBuf,
-    /// Set if the node is a child of the launched program, as under strace. SIGKILL would reach only the wrapper, so
-    /// [`Self::kill`] closes the node's standard input instead.
+    /// Whether the node runs under a wrapper such as strace. SIGKILL would reach only the wrapper, so [`Self::kill`]
+    /// closes the node's standard input instead.
     pub is_wrapped: bool,
     command: Command,
     child: Option<Child>,

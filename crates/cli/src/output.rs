@@ -55,7 +55,7 @@ impl Exit {
         anyhow::Error::new(Self { code, message: message.into() })
     }
 
-    /// Accepts a message or an error, whose causes are included.
+    /// Creates a usage error (exit code 2) from a message, or from an error and its causes.
     pub fn usage(message: impl Display) -> anyhow::Error {
         Self::error(exit::USAGE, format!("{message:#}"))
     }

@@ -21,7 +21,7 @@ use crate::output::Output;
 const HEAD: &str = "kindred-key-encryption-keys 1";
 const HEAD_PREFIX: &str = "kindred-key-encryption-keys ";
 const FILE_BYTES_MAX: u64 = 64 << 10;
-/// Per region: one key that encrypts, plus older ones that are still needed to decrypt.
+/// Maximum keys per region: one that encrypts, plus older ones that are still needed to decrypt.
 const KEYS_MAX: usize = 4;
 /// How long after key generation a cluster may bootstrap. docs/how-to/manage-nodes.md and `kindred_replica` state this
 /// value.
@@ -35,7 +35,7 @@ fn new_bootstrap_deadline(env: &Env) -> u64 {
 /// Contents of a key file. It holds secrets, so it does not implement `Debug`.
 #[derive(Clone, Default)]
 pub struct KekFile {
-    /// In file order. A region's first key encrypts; all of its keys decrypt.
+    /// Region names and keys, in file order. A region's first key encrypts; all of its keys decrypt.
     keys: Vec<(String, [u8; 32])>,
     /// End of the bootstrap window in Unix seconds; 0 if the file has none.
     bootstrap_until: u64,

@@ -62,7 +62,7 @@ impl Device {
         self.sign_without_session(&Topic::NewTicket, request_hash::METHOD_OPEN, request, &hash)
     }
 
-    /// Signs a `WatchTicket` request, which gives the watch access to the envelope.
+    /// Signs a `WatchTicket` request, so that the watch also receives the approver's [`crate::Approve::envelope`].
     pub fn sign_watch(&self, request: RequestId, ticket: &TicketId) -> pb::DeviceProof {
         let hash = request_hash::watch(ticket);
         self.sign_without_session(&Topic::Ticket(*ticket), request_hash::METHOD_WATCH, request, &hash)
@@ -103,12 +103,12 @@ impl Device {
         self.sign(method, unsigned(None, None, request, 0, self.nonces.get(topic)), hash)
     }
 
-    /// Copies the nonce of `topic` to the ticket that its call produced, for the next call about that ticket.
+    /// Stores the nonce cached for `topic` under `ticket` too, for the next call about that ticket.
     pub(crate) fn copy_nonce_to_ticket(&self, topic: &Topic, ticket: &TicketId) {
         self.nonces.put(&Topic::Ticket(*ticket), &self.nonces.get(topic));
     }
 
-    /// This device with the session that a reply names.
+    /// Builds a [`LinkedDevice`] from this device and the session fields of a reply.
     pub(crate) fn linked(
         &self,
         account: &AccountId,
@@ -149,11 +149,11 @@ fn unsigned(
 pub struct LinkedDevice {
     /// The device's key and nonces.
     pub device: Device,
-    /// The account.
+    /// The account that the device is linked to.
     pub account: AccountId,
     /// The device's session.
     pub session: SessionId,
-    /// The account's `auth_epoch` as last seen by this device.
+    /// The account's `auth_epoch` as last seen by this device. Changes signed under an older epoch are refused.
     pub auth_epoch: u64,
     /// The name of the account's home region; empty if unknown.
     pub home_region: String,
@@ -196,7 +196,7 @@ impl LinkedDevice {
         self.sign_with_topic(&topic, request_hash::METHOD_SCAN, request, &request_hash::scan(reference))
     }
 
-    /// Signs an approval. All its other fields must be set.
+    /// Fills in the signature of `approval`, whose other fields must already be set.
     pub fn sign_approval(&self, mut approval: Approval) -> Approval {
         approval.signature = self.device.signature(&approval_bytes(&self.device.cluster, &approval));
         approval

@@ -73,7 +73,7 @@ pub use rpc::operator::Operator;
 #[allow(deprecated)]
 pub use {chain::Broken, device::Member};
 
-/// How often a call is signed again: once for a fresh nonce, and once more if that nonce came from the wrong shard
+/// Maximum times a call is signed again: once for a fresh nonce, and once more if that nonce came from the wrong shard
 /// because the request named the wrong home region.
 const RESIGNS_MAX: u32 = 2;
 
@@ -159,7 +159,7 @@ impl Default for RetryPolicy {
 #[derive(Clone)]
 pub struct Client {
     channels: Vec<RpcChannel>,
-    /// One per node.
+    /// The approval batcher of each node, in the order of `channels`.
     batchers: Arc<[ApprovalBatcher]>,
     preferred: Arc<AtomicUsize>,
     retry_policy: RetryPolicy,
@@ -203,7 +203,7 @@ impl Client {
         (node, self.channels[node].clone())
     }
 
-    /// The node at `number`, modulo the number of nodes.
+    /// Returns the channel to the node at index `number`, modulo the number of nodes.
     fn nth(&self, number: usize) -> RpcChannel {
         self.channels[number % self.channels.len()].clone()
     }
@@ -214,7 +214,7 @@ impl Client {
         let _ = self.preferred.compare_exchange(failed, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
-    /// Retries until success, a non-retryable error or the last attempt.
+    /// Sends a request, retrying until success, a non-retryable error or the last attempt.
     async fn call<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
         &self,
         request: Req,
@@ -268,8 +268,8 @@ impl Client {
         }
     }
 
-    /// Backoff grows per pass over all nodes and not per attempt, because one node being down implies nothing about the
-    /// next.
+    /// Returns the delay before the next attempt. It doubles per pass over all nodes and not per attempt, because one
+    /// node being down implies nothing about the next.
     fn backoff(&self, status: &Status, attempt: u32) -> Duration {
         let rounds = attempt.saturating_sub(1) as usize / self.channels.len();
         let doubled = self.retry_policy.pause.saturating_mul(1 << rounds.min(10));

@@ -46,8 +46,8 @@ struct TokenState {
 }
 
 impl TokenRefresher {
-    /// Renews immediately, then at a random point in the last third of each renewal interval, so that devices that
-    /// started together do not renew together. Must be called inside a Tokio runtime.
+    /// Starts renewing `linked`'s token: immediately, then at a random point in the last third of each renewal
+    /// interval, so that devices do not renew together. Must be called inside a Tokio runtime.
     pub fn start(client: &Client, env: &Env, linked: LinkedDevice, audience: Audience) -> Self {
         let (sender, state) = watch::channel(TokenState::default());
         let (renew_now, mut task) = (Arc::new(Notify::new()), JoinSet::new());
@@ -85,7 +85,7 @@ impl TokenRefresher {
     }
 }
 
-/// Renews until the session ends.
+/// Renews the device's token until its session ends.
 async fn refresh_loop(
     (client, env): (Client, Env),
     linked: LinkedDevice,
@@ -201,8 +201,8 @@ impl Client {
         Ok(self.signing_keys_with_clock(version).await?.0)
     }
 
-    /// Also returns the node's wall clock from the `date` header, if present, in ms since the Unix epoch with
-    /// one-second precision.
+    /// Like [`Self::signing_keys`], and also returns the node's wall clock from the `date` header, if present, in ms
+    /// since the Unix epoch with one-second precision.
     pub(crate) async fn signing_keys_with_clock(
         &self,
         version: u64,

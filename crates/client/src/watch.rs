@@ -18,7 +18,7 @@ use crate::{Client, Device, Error, RESIGNS_MAX, may_retry};
 pub struct TicketWatch {
     client: Client,
     request: pairing::WatchTicketRequest,
-    /// Signs each attempt to open the watch, so that the proof always has the latest nonce.
+    /// The device and request id that sign each attempt to open the watch, so the proof has the latest nonce.
     device: Option<(Device, RequestId)>,
     stale: u32,
     stream: Option<Streaming<pairing::WatchTicketReply>>,
@@ -27,7 +27,7 @@ pub struct TicketWatch {
     failures: u32,
 }
 
-/// Watches one account.
+/// A stream of one account's events, which resumes on another node after a failure.
 pub struct AccountWatch {
     client: Client,
     request: session::WatchAccountRequest,
@@ -148,8 +148,8 @@ fn is_duplicate(last: Option<&TicketEvent>, now: Option<&TicketEvent>) -> bool {
 }
 
 impl AccountWatch {
-    /// Sets the caller's last `record_version`. The watch reports record updates, which change no membership, only if
-    /// they are newer.
+    /// Skips record updates up to `record_version`. A record update is a change, such as a lock or pin, that adds or
+    /// ends no session.
     #[must_use]
     pub fn after_records(mut self, record_version: u64) -> Self {
         self.request.from_record_version = record_version;

@@ -15,7 +15,7 @@ pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
     started.map_err(|error| anyhow::anyhow!("logging: {error}"))
 }
 
-/// Installs the global recorder. Simulations install none, which makes the metrics macros no-ops.
+/// Installs the global Prometheus recorder. Until then, as in simulations, the metrics macros do nothing.
 pub fn metrics() -> anyhow::Result<PrometheusHandle> {
     let recorder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)?

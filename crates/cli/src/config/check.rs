@@ -13,11 +13,11 @@ const REGIONS_MAX: usize = 64;
 const PEERS_MAX: usize = 256;
 const NAME_BYTES_MAX: usize = 64;
 const WORKERS_MAX: usize = 1_024;
-/// A longer election timeout is almost certainly a mistake.
+/// Upper bound on `raft.election_max_ms`. A longer timeout is almost certainly a mistake.
 const ELECTION_MS_MAX: u64 = 60_000;
-/// Long enough that a restarting node is not replaced as a voter.
+/// Lower bound on `placement.replace_after_ms`, so that a restarting voter is not replaced.
 const REPLACE_AFTER_MS_MIN: u64 = 5_000;
-/// One week.
+/// Upper bound on `placement.replace_after_ms`: one week.
 const REPLACE_AFTER_MS_MAX: u64 = 604_800_000;
 const SNAPSHOT_EVERY_MAX: u64 = 10_000_000;
 
@@ -169,7 +169,7 @@ pub fn check_name(key: &str, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Token verifiers compare the issuer exactly and derive the metadata URL from it (RFC 8414 §2, §3).
+/// Checks that `issuer` is a bare https origin: verifiers compare it exactly and derive URLs from it (RFC 8414).
 fn check_issuer(issuer: &str) -> anyhow::Result<()> {
     let host = issuer.strip_prefix("https://").unwrap_or_default();
     let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);

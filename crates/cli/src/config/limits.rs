@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::integer;
 
-/// See [`kindred_node::Limits`] for meanings and defaults.
+/// The `[limits]` section. See [`kindred_node::Limits`] for meanings and defaults.
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {

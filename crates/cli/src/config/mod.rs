@@ -24,7 +24,7 @@ pub struct Config {
     pub node: Node,
     pub listen: Listen,
     pub cluster: Cluster,
-    /// Required. It is an `Option` so that [`Config::check`] can explain what to write when it is missing.
+    /// The `[tls]` section. It is required, but an `Option` lets [`Config::check`] explain what is missing.
     #[serde(default)]
     pub tls: Option<Tls>,
     #[serde(default)]
@@ -48,13 +48,13 @@ pub struct Node {
     /// The `host:port` that other nodes dial. Defaults to this node's entry in `cluster.peers`.
     #[serde(default)]
     pub address: Option<String>,
-    /// Must be one of `cluster.regions`.
+    /// The node's region, which must be one of `cluster.regions`.
     pub region: String,
     /// Zone within the region; empty for none.
     #[serde(default)]
     pub zone: String,
     pub data_dir: PathBuf,
-    /// 0 means one per core.
+    /// Number of runtime threads; 0 means one per core.
     #[serde(default, deserialize_with = "integer")]
     pub worker_threads: usize,
 }
@@ -175,7 +175,7 @@ impl Default for Telemetry {
     }
 }
 
-/// For tests only.
+/// The `[testing]` section, for tests only.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Testing {

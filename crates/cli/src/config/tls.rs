@@ -36,7 +36,7 @@ pub struct Tls {
     /// How often the files are checked for changes. SIGHUP triggers an immediate check.
     #[serde(default = "default_reload", deserialize_with = "integer")]
     pub reload_interval_ms: u64,
-    /// Plaintext mode only: the role of every client of `listen.gateway`, `gateway` or `operator`.
+    /// The role (`gateway` or `operator`) that plaintext mode grants to every client of `listen.gateway`.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub plaintext_role: Option<String>,
 }
@@ -46,7 +46,7 @@ fn default_reload() -> u64 {
 }
 
 impl Tls {
-    /// No authentication; every client of `listen.gateway` gets `role`.
+    /// Returns a plaintext section, in which every client of `listen.gateway` gets `role`.
     pub fn plaintext(role: Role) -> Self {
         let plaintext_role = Some(role.name().to_owned());
         let (certificate, key, trust) = (None, None, None);

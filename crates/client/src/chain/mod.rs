@@ -107,7 +107,7 @@ pub struct View {
 }
 
 impl View {
-    /// The empty set at version 0. Only a view that starts here is verified end to end.
+    /// Returns the empty session set at version 0. Only a view that starts here is verified end to end.
     pub fn empty(account: &AccountId) -> Self {
         Self { account: account.clone(), version: 0, digest: set_digest::empty(account), sessions: BTreeMap::new() }
     }
@@ -123,22 +123,22 @@ impl View {
         Self::from_parts(account, version, digest, sessions)
     }
 
-    /// The account.
+    /// The account whose session set this view copies.
     pub fn account(&self) -> &AccountId {
         &self.account
     }
 
-    /// The view's `set_version`.
+    /// The view's `set_version`, which increases with each change to the session set.
     pub fn version(&self) -> u64 {
         self.version
     }
 
-    /// The chain digest at that version.
+    /// The digest of the chain of changes up to [`Self::version`].
     pub fn digest(&self) -> &Digest {
         &self.digest
     }
 
-    /// The live sessions, each with its `seq`.
+    /// The live sessions, each with its sequence number within the account.
     pub fn sessions(&self) -> &BTreeMap<SessionId, u64> {
         &self.sessions
     }
@@ -207,7 +207,7 @@ impl View {
         }
     }
 
-    /// A record update must not change the membership.
+    /// Checks that an update of session records has the same version and sessions as the view.
     fn check_records(&self, records: &pb::Records) -> Result<(), ChainError> {
         if records.set_version != self.version {
             return Err(ChainError::Gap { expected: self.version, told: records.set_version });
@@ -224,9 +224,9 @@ impl View {
         self.replace(&pb::Snapshot { sessions, set_version: list.set_version, set_digest })
     }
 
-    /// Applies the `Reconcile` reply for this view: changes or a snapshot if the view is behind. Fails if the result
-    /// does not match the reply's version and digest. DIVERGED leaves the view unchanged; call [`Self::adopt`] to
-    /// accept the cluster's set.
+    /// Updates the view from the reply to a `Reconcile` call for it. Fails if the updated view does not match the
+    /// reply's version and digest. A DIVERGED reply leaves the view unchanged; call [`Self::adopt`] to accept the
+    /// cluster's set.
     pub fn apply_reconcile(&mut self, reply: &pb::ReconcileReply) -> Result<(), ChainError> {
         let digest = convert::digest(&reply.set_digest, "set_digest")?;
         let mut next = self.clone();
@@ -286,7 +286,7 @@ fn decode_added(session: &pb::SessionRecord) -> Decoded<(SessionId, u64, DeviceK
     Ok((id, session.seq, convert::device_key(&session.device_key, "added.device_key")?))
 }
 
-/// Uses the reason's wire number, so that reasons unknown to this release hash correctly.
+/// Returns a tombstone's session id, `seq` and end reason. The reason stays a number, so unknown ones hash correctly.
 fn decode_ended(tombstone: &pb::Tombstone) -> Decoded<(SessionId, u64, u64)> {
     let session = tombstone.session.as_ref().ok_or(Invalid("ended.session"))?;
     let reason = u64::try_from(tombstone.reason).map_err(|_| Invalid("ended.reason"))?;

@@ -57,14 +57,14 @@ pub use CloseReason as Lost;
 pub struct Connection {
     session: SessionId,
     number: u64,
-    /// Distinguishes local connections that have the same number.
+    /// A process-local id that distinguishes connections with the same `number`.
     local_id: u64,
     closed: watch::Receiver<Option<CloseReason>>,
     connections: Arc<Connections>,
 }
 
 impl Connection {
-    /// The number to pass as `continues` when the device reconnects automatically.
+    /// The connection's number. Pass it to [`super::Gateway::connect`] when the device reconnects automatically.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -174,7 +174,7 @@ impl Connections {
         self.entries().iter().filter(|(_, entry)| entry.closed.borrow().is_none()).map(connection).collect()
     }
 
-    /// Polls any replica for higher connection numbers. If the replica lags, a later poll sees the takeover.
+    /// Closes the connections in `batch` that were taken over. If the replica lags, a later poll sees the takeover.
     async fn poll(&self, client: &Client, batch: &[OpenConnection]) {
         let question = |connection: &OpenConnection| pb::Question {
             account: raw(connection.account.as_bytes()),
@@ -219,7 +219,7 @@ impl Connections {
     }
 }
 
-/// Does not overwrite an earlier close reason, such as a sign-out.
+/// Closes a connection with reason `by`, unless it already has a close reason, such as a sign-out.
 fn mark_replaced(closed: &watch::Sender<Option<CloseReason>>, by: CloseReason) {
     closed.send_if_modified(|reason| {
         let is_first = reason.is_none();

@@ -24,12 +24,12 @@ impl TokenHasher {
 /// An unkeyed hash of a session id. It is uniform because session ids are random.
 pub(crate) type SessionHash = u64;
 
-/// Hashes the session id in a token's text without parsing it. Arbitrary for other input.
+/// Returns the hash of the session id in a token, without parsing it. A malformed token gives an arbitrary value.
 pub(crate) fn session_hash_in(token: &str) -> SessionHash {
     hash_encoded_id(session_part(token))
 }
 
-/// The same hash from a session id. It matches that of any token a node issued for the session.
+/// Returns the hash of a session id. It equals [`session_hash_in`] of any token that a node issued for the session.
 pub(crate) fn session_hash(session: &SessionId) -> SessionHash {
     hash_encoded_id(&session_part_for(session))
 }

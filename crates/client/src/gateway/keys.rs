@@ -13,7 +13,7 @@ const PUBLISHED_KEY_SLOTS: usize = 1_024;
 #[derive(Default)]
 pub(crate) struct Keys {
     pub(crate) set: KeySet,
-    /// The original reply, for the state file.
+    /// The `GetKeys` reply that `set` was built from, kept for the state file.
     pub(crate) reply: GetKeysReply,
     /// A number per key id, for the token cache. Numbers are stable and never reused.
     numbers: BTreeMap<String, u32>,
@@ -61,7 +61,7 @@ impl Default for PublishedKeys {
 }
 
 impl PublishedKeys {
-    /// False once the key is no longer published, which invalidates its cached tokens.
+    /// Whether the key with this number is still published. If it is not, its cached tokens are invalid.
     pub(crate) fn contains(&self, number: u32) -> bool {
         self.0[number as usize % PUBLISHED_KEY_SLOTS].load(Ordering::Relaxed) == number
     }

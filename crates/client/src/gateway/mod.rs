@@ -61,7 +61,7 @@ pub use verdict::{Session, SignedOut, Verdict};
 const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(5 * 60);
 /// Minimum interval between refreshes triggered by unknown key ids, which bounds the load that forged tokens cause.
 const KEY_REFRESH_COOLDOWN: Duration = Duration::from_secs(30);
-/// Retry interval if no node replied or none had the latest keys.
+/// Delay before fetching the keys again if no node replied or none had the latest keys.
 const KEY_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const KEY_RETRY_POLICY: RetryPolicy = RetryPolicy {
     attempts: 4,
@@ -113,11 +113,11 @@ pub struct Gateway {
 /// The freshness and size of a gateway's local state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
-    /// The gateway has keys and sufficiently recent revocations. If false, valid tokens get [`Verdict::Undetermined`].
+    /// Whether the gateway has keys and recent revocations. If false, valid tokens get [`Verdict::Undetermined`].
     pub is_ready: bool,
     /// How long ago the revocation set was last known to be complete; `None` if it never was.
     pub age_ms: Option<u64>,
-    /// The same age per shard.
+    /// Each shard's id, with [`Self::age_ms`] for that shard alone.
     pub shards: Vec<(u32, Option<u64>)>,
     /// Version of the key set; 0 if there is none.
     pub key_set_version: u64,
@@ -258,7 +258,7 @@ impl Gateway {
     }
 }
 
-/// Converts the tombstone if it belongs to session `id`.
+/// Converts a tombstone to a [`SignedOut`]; `None` unless it belongs to session `id`.
 fn tombstone(received: Option<&pb::Tombstone>, id: &SessionId) -> Option<SignedOut> {
     let record = received?.session.as_ref().filter(|record| record.session == id.as_bytes())?;
     let (reason, log_index) = (received?.reason(), received?.log_index);

@@ -8,10 +8,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use super::hashes::SessionHash;
 use super::prefetch::prefetch;
 
-/// 2 MiB in total. With a million sessions, the false-positive rate is about 1%.
+/// Filter size in 64-bit words (2 MiB). With a million sessions, the false-positive rate is about 1%.
 const WORDS: usize = 1 << 18;
 
-/// The top 18 bits of a session's hash select its word.
+/// The Bloom filter's bits. The top 18 bits of a session's hash select the one word that holds its bits.
 pub(crate) struct RevocationFilter(Vec<AtomicU64>);
 
 impl Default for RevocationFilter {

@@ -38,7 +38,7 @@ pub(crate) struct RevocationReplay {
 }
 
 impl RevocationReplay {
-    /// Must see each feed event before the gateway state applies it.
+    /// Starts a replay when a snapshot reveals a disaster recovery. Call it before `state` applies each event.
     pub(crate) fn observe(&mut self, event: &FeedEvent, state: &Arc<GatewayState>, client: &Client) {
         let FeedEvent::Snapshot { shard, sessions, position } = event else { return };
         let Some(before) = state.revoked().positions.get(shard).copied() else { return };
@@ -86,7 +86,7 @@ async fn lost_revocations(
     lost
 }
 
-/// Retries until the cluster accepts the revocations or refuses them permanently.
+/// Reports the `lost` revocations to `shard`, retrying until the cluster accepts or permanently refuses them.
 async fn remind(client: &Client, shard: u32, lost: &[EndedSession]) {
     if !lost.is_empty() {
         tracing::info!(shard, sessions = lost.len(), "replaying revocations that the cluster lost in a recovery");

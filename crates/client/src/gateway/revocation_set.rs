@@ -15,19 +15,19 @@ use super::verdict::SignedOut;
 use crate::revocations::{EndedSession, FeedEvent, Position, SuspendedSession};
 
 const EXPIRY_BUCKET_MS: i64 = 10 * 60_000;
-/// The set is copied in this many slices, so that a check waits for at most one.
+/// The revocation set is copied in this many slices, so that a token check waits for at most one slice.
 pub(crate) const SLICES: usize = 256;
 /// Maximum removals per feed event, which bounds how long the write lock is held.
 const EXPIRIES_PER_EVENT_MAX: usize = 1_024;
 
-/// Times are milliseconds on the gateway's monotonic clock, negative before its start.
+/// The revoked and suspended sessions. Times are ms on the gateway's monotonic clock, negative before its start.
 #[derive(Default)]
 pub(crate) struct RevocationSet {
     sessions: Sessions,
-    /// Keyed by shard as well, because one shard may lift a suspension that another still holds. Small, and empty while
+    /// Suspensions by session and shard, because one shard may lift a suspension that another still holds. Empty while
     /// all regions are reachable.
     suspended: BTreeMap<(SessionHash, SessionId, u32), Suspension>,
-    /// Covers both revoked and suspended sessions.
+    /// Bloom filter over both revoked and suspended sessions.
     pub(crate) filter: Arc<RevocationFilter>,
     expiries: BTreeMap<i64, Vec<SessionId>>,
     /// Per shard, the time up to which no revocation is missing; `None` until its first snapshot is complete.
@@ -37,7 +37,7 @@ pub(crate) struct RevocationSet {
     /// The pre-recovery positions of shards with an unfinished revocation replay. The state file stores these instead,
     /// so that a restarted gateway repeats the replay.
     pub(crate) replay_positions: BTreeMap<u32, Position>,
-    /// Every shard's revocations have been complete at least once.
+    /// Whether every shard's revocations have been complete at least once.
     is_complete: bool,
 }
 
@@ -47,7 +47,7 @@ struct Suspension {
     until_ms: i64,
 }
 
-/// Partitioned by the top 16 bits of the session hash, so each map stays small with a million sessions.
+/// The revoked sessions, partitioned by the top 16 bits of the session hash so that each map stays small.
 struct Sessions(Vec<BTreeMap<SessionId, Entry>>);
 
 impl Default for Sessions {
@@ -117,13 +117,14 @@ impl RevocationSet {
         &self.shards
     }
 
-    /// The completeness times of the least and the most current shard. `None` until all shards have reported.
+    /// The earliest and latest of the times up to which each shard's revocations are complete. `None` until all shards
+    /// have reported.
     pub(crate) fn complete_ms(&self) -> Option<(i64, i64)> {
         let known = || self.shards.values().flatten().copied();
         known().min().zip(known().max()).filter(|_| self.is_complete)
     }
 
-    /// Sets the list of shards. An empty list means that no node has sent one yet.
+    /// Sets the list of shards to track. Ignores an empty list, which means that no node has sent one yet.
     pub(crate) fn set_shards(&mut self, shards: &BTreeSet<u32>) {
         if shards.is_empty() || self.shards.keys().eq(shards) {
             return;

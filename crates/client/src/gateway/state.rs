@@ -24,8 +24,8 @@ use crate::revocations::{FeedEvent, Position};
 
 const NEVER_MS: i64 = i64::MIN;
 
-/// Times are milliseconds on the gateway's monotonic clock, negative before its start. The local wall clock is used
-/// only until a node reports its own.
+/// The keys, revocations and token cache that a gateway checks tokens against. Times are milliseconds on its monotonic
+/// clock, negative before its start. The local wall clock is used only until a node reports its own.
 pub(crate) struct GatewayState {
     env: Env,
     failstatic_ms: i64,
@@ -41,7 +41,7 @@ pub(crate) struct GatewayState {
     filter: Arc<RevocationFilter>,
     /// The time up to which the revocations of all shards are complete.
     complete_ms: AtomicI64,
-    /// The same for the most current shard: in effect, the last contact with a node.
+    /// Like `complete_ms`, but for the most up-to-date shard: in effect, the last contact with a node.
     last_contact_ms: AtomicI64,
     /// The nodes' wall clock minus the local monotonic clock.
     wall_offset_ms: AtomicI64,
@@ -76,7 +76,7 @@ impl GatewayState {
         state
     }
 
-    /// `holder` is the key that the device has proved it holds, if any.
+    /// Returns the verdict for `token`. If `holder` is given, the token must be bound to that device key.
     pub(crate) fn check(&self, token: &str, holder: Option<&DeviceKey>) -> Verdict {
         match self.verify(token) {
             Ok(_) if holder.is_some_and(|holder| !is_bound_to(token, holder)) => Verdict::Malformed(TokenError::Holder),
@@ -121,7 +121,8 @@ impl GatewayState {
         Ok((Session { account: verified.claims.account, id: session, expires_s }, own_hash))
     }
 
-    /// An unknown key is STALE only if the key set was just refreshed. Otherwise this requests a refresh.
+    /// The verdict for a token with an unknown key id: STALE if the keys were just refreshed, otherwise UNDETERMINED,
+    /// and a refresh is requested.
     fn unknown_key(&self) -> Verdict {
         let age_ms = self.now_ms().saturating_sub(self.keys_fetched_ms.load(Ordering::Relaxed));
         if self.has_latest_keys()
@@ -200,7 +201,7 @@ impl GatewayState {
         }
     }
 
-    /// False if a heartbeat has announced a newer key set.
+    /// Whether the key set is at least as new as the latest that a heartbeat announced.
     pub(crate) fn has_latest_keys(&self) -> bool {
         self.keys.load().set.version >= self.announced_key_version.load(Ordering::Relaxed)
     }
@@ -282,7 +283,7 @@ impl GatewayState {
         (complete_ms != NEVER_MS).then(|| u64::try_from(self.now_ms().saturating_sub(complete_ms)).unwrap_or_default())
     }
 
-    /// Becomes true once there are keys and revocations.
+    /// Returns a receiver whose value becomes true once the gateway has keys and revocations.
     pub(crate) fn is_ready(&self) -> watch::Receiver<bool> {
         self.is_ready.subscribe()
     }

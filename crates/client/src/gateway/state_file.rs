@@ -22,7 +22,7 @@ use crate::revocations::{EndedSession, SuspendedSession};
 /// The wall clock may step back by this much before it is distrusted.
 const CLOCK_STEP_TOLERANCE_MS: u64 = 60_000;
 
-/// A stored format: never reuse a field number.
+/// The contents of the state file. This format is stored on disk, so never reuse a field number.
 #[derive(Clone, PartialEq, prost::Message)]
 struct StateFile {
     /// The gateway's wall clock at the time of writing, which is the only measure of its downtime.
@@ -32,7 +32,7 @@ struct StateFile {
     keys: Option<GetKeysReply>,
     #[prost(message, repeated, tag = "3")]
     shards: Vec<StoredShard>,
-    /// How far that clock was ahead of the nodes'.
+    /// How far the gateway's wall clock was ahead of the nodes' at the time of writing.
     #[prost(sint64, tag = "5")]
     clock_ahead_ms: i64,
 }

@@ -26,7 +26,7 @@ const SEQLOCK: usize = 0;
 const TOKEN_HASH: usize = 1;
 const SESSION: usize = 3;
 const EXPIRES: usize = 5;
-/// The signing key's number and the account's position in the token; 0 in a free line.
+/// Index of the word with the signing key's number and the account's position in the token; 0 in a free line.
 const SIGNER: usize = 6;
 const SESSION_HASH: usize = 7;
 type Line = [AtomicU64; LINE];
@@ -34,13 +34,14 @@ type Line = [AtomicU64; LINE];
 const PROBE_LINES: usize = 16;
 /// Lines prefetched per lookup. Nearly all hits are within them.
 const PREFETCH_LINES: usize = 2;
-/// At this load factor, only one token in thousands finds no free line.
+/// Cache lines allocated per token. At this load factor, only one token in thousands finds no free line.
 const LINES_PER_TOKEN: usize = 2;
-/// Beyond any machine's memory.
+/// Upper bound on the cache's capacity, beyond any machine's memory.
 const TOKENS_MAX: usize = 1 << 32;
 /// The table starts with between this many and twice as many buckets in use.
 const BUCKETS_MIN: usize = 4_096;
-/// Lines rehashed per insertion. Two would just finish before the table doubles again.
+/// Lines rehashed per insertion while the table grows. With two, rehashing would barely finish before the next
+/// doubling.
 const REHASH_PER_INSERT: usize = 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,7 +94,7 @@ impl TokenCache {
         }
     }
 
-    /// Prefetches the token's bucket while it hashes the token.
+    /// Computes a token's cache key, prefetching its bucket while it hashes the token.
     pub(crate) fn key(&self, hash: SessionHash, token: &str) -> CacheKey {
         let window = self.probe_window(hash, self.shift.load(Ordering::Relaxed));
         window.iter().take(PREFETCH_LINES).for_each(|line| prefetch(&line[TOKEN_HASH]));
@@ -210,7 +211,7 @@ fn read(line: &Line, token_hash: TokenHash) -> Option<CachedToken> {
     })
 }
 
-/// Seqlock write; the caller holds the writer lock. An overlapping reader sees an odd or changed counter.
+/// Writes a line under its seqlock, so that readers detect the overlap. The caller must hold the writer lock.
 fn write(line: &Line, words: [u64; LINE - 1]) {
     let odd = line[SEQLOCK].load(Ordering::Relaxed) | 1;
     line[SEQLOCK].store(odd, Ordering::Relaxed);

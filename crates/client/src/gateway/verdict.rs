@@ -36,7 +36,7 @@ pub enum Verdict {
 /// The session of a verified token. [`kindred_wire::token::claims`] returns the token's other claims.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Session {
-    /// The account.
+    /// The account that the session belongs to.
     pub account: AccountId,
     /// The session id.
     pub id: SessionId,
@@ -57,9 +57,9 @@ pub struct SignedOut {
     pub session: SessionId,
     /// The session's sequence number within its account.
     pub seq: u64,
-    /// Why it ended.
+    /// Why the session ended.
     pub reason: EndReason,
-    /// Log index at which it ended.
+    /// Raft log index at which the session ended.
     pub log_index: u64,
 }
 

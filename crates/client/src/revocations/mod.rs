@@ -32,9 +32,9 @@ pub use kindred_wire::pb::session::v1::{EndReason, Position};
 
 /// A stream that is idle for this long is abandoned. Nodes send a heartbeat every second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
-/// The feed fails over if a node's data is older than this, but stays on each node at least this long. That minimum
-/// doubles whenever failing over does not help, because the shard itself is then at fault and the other shards' events
-/// are still needed.
+/// The feed fails over if a node's data is older than this, but stays on each node at least this long. The minimum stay
+/// doubles after each failover that does not help: the shard itself is then at fault, and the other shards' events are
+/// still needed.
 const AGE_MS_MAX: u64 = 5_000;
 const DOUBLINGS_MAX: u32 = 6;
 
@@ -66,8 +66,8 @@ pub enum FeedEvent {
         /// The suspensions, in log order.
         sessions: Vec<SuspendedSession>,
     },
-    /// A heartbeat, sent every second: no other session has ended. While heartbeats are missing, revocations may be
-    /// too.
+    /// A heartbeat, sent every second, confirming that the feed has delivered all of the shard's revocations. Without
+    /// heartbeats, revocations may be missing.
     Alive {
         /// The shard that the heartbeat covers.
         shard: u32,
@@ -88,9 +88,9 @@ pub struct EndedSession {
     pub session: SessionId,
     /// The session's sequence number within its account.
     pub seq: u64,
-    /// Why it ended. Unspecified if the reason is newer than this crate.
+    /// Why the session ended. `Unspecified` if this crate does not know the reason.
     pub reason: EndReason,
-    /// Log index at which it ended.
+    /// Raft log index at which the session ended.
     pub log_index: u64,
     /// How long to retain the revocation, in ms from now.
     pub keep_ms: u64,
@@ -141,8 +141,8 @@ pub struct Feed {
     shards: BTreeSet<u32>,
     /// The positions that the gateway enforces.
     applied: watch::Sender<Positions>,
-    /// An id assigned by the first node. It keeps a node that has not noticed a dead stream from counting this gateway
-    /// twice.
+    /// This gateway's id, assigned by the first node. It keeps a node that has not noticed a dead stream from counting
+    /// the gateway twice.
     gateway: Bytes,
     stream: Option<Streaming<pb::WatchReply>>,
     /// The remainder of a message whose suspensions were already returned. The position advances with the remainder.
@@ -356,8 +356,8 @@ impl Feed {
         }
     }
 
-    /// Advances over a range without revocations. If the gateway had applied everything before it, the range counts as
-    /// applied too.
+    /// Moves the shard's position from `at` to `position`, over a log range without revocations. If the gateway had
+    /// applied everything up to `at`, the range counts as applied too.
     fn advance(&mut self, shard: u32, at: Position, position: Option<Position>) {
         let Some(position) = position.filter(|position| order(position) > order(&at)) else { return };
         self.positions.insert(shard, position);

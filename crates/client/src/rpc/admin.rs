@@ -29,7 +29,7 @@ impl Client {
         self.call(message, async |c, r| AdminClient::new(c).import_accounts(r).await).await
     }
 
-    /// Applies the next idle-expiry step, if due, to up to [`kindred_core::limits::SWEEP_MAX`] sessions. Safe to retry.
+    /// Warns about or ends each of up to [`kindred_core::limits::SWEEP_MAX`] idle sessions, if due. Safe to retry.
     pub async fn sweep_sessions(&self, sessions: Vec<pb::NamedSession>) -> Result<pb::SweepSessionsReply, Error> {
         let message = pb::SweepSessionsRequest { sessions };
         self.call(message, async |c, r| AdminClient::new(c).sweep_sessions(r).await).await

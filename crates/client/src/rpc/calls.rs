@@ -67,7 +67,7 @@ impl Client {
         self.call(message, async |c, r| AccountClient::new(c).get_account(r).await).await
     }
 
-    /// Opens a ticket for `device`.
+    /// Starts a QR-code pairing for the companion `device` by opening a ticket.
     pub async fn open(
         &self,
         device: &Device,
@@ -88,8 +88,8 @@ impl Client {
         Ok(reply)
     }
 
-    /// Scans a ticket reference and stores the current `auth_epoch` in `linked`. If the stored epoch was stale, signs
-    /// again and retries once.
+    /// Submits the ticket reference from a scanned QR code, and stores the account's current `auth_epoch` in `linked`.
+    /// If the stored epoch was stale, signs again and retries once.
     pub async fn scan(
         &self,
         linked: &mut LinkedDevice,

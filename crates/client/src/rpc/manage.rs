@@ -12,7 +12,7 @@ use crate::transport::nonces::Topic;
 use crate::{Client, Device, Error, LinkedDevice};
 
 impl Client {
-    /// Changes the companion limit.
+    /// Sets the maximum number of companions that the account may have.
     pub async fn set_limit(
         &self,
         linked: &LinkedDevice,
@@ -70,7 +70,7 @@ impl Client {
         self.signed(&[linked.signing()], message, async |c, r| AccountClient::new(c).delete(r).await).await
     }
 
-    /// Pins or unpins a companion.
+    /// Pins or unpins a companion. Other companions cannot unlink a pinned one.
     pub async fn pin(
         &self,
         linked: &LinkedDevice,

@@ -5,7 +5,7 @@ use kindred_wire::pb::admin::v1::admin_client::AdminClient;
 
 use crate::{Client, Error};
 
-/// Enough for thousands of shards with their replicas.
+/// Maximum size of a topology reply: enough for thousands of shards with their replicas.
 const TOPOLOGY_BYTES_MAX: usize = 64 * 1024 * 1024;
 
 impl Client {

@@ -28,7 +28,7 @@ impl Operator<'_> {
         (raw(self.account.as_bytes()), raw(self.request.as_bytes()))
     }
 
-    /// Locks the account. The reply has the new `auth_epoch`.
+    /// Locks the account, which refuses links and other changes but ends no session.
     pub async fn lock(&self) -> Result<account::LockReply, Error> {
         let (account, request_id) = self.ids();
         let message = account::LockRequest { account, request_id, home_region: String::new() };
@@ -42,7 +42,7 @@ impl Operator<'_> {
         self.client.call(message, async |c, r| AccountClient::new(c).unlock(r).await).await
     }
 
-    /// Changes the companion limit.
+    /// Sets the maximum number of companions that the account may have.
     pub async fn set_limit(&self, limit: u32) -> Result<account::SetLimitReply, Error> {
         let (account, request_id) = self.ids();
         let message = account::SetLimitRequest { account, request_id, limit, ..Default::default() };
@@ -90,7 +90,7 @@ impl Operator<'_> {
         self.client.call(message, async |c, r| AdminClient::new(c).move_account(r).await).await.map(drop)
     }
 
-    /// Pins or unpins a companion.
+    /// Pins or unpins a companion. Other companions cannot unlink a pinned one.
     pub async fn pin(&self, target: &SessionId, pinned: bool) -> Result<session::PinReply, Error> {
         let (account, request_id) = self.ids();
         let session = raw(target.as_bytes());

@@ -53,9 +53,9 @@ struct SharedStream {
 
 #[derive(Default)]
 struct State {
-    /// Not sent yet.
+    /// Approvals that have not been sent yet, with their numbers.
     queue: VecDeque<(u64, pb::ApproveTicketRequest)>,
-    /// Indexed by approval number.
+    /// Each waiting caller's reply channel, indexed by approval number.
     callers: Vec<Option<oneshot::Sender<Answer>>>,
     unanswered: usize,
     /// The stream accepts no new approvals.

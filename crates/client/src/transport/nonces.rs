@@ -6,10 +6,10 @@ use std::sync::Arc;
 use kindred_core::id::{AccountId, TicketId};
 use parking_lot::Mutex;
 
-/// The oldest nonce is evicted first. A miss costs one extra round trip.
+/// Capacity of the cache, which evicts the oldest nonce first. A miss costs one extra round trip.
 const NONCES_MAX: usize = 64;
 
-/// The subject of a signed call. Nonces are issued per shard, but a device does not know the shard map.
+/// What a signed call is about. Nonces are issued per shard, but cached per topic: a device has no shard map.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Topic {
     /// A ticket that is not open yet.
@@ -20,15 +20,15 @@ pub(crate) enum Topic {
     TypedCode(AccountId),
 }
 
-/// Oldest first.
+/// The cached nonces with their topics, oldest first.
 type Entries = VecDeque<(Topic, Vec<u8>)>;
 
-/// Shared by all clones of a device.
+/// A device's nonce cache, shared by all its clones.
 #[derive(Clone, Default)]
 pub(crate) struct Nonces(Arc<Mutex<Entries>>);
 
 impl Nonces {
-    /// Empty if there is none, which makes the cluster issue one.
+    /// Returns the nonce for `topic`, or else an empty one, which makes the cluster issue a new nonce.
     pub(crate) fn get(&self, topic: &Topic) -> Vec<u8> {
         let entries = self.0.lock();
         entries.iter().find(|(of, _)| of == topic).map(|(_, nonce)| nonce.clone()).unwrap_or_default()

@@ -15,7 +15,7 @@ const BUDGET_MAX: f64 = 1_024.0;
 const REFILL_PER_SECOND: f64 = 10.0;
 const REFILL_PER_SUCCESS: f64 = 0.1;
 
-/// Shared by all clones of a client.
+/// A token bucket that limits retries, shared by all clones of a client.
 pub(crate) struct RetryBudget {
     env: Env,
     bucket: Mutex<Bucket>,

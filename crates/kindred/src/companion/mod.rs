@@ -84,7 +84,7 @@ struct Companion {
 }
 
 impl Companion {
-    /// Prints the stored session if it is live. Discards it only if it has definitely ended.
+    /// Returns whether the stored session is live, and prints it if so. Discards it only if it has ended.
     async fn is_linked(&mut self) -> anyhow::Result<bool> {
         if self.file.session.is_none() {
             return Ok(false);
@@ -308,7 +308,7 @@ impl PairingDisplay {
         Ok(())
     }
 
-    /// A partial QR code cannot be scanned, so only the payload is shown while the terminal is too short.
+    /// Draws the QR code, or only its text while the terminal is too short to show the whole code.
     fn draw_qr(&mut self) {
         let line = self.status_line();
         let (Some(screen), Some((text, code))) = (&mut self.screen, &self.qr) else { return };

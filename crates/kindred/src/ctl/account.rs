@@ -34,7 +34,7 @@ pub(super) struct Args {
 enum Command {
     /// Show the account's current state.
     Show,
-    /// Show the account's history and verify its digest chain.
+    /// Show the account's history and verify its hash chain.
     ///
     /// Lists the latest 1,024 links and sign-outs, and the latest 64 other changes (locks, limits, pins, key rotations,
     /// idle warnings and imports), each with its cause.

@@ -11,7 +11,7 @@ use kindred_wire::pb::account::v1::{GetAccountReply, MoveDone, MoveUnderWay};
 use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
 
-/// Most moves finish within one interval.
+/// Interval between checks of a move's progress. Most moves finish within one.
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
 #[derive(Debug, clap::Args)]

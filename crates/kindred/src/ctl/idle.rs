@@ -58,7 +58,7 @@ impl IdleSession {
 struct SweepCounts {
     warned: usize,
     ended: usize,
-    /// Active since the scan, or already ended.
+    /// Sessions left alone because they were active since the scan or had already ended.
     spared: usize,
     refused: usize,
 }

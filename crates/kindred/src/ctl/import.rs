@@ -49,7 +49,7 @@ pub(crate) struct Progress {
     pages: u64,
     installed: u64,
     again: u64,
-    /// Counts by reason.
+    /// Number of refused accounts, by reason.
     refused: BTreeMap<String, u64>,
     #[serde(skip)]
     path: PathBuf,

@@ -30,14 +30,14 @@ pub(super) enum Command {
         #[command(flatten)]
         wait_args: WaitArgs,
     },
-    /// Move half of a shard's slots to a new shard, online.
+    /// Move half of a shard's slots (hash partitions) to a new shard, online.
     Split {
         /// Shard id.
         shard: u32,
         #[command(flatten)]
         wait_args: WaitArgs,
     },
-    /// Move all of a shard's slots to another shard of the same region, online.
+    /// Move all of a shard's slots (hash partitions) to another shard of the same region, online.
     ///
     /// The empty shard is removed automatically two days later.
     Merge {

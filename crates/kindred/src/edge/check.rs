@@ -16,7 +16,7 @@ mod pb {
     tonic::include_proto!("kindred.sidecar.v1");
 }
 
-/// Room for a token, a device key and future fields. Larger requests are rejected before decoding.
+/// Maximum request size: room for a token, a device key and future fields.
 const REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 
 pub(super) struct ChecksService(Gateway);

@@ -14,7 +14,7 @@ mod pb {
     tonic::include_proto!("envoy.service.auth.v3");
 }
 
-/// Room for the client's headers, which Envoy limits to 60 KiB by default, and Envoy's own attributes.
+/// Maximum request size: room for the client's headers (Envoy's default limit is 60 KiB) and Envoy's attributes.
 const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 pub(super) struct AuthorizationService(Gateway);

@@ -49,7 +49,7 @@ pub(super) async fn serve_operations(listener: Box<dyn Listener>, (gateway, rend
     plaintext::serve(listener, router, OPERATIONS_CONNECTIONS_MAX, &env).await;
 }
 
-/// The sidecar is ready when it can distinguish live sessions from ended ones.
+/// Serves `/readyz`. The sidecar is ready when it can distinguish live sessions from ended ones.
 async fn readyz(State(state): State<OperationsState>) -> impl IntoResponse {
     let is_ready = state.gateway.status().is_ready;
     let problem = "keys and revocations are not loaded yet, or no node has been reachable for longer than --failstatic";

@@ -30,7 +30,7 @@ use tonic::service::Routes;
 
 use crate::telemetry;
 
-/// Each connection multiplexes many checks.
+/// Maximum gRPC connections. Each multiplexes many checks.
 const GRPC_CONNECTIONS_MAX: usize = 1_024;
 const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
 
@@ -56,7 +56,7 @@ pub struct Args {
     /// State file for keys and revocations, so that the sidecar can start while no node is reachable.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Fail-static window: how long to keep accepting sessions while no node is reachable.
+    /// How long to keep accepting sessions while no node is reachable.
     #[arg(long, value_name = "SECONDS", default_value_t = 86_400,
           value_parser = clap::value_parser!(u64).range(60..=86_400))]
     failstatic: u64,

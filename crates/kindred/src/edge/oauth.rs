@@ -21,7 +21,7 @@ use kindred_wire::token::{TOKEN_BYTES_MAX, subject};
 use serde_json::{Value, json};
 
 const CONNECTIONS_MAX: usize = 256;
-/// Room for a token, a type hint and client credentials.
+/// Maximum body size: room for a token, a type hint and client credentials.
 const BODY_BYTES_MAX: usize = 4 * TOKEN_BYTES_MAX;
 
 /// Reasons that mean the token has no session to revoke. The last two occur when the account is gone.
@@ -70,7 +70,7 @@ async fn introspect(State(state): State<OauthState>, form: Bytes) -> Response {
     }
 }
 
-/// An invalid token revokes nothing and is not an error (RFC 7009 §2.2).
+/// Serves `POST /revoke`, which ends the token's session. An invalid token is not an error (RFC 7009 §2.2).
 async fn revoke(State(state): State<OauthState>, form: Bytes) -> Response {
     let Some(token) = token(&form) else { return no_token() };
     match state.nodes.unlink_by_token(&token).await {

@@ -17,9 +17,9 @@ const CHALLENGE: &str = "Bearer realm=\"kindred\"";
 
 pub(super) struct AuthResponse {
     pub(super) code: StatusCode,
-    /// Header names are lowercase.
+    /// Response headers, with lowercase names.
     pub(super) headers: Vec<(&'static str, String)>,
-    /// JSON; empty if the request is allowed.
+    /// The JSON response body; empty if the request is allowed.
     pub(super) body: String,
 }
 
@@ -39,7 +39,7 @@ fn bearer(authorization: &str) -> Option<&str> {
 /// The strings that describe a verdict in all protocols.
 pub(super) struct VerdictText {
     pub(super) verdict: &'static str,
-    /// Empty if the verdict has no reason.
+    /// The reason for the verdict, such as `SELF_LOGOUT`; empty if it has none.
     pub(super) reason: &'static str,
     /// The client's next step; empty if the request is allowed.
     pub(super) advice: Cow<'static, str>,

@@ -101,7 +101,7 @@ impl Phone {
     }
 }
 
-/// Different numbers mean that the request on the phone comes from a device other than the one the owner sees.
+/// Fails if the match numbers differ, which means that the request comes from a device the owner is not looking at.
 fn check_numbers_match(displayed: MatchNumber, expected: MatchNumber) -> anyhow::Result<()> {
     if displayed == expected {
         return Ok(());

@@ -31,7 +31,7 @@ impl Phone {
         self.output.print(&session_json(&session), format!("{target} {state}"))
     }
 
-    /// Persists the new key before sending it, so that a retry after a lost reply uses the same key.
+    /// Replaces the phone's key. Saves the new key first, so that a retry after a lost reply sends the same one.
     pub(super) async fn rotate(&mut self) -> anyhow::Result<()> {
         let device = Device::new(&self.file.next_secret()?, self.member.device.cluster());
         let listed = self.client.sessions(&self.member.account, &self.member.home_region).await;

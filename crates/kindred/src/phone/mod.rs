@@ -66,7 +66,7 @@ enum Command {
         /// Code shown on the companion, instead of a QR code.
         #[arg(long, value_name = "XXXX-XXXX", conflicts_with = "qr")]
         code: Option<String>,
-        /// Match number shown on the companion. Required when --code is used with --yes.
+        /// Four-digit number shown on the companion. Required when --code is used with --yes.
         #[arg(long, value_name = "NNNN", requires = "code")]
         number: Option<String>,
         /// Approve without prompting.
@@ -93,7 +93,7 @@ enum Command {
         /// Code that was passed to `scan`, instead of a QR code.
         #[arg(long, value_name = "XXXX-XXXX", conflicts_with = "qr", requires = "number")]
         code: Option<String>,
-        /// Match number shown on the companion.
+        /// Four-digit number shown on the companion after the scan.
         #[arg(long, value_name = "NNNN", requires = "code")]
         number: Option<String>,
         /// Atomically end this session and link the new device in its place.
@@ -107,16 +107,16 @@ enum Command {
     },
     /// Print account changes and typed-code link requests as they happen, until Ctrl-C.
     Watch,
-    /// List the account's live sessions and verify them against the local view.
+    /// List the account's live sessions and verify them against this phone's saved copy (--view).
     List,
-    /// Compare the local view with the cluster: IN_SYNC, BEHIND or DIVERGED.
+    /// Compare this phone's saved session list (--view) with the cluster's: IN_SYNC, BEHIND or DIVERGED.
     ///
     /// This never changes anything in the cluster.
     Reconcile {
         /// Send a signed session list instead of a digest. A list that omits a live session is refused.
         #[arg(long)]
         list: bool,
-        /// If the local view has diverged, replace it with the cluster's state.
+        /// If the saved session list has diverged, replace it with the cluster's.
         #[arg(long)]
         adopt: bool,
     },

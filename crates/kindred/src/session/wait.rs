@@ -14,7 +14,7 @@ use serde_json::json;
 
 /// The longest wait that a node allows.
 const WAIT_MS: u64 = 10_000;
-/// The per-attempt timeout must exceed `WAIT_MS`.
+/// Retry policy for the wait. Its per-attempt timeout must exceed `WAIT_MS`.
 const RETRY_POLICY: RetryPolicy = RetryPolicy {
     attempts: 3,
     attempt: Duration::from_secs(15),
@@ -41,7 +41,7 @@ impl FromStr for Wait {
 }
 
 impl Wait {
-    /// Waits up to ten seconds and reports the result. `position` comes from the unlink reply.
+    /// Waits up to ten seconds for gateways to reject an ended session. `position` comes from the unlink reply.
     pub async fn until_rejected(
         self,
         client: &Client,

@@ -30,7 +30,7 @@ pub struct SessionSelector {
 }
 
 impl SessionSelector {
-    /// Returns `None` if no session was specified.
+    /// Converts the flags to the request's session selector; `None` if no session was specified.
     pub fn to_proto(&self) -> anyhow::Result<Option<Which>> {
         Ok(Some(match self {
             Self { token: Some(token), .. } => Which::Token(token.clone()),

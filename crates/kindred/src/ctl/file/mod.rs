@@ -12,7 +12,7 @@ use prost::Message as _;
 use ring::digest::{Context, SHA256};
 
 pub const FORMAT: u32 = 1;
-/// Far larger than a page of accounts.
+/// Maximum size of a frame, far larger than a page of accounts.
 const FRAME_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum size of a frame's varint length prefix.
 const LENGTH_BYTES_MAX: usize = 4;
