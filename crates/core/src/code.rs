@@ -143,7 +143,7 @@ impl fmt::Display for MatchNumber {
 /// An account's codes, stored in its home region. The record expires once none of its tickets can still be open.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Codes {
-    /// The latest code. Only this one can be typed.
+    /// The account's latest code, the only one that is accepted.
     pub attached: Option<AttachedCode>,
     /// Tickets that must not be attached, oldest first; at most [`crate::limits::CODES_OVER_MAX`].
     pub over: Vec<TicketId>,
@@ -160,7 +160,7 @@ pub struct AttachedCode {
     pub requester: Requester,
     /// When it was attached, in the time of the account's shard.
     pub attached_at_ms: u64,
-    /// Decides whether a newer code may replace this one.
+    /// Whether the code has been typed or closed, which decides whether a newer code may replace it.
     pub standing: CodeState,
 }
 

@@ -118,7 +118,7 @@ pub struct AccountId(Repr);
 /// Longest id stored inline. UUIDs, numbers and short names need no allocation.
 const INLINE_LEN: usize = 38;
 
-/// The length determines the variant.
+/// Storage of an account id: inline up to [`INLINE_LEN`] bytes, otherwise on the heap.
 #[derive(Clone)]
 enum Repr {
     Inline(u8, [u8; INLINE_LEN]),
@@ -126,7 +126,7 @@ enum Repr {
 }
 
 impl AccountId {
-    /// `None` if `bytes` is empty or longer than [`crate::limits::ACCOUNT_ID_BYTES_MAX`].
+    /// Creates an id; `None` if `bytes` is empty or longer than [`crate::limits::ACCOUNT_ID_BYTES_MAX`].
     pub fn new(bytes: &[u8]) -> Option<Self> {
         if bytes.is_empty() || bytes.len() > crate::limits::ACCOUNT_ID_BYTES_MAX {
             return None;

@@ -20,9 +20,9 @@ pub const COMPANION_LIMIT_MAX: u32 = 64;
 
 /// Lifetime of a QR ticket.
 pub const QR_TICKET_TTL_MS: u64 = 160_000;
-/// Lifetime of the first ref of a QR ticket.
+/// How long a ticket's first QR code is shown.
 pub const REF_WINDOW_FIRST_MS: u64 = 60_000;
-/// Lifetime of each later ref.
+/// How long each later QR code of a ticket is shown.
 pub const REF_WINDOW_MS: u64 = 20_000;
 /// Intended limit on an account's concurrently scanned QR tickets.
 ///
@@ -55,9 +55,9 @@ pub const COMPANION_IDLE_MS: u64 = 45 * DAY_MS;
 pub const PRIMARY_IDLE_MS: u64 = 30 * DAY_MS;
 /// How long before the idle limit each warning is issued, earliest first.
 pub const IDLE_WARNINGS_MS: [u64; 2] = [7 * DAY_MS, 2 * DAY_MS];
-/// Most sessions in one Touch.
+/// Most sessions whose activity one Touch command records.
 pub const SEEN_MAX: usize = 256;
-/// Most sessions in one Sweep.
+/// Most sessions that one Sweep command checks for idleness.
 pub const SWEEP_MAX: usize = 64;
 /// Retention of the reply stored under a request id.
 pub const RESULT_TTL_MS: u64 = 24 * HOUR_MS;
@@ -79,8 +79,7 @@ pub const TOKEN_RENEW_JITTER_MS: u64 = 2 * 60_000;
 pub const FAILSTATIC_MS_MAX: u64 = 24 * HOUR_MS;
 /// Retention of a revocation in the feed. After it, no gateway accepts any token of the session.
 pub const REVOCATION_TTL_MS: u64 = TOKEN_TTL_MS + FAILSTATIC_MS_MAX + HOUR_MS;
-/// A read of the revocations stops at this count. It returns whole log entries, so it may exceed the count by one
-/// entry.
+/// Revocations after which one query stops reading. It returns whole log entries, so it may return a few more.
 pub const REVOCATIONS_SEEN_MAX: usize = 2_048;
 /// Most suspended sessions of one account in one shard.
 pub const SUSPENSIONS_MAX: usize = COMPANION_LIMIT_MAX as usize;
@@ -183,7 +182,7 @@ pub const PLACED_MAX: usize = 256;
 pub const INCARNATION_NUMBERS: u64 = 1 << 40;
 /// Most lossy recoveries of one cluster.
 pub const INCARNATIONS_MAX: u64 = (1 << 12) - 1;
-/// Status-list indexes that a recovery skips, because tokens of lost sessions may refer to them.
+/// Token status-list indexes that a recovery skips, because tokens of lost sessions may refer to them.
 pub const STATUS_INDEXES_SKIPPED: u64 = 1 << 20;
 
 /// Most replayed revocations in one command.
@@ -200,7 +199,7 @@ pub const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Most records of an account that can migrate to another region.
 pub const ACCOUNT_PAYLOAD_RECORDS_MAX: usize = 8_192;
-/// Largest estimated size of such an account. Membership changes do not count: the latest ones fill the space left.
+/// Largest estimated size of an account that can migrate, not counting its history of membership changes.
 pub const ACCOUNT_PAYLOAD_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// A migration is aborted if the destination or the directory shard does not respond within this time.
 pub const MOVE_TIMEOUT_MS: u64 = 20_000;

@@ -37,7 +37,7 @@ pub enum Verdict {
         changes: Vec<SetChange>,
         /// Tombstones of the view's sessions that have ended since. Only for [`Set::Sessions`].
         ended: Vec<Tombstone>,
-        /// Stubs of those that ended long ago.
+        /// Stubs of the view's sessions that ended so long ago that their tombstones are gone.
         stubs: Vec<Stub>,
     },
     /// The view matches no version of the set.
@@ -51,7 +51,7 @@ pub struct Differences {
     pub unexpected: Vec<UnexpectedSession>,
     /// Live sessions that the view lacks. Only for [`Set::Sessions`].
     pub missing: Vec<SessionId>,
-    /// The first comparable version and its actual digest, if the view contradicts it.
+    /// If the view's digest or version is wrong: the nearest version that could be compared, and its actual digest.
     pub digest: Option<(u64, Digest)>,
 }
 
@@ -62,20 +62,20 @@ pub struct UnexpectedSession {
     pub session: SessionId,
     /// The sequence number in the view.
     pub seq: u64,
-    /// What the account records about it.
+    /// What the account has stored about this session.
     pub state: StoredState,
 }
 
 /// The stored state of an [`UnexpectedSession`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StoredState {
-    /// It has ended.
+    /// The session has ended.
     Ended(Box<Tombstone>),
-    /// It ended long ago; only its stub remains.
+    /// The session ended long ago; only its stub remains.
     EndedBefore(Stub),
-    /// It is live under another sequence number.
+    /// The session is live under another sequence number.
     OtherSeq(u64),
-    /// The account never had it. Must never be treated as a sign-out.
+    /// The account has no record of the session. Must never be treated as a sign-out.
     Unknown,
 }
 

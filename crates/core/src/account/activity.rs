@@ -6,22 +6,22 @@
 use crate::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS, PRIMARY_IDLE_MS};
 use crate::model::{Activity, Role, Session};
 
-/// What a sweep may do to a session now.
+/// What a sweep for idle sessions may do to a session now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IdleAction {
-    /// Always the case for a pinned session.
+    /// No step is due, or the session is pinned.
     Nothing,
     /// Warn the owner that the session will expire unless it is used.
     Warning {
-        /// On the idle clock.
+        /// Time left until the session expires, on the idle clock.
         ends_in_ms: u64,
     },
-    /// Never for a primary.
+    /// End the idle companion. A primary is never ended.
     End,
 }
 
-/// Advances at most one step, however late the sweep runs. The owner therefore always gets the full notice that a
-/// warning promised, and the session is found idle at every step (I18).
+/// The idle warning or expiry that is due for the session. It advances one step at most, however late the sweep runs,
+/// so the owner always gets the full notice that a warning promised (I18).
 pub fn due_action(session: &Session, idle_ms: u64) -> IdleAction {
     if session.pinned {
         return IdleAction::Nothing;

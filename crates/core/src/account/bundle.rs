@@ -22,9 +22,9 @@ use crate::state_machine::state::{Key, ReadError, Record, View};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Bundle {
     pub account: Account,
-    /// Ordered by seq.
+    /// The account's tombstones, ordered by seq.
     pub tombstones: Vec<Tombstone>,
-    /// Ordered by seq.
+    /// The account's stubs, ordered by seq.
     pub stubs: Vec<Stub>,
     /// Sorted key index entries ([`crate::state_machine::state::key_hash`]) that point to stubs. Those that point to
     /// tombstones can be derived.
@@ -40,7 +40,7 @@ pub struct Bundle {
 /// One page of a shard's accounts.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExportPage {
-    /// In order of account id.
+    /// One bundle per account, in order of account id.
     pub bundles: Vec<Bundle>,
     /// Accounts that are too large for a bundle.
     pub too_large: Vec<AccountId>,
@@ -72,7 +72,7 @@ pub(crate) fn export_page(view: &dyn View, after: Option<&AccountId>, now_ms: u6
     Ok(page)
 }
 
-/// `None` if it is too large.
+/// Reads the account's records into a bundle; `None` if they exceed the bundle limits.
 fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Result<Option<Bundle>, ReadError> {
     let mut tombstones = view.tombstones(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     let mut stubs = view.stubs(&account.id, BUNDLE_RECORDS_MAX + 1)?;
@@ -164,7 +164,7 @@ impl Bundle {
         Ok(())
     }
 
-    /// Every issued `seq` must have exactly one live session, tombstone or stub (I3, I4).
+    /// Checks that every issued `seq` has exactly one live session, tombstone or stub (I3, I4).
     fn check_ended(&self) -> Result<(), &'static str> {
         let account = &self.account;
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
@@ -223,7 +223,7 @@ impl Bundle {
         if all { Ok(()) } else { Err("time_ms") }
     }
 
-    /// Each receipt must match a session linked by that ticket. A stub has no ticket id, so any ticket matches it.
+    /// Checks that each receipt matches a session linked by its ticket. A stub has no ticket id, so it matches any.
     fn check_linked(&self) -> Result<(), &'static str> {
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
         let linked_sessions: BTreeSet<_> =

@@ -12,7 +12,7 @@ use crate::id::SessionId;
 use crate::model::{Account, EndReason, Rejection, Role, Session};
 use crate::state_machine::command::Command;
 
-/// The actor, relative to the target. One table column each.
+/// Who performs an action, relative to its target. Each kind is a column of the permission table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ActorKind {
     /// The target session itself, quarantined or not.
@@ -166,20 +166,20 @@ impl Target {
     }
 }
 
-/// One cell of the table.
+/// One cell of the permission table: whether an action is allowed, and its effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
     /// Allowed; ends no session.
     Allow,
     /// Allowed; ends the target with this reason.
     Ends(EndReason),
-    /// Allowed; skips this session.
+    /// The action is allowed, but leaves this session untouched.
     Skip,
-    /// CALLER_NOT_ALLOWED.
+    /// Rejected with CALLER_NOT_ALLOWED.
     Deny,
-    /// QUARANTINED_ACTOR.
+    /// Rejected with QUARANTINED_ACTOR.
     Quarantine,
-    /// SESSION_PINNED.
+    /// Rejected with SESSION_PINNED.
     IsPinned,
     /// PROOF_INVALID: no session of the account signed the request.
     NoProof,

@@ -20,14 +20,14 @@ pub struct SignedUnlink {
     pub request: RequestId,
     /// The `auth_epoch` that the primary signed.
     pub auth_epoch: u64,
-    /// Issued by the shard that stores the suspension.
+    /// The server nonce, issued by the shard that stores the suspension.
     pub nonce: Vec<u8>,
-    /// Over [`crate::crypto::canonical::proof_bytes`].
+    /// The signature over [`crate::crypto::canonical::proof_bytes`].
     pub signature: Signature,
 }
 
 impl SignedUnlink {
-    /// `None` if the proof names no session.
+    /// Extracts the unlink from its proof; `None` if the proof names no session.
     pub fn new(proof: &DeviceProof) -> Option<Self> {
         let DeviceProof { session, request, auth_epoch, nonce, signature, .. } = proof.clone();
         Some(Self { signer: session?, request, auth_epoch, nonce, signature })
@@ -44,10 +44,10 @@ impl SignedUnlink {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suspension {
     pub session: SessionId,
-    /// In the time of the shard that stores the suspension.
+    /// When the suspension began, in the time of the shard that stores it.
     pub since_ms: u64,
     /// When its [`crate::state_machine::state::Timer::Suspension`] fires next.
     pub due_ms: u64,
-    /// `None` once the home region has ended the session.
+    /// The unlink to forward to the home region; `None` once that region has ended the session.
     pub unlink: Option<SignedUnlink>,
 }

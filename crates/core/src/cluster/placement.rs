@@ -13,11 +13,11 @@ use crate::id::{RegionIndex, ShardId};
 /// Sort key of a candidate; the lowest ranks vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Rank {
-    /// Not listed in an operator's placement.
+    /// The node is not among the voters that an operator chose.
     is_unlisted: bool,
-    /// Its region gets votes only if the home region has too few nodes.
+    /// The node's region gets votes only if the home region has too few nodes.
     is_last_resort: bool,
-    /// Another node of its region ranks before it.
+    /// Another node of the same region ranks before this one.
     is_another_of_region: bool,
     /// Position within its zone.
     in_zone: usize,

@@ -24,7 +24,7 @@ use crate::model::Rejection;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Site {
     pub region: RegionIndex,
-    /// Empty if the node configures none.
+    /// The availability zone; empty if none is configured.
     pub zone: String,
 }
 
@@ -76,7 +76,7 @@ impl std::fmt::Display for BanReason {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeRecord {
-    /// Its latest announcement.
+    /// What the node last announced about itself.
     pub node: Node,
     pub state: NodeState,
     /// Ids of the data directories that had this name before, oldest first; at most [`FORMER_MAX`].
@@ -133,7 +133,7 @@ pub enum RegistryStep {
     /// Completes a decommission, once no shard has a replica on the node.
     FinishDecommission {
         name: String,
-        /// The data directory that was checked. No effect if the node has since returned with another.
+        /// Id of the data directory found to have no replicas. The step does nothing if the node now has another.
         id: u64,
     },
     /// Sets a region's placement policy.
@@ -145,30 +145,30 @@ pub enum RegistryStep {
     /// placement.
     Place {
         shard: ShardId,
-        /// Node names.
+        /// Names of the preferred nodes.
         voters: Vec<String>,
     },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Registry {
-    /// Incremented by every change.
+    /// The registry's version, incremented by every change.
     pub version: u64,
-    /// By name.
+    /// The registered nodes, by name.
     pub nodes: BTreeMap<String, NodeRecord>,
-    /// Only regions whose policy is not the default.
+    /// The placement policies that differ from the default, by region.
     pub policies: BTreeMap<RegionIndex, Policy>,
     /// Voters chosen by an operator, by shard.
     pub placed: BTreeMap<ShardId, Vec<String>>,
 }
 
 impl Registry {
-    /// `None` if no node of that name is registered.
+    /// The state of the named node; `None` if it is not registered.
     pub fn state(&self, name: &str) -> Option<NodeState> {
         self.nodes.get(name).map(|record| record.state)
     }
 
-    /// False for a node that is leaving or has left.
+    /// Whether the node may host replicas, which it may unless it is leaving or has left.
     pub fn may_have_replicas(&self, name: &str) -> bool {
         !matches!(self.state(name), Some(NodeState::Leaving | NodeState::Gone))
     }

@@ -13,7 +13,7 @@ const FIRST_SPLIT_ID: u32 = 10_000;
 /// The shards of every region, and the directory shards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardMap {
-    /// Incremented by every change.
+    /// The map's version, incremented by every change.
     pub epoch: u64,
     /// Directory shards, by slot range.
     pub directory: Vec<ShardId>,
@@ -94,7 +94,7 @@ impl ShardMap {
         initial_owner(self.initial_per_region, home, account.slot())
     }
 
-    /// False for a shard created by a split.
+    /// Whether the shard is from the initial map, rather than created by a split.
     pub fn is_initial(&self, shard: ShardId) -> bool {
         let last = RegionIndex(u16::try_from(self.regions.len().saturating_sub(1)).unwrap_or(u16::MAX));
         shard <= initial_owner(self.initial_per_region, last, Slot(Slot::COUNT - 1))
@@ -160,7 +160,7 @@ impl ShardMap {
         self.transfer.filter(|transfer| transfer.stage != Stage::Moving)
     }
 
-    /// The migration, while its source shard is the writer of the map.
+    /// The slot migration, if it has reached [`Stage::Moving`].
     pub fn moving(&self) -> Option<SlotMigration> {
         self.transfer.filter(|transfer| transfer.stage == Stage::Moving)
     }
@@ -274,7 +274,7 @@ pub struct SlotMigration {
     pub to: ShardId,
     /// All slots of the migration, including those already moved.
     pub slots: Slots,
-    /// Epoch of the map that started it.
+    /// Epoch of the map that started the migration.
     pub start_epoch: u64,
     pub stage: Stage,
 }
@@ -286,6 +286,6 @@ pub enum Stage {
     Requested,
     /// Only the replica with this id may bootstrap the destination. The others join it.
     Bootstrapping(u64),
-    /// The source drives the remaining steps.
+    /// The destination is running, and the source shard is moving slots to it.
     Moving,
 }

@@ -14,7 +14,6 @@ impl Slots {
         (range.start..range.end.min(Slot::COUNT)).map(Slot).collect()
     }
 
-    /// False for an out-of-range slot.
     pub fn contains(&self, slot: Slot) -> bool {
         self.0.get(usize::from(slot.0 / 64)).is_some_and(|word| word >> (slot.0 % 64) & 1 == 1)
     }
@@ -39,7 +38,7 @@ impl Slots {
         Self(std::array::from_fn(|at| self.0[at] & !other.0[at]))
     }
 
-    /// In ascending order.
+    /// The slots, in ascending order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = Slot> {
         (0..Slot::COUNT).map(Slot).filter(|slot| self.contains(*slot))
     }

@@ -77,16 +77,16 @@ pub fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Digest {
 /// A device's signature over one request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DeviceProof {
-    /// `None` for Open, Watch and Cancel.
+    /// The signer's account; `None` for Open, Watch and Cancel.
     pub account: Option<AccountId>,
-    /// `None` until the device has a session.
+    /// The signer's session; `None` until the device has one.
     pub session: Option<SessionId>,
     pub request: RequestId,
     /// The `auth_epoch` that the device last saw; 0 before it has an account.
     pub auth_epoch: u64,
     /// Server nonce ([`crate::crypto::nonce`]). A device that has none sends it empty and gets one in the rejection.
     pub nonce: Vec<u8>,
-    /// Over [`proof_bytes`].
+    /// The device's signature over [`proof_bytes`].
     pub signature: Signature,
 }
 
@@ -135,7 +135,7 @@ pub(crate) fn operation_fields(kind: &ApprovalKind) -> (&str, Option<&[u8]>) {
 #[derive(Clone)]
 pub struct TicketKey(pub [u8; 32]);
 
-/// Width of a ref in bytes: ticket id (16) ‖ window (2) ‖ MAC (16).
+/// Length of a ref, the content of a QR code: ticket id (16 bytes) ‖ window (2) ‖ MAC (16).
 pub const REF_LEN: usize = 34;
 
 impl TicketKey {

@@ -44,7 +44,7 @@ pub enum KeyStep {
     /// Rotates to the next key early. No effect unless `from` is active.
     Rotate {
         from: RegionKeyId,
-        /// If false, waits until every cache of the published keys must have the next key.
+        /// Whether to rotate immediately, instead of waiting until every cache of the published keys has the next key.
         at_once: bool,
     },
     /// Removes a compromised key immediately, which invalidates everything that it signed.
@@ -77,9 +77,9 @@ pub enum KeyStage {
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct RegionKeys {
-    /// Incremented by every change.
+    /// The key set's version, incremented by every change.
     pub version: u64,
-    /// In order of publication within each region and purpose.
+    /// All keys, in order of publication within each region and purpose.
     pub keys: Vec<RegionKey>,
 }
 
@@ -120,7 +120,8 @@ impl RegionKeys {
         next
     }
 
-    /// Schedules activations one rotation period apart, and no earlier than [`REGION_KEY_AHEAD_MS`] from now.
+    /// Adds a key if the region needs one. It activates one rotation period after the last published key, and no
+    /// earlier than [`REGION_KEY_AHEAD_MS`] from now.
     fn publish(&mut self, (purpose, region): (Purpose, RegionIndex), id: RegionKeyId, encrypted: &[u8], now_ms: u64) {
         if !self.needs_key(purpose, region) || self.keys.iter().any(|key| key.id == id) {
             return;

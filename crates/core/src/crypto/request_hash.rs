@@ -21,7 +21,7 @@ pub const TAG_ARGUMENTS: &str = "kindred/arguments/v1";
 pub const METHOD_REGISTER: &str = "kindred.account.v1.Account/Register";
 pub const METHOD_SET_LIMIT: &str = "kindred.account.v1.Account/SetLimit";
 pub const METHOD_OPEN: &str = "kindred.pairing.v1.Pairing/OpenTicket";
-/// A signed watch also receives the envelope.
+/// The method name in a proof for watching a ticket.
 pub const METHOD_WATCH: &str = "kindred.pairing.v1.Pairing/WatchTicket";
 pub const METHOD_SCAN: &str = "kindred.pairing.v1.Pairing/ScanTicket";
 pub const METHOD_APPROVE: &str = "kindred.pairing.v1.Pairing/ApproveTicket";
@@ -94,23 +94,23 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
     })
 }
 
-/// Register: account, device key, platform, app version, display name. The home region is not covered, because the
-/// operator chooses it.
+/// Hashes the arguments of Register: account, device key, platform, app version, display name. The home region is not
+/// covered, because the operator chooses it.
 pub fn register(account: &AccountId, device_key: &DeviceKey, device: &Device) -> Digest {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device).digest()
 }
 
-/// SetLimit: account, limit.
+/// Hashes the arguments of SetLimit.
 pub fn set_limit(account: &AccountId, limit: u32) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).u64(u64::from(limit)).digest()
 }
 
-/// OpenTicket: device key, platform, app version, display name, location.
+/// Hashes the arguments of OpenTicket: device key, platform, app version, display name, location.
 pub fn open(device_key: &DeviceKey, requester: &Requester) -> Digest {
     open_fields(device_key, requester).digest()
 }
 
-/// OpenTicket for a code: as [`open`], then `code`, account.
+/// Hashes the arguments of OpenTicket for a typed code: those of [`open`], the string `code`, the account.
 pub fn open_code(device_key: &DeviceKey, requester: &Requester, account: &AccountId) -> Digest {
     open_fields(device_key, requester).bytes(b"code").bytes(account.as_bytes()).digest()
 }
@@ -120,23 +120,23 @@ fn open_fields(device_key: &DeviceKey, requester: &Requester) -> Canonical {
         .bytes(requester.location.as_bytes())
 }
 
-/// ScanTicket: the ref from the QR code.
+/// Hashes the argument of ScanTicket: the content of the QR code.
 pub fn scan(reference: &[u8]) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(reference).digest()
 }
 
-/// ScanTicket by code: an empty ref, then [`Code::letters`].
+/// Hashes the arguments of ScanTicket for a typed code: an empty field, then [`Code::letters`].
 pub fn scan_code(code: &Code) -> Digest {
     Canonical::new(TAG_ARGUMENTS).option(None).bytes(code.letters()).digest()
 }
 
-/// ApproveTicket: ticket id, operation, account, auth_epoch, hash of the companion's key, replaced session (optional),
-/// approver, hash of the envelope, lifetime, the approval's signature.
+/// Hashes the arguments of ApproveTicket: ticket id, operation, account, auth_epoch, hash of the companion's key,
+/// replaced session (optional), approver, hash of the envelope, lifetime, the approval's signature.
 pub fn approve(approval: &Approval) -> Digest {
     approve_with(approval, None)
 }
 
-/// ApproveTicket: as [`approve`], then the confirmed match number, if any, as four digits.
+/// Hashes the same fields as [`approve`], then the confirmed match number, if any, as four digits.
 pub fn approve_with(approval: &Approval, number: Option<MatchNumber>) -> Digest {
     let bytes = approval_fields(approval);
     match number {
@@ -160,33 +160,33 @@ fn approval_fields(approval: &Approval) -> Canonical {
         .bytes(approval.signature.as_bytes())
 }
 
-/// DenyTicket: ticket id.
+/// Hashes the argument of DenyTicket.
 pub fn deny(ticket: &TicketId) -> Digest {
     of_ticket(ticket)
 }
 
-/// CancelTicket: ticket id.
+/// Hashes the argument of CancelTicket.
 pub fn cancel(ticket: &TicketId) -> Digest {
     of_ticket(ticket)
 }
 
-/// WatchTicket: ticket id.
+/// Hashes the argument of WatchTicket.
 pub fn watch(ticket: &TicketId) -> Digest {
     of_ticket(ticket)
 }
 
-/// Unlink: account, session to end.
+/// Hashes the arguments of Unlink: account, session to end.
 pub fn unlink(account: &AccountId, session: &SessionId) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes()).digest()
 }
 
-/// UnlinkOthers: account, session to keep. `set_version` is not covered, because the frontend supplies it.
+/// Hashes the arguments of UnlinkOthers, except `set_version`, which the frontend supplies.
 pub fn unlink_others(account: &AccountId, keep: &SessionId) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(keep.as_bytes()).digest()
 }
 
-/// Reconcile: account, set_version, then `digest` and the digest, or `list` and for each session, in the order of the
-/// request, its id and its seq.
+/// Hashes the arguments of Reconcile: account, set_version, then `digest` and the digest, or `list` and each session's
+/// id and seq, in request order.
 pub fn reconcile(account: &AccountId, view: &ClientView) -> Digest {
     let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).u64(view.set_version);
     match &view.set {
@@ -198,32 +198,32 @@ pub fn reconcile(account: &AccountId, view: &ClientView) -> Digest {
     }
 }
 
-/// RenewToken: account, session (the caller's), audience as the token will name it.
+/// Hashes the arguments of RenewToken: account, the caller's session, audience as the token will name it.
 pub fn renew(account: &AccountId, session: &SessionId, audience: &str) -> Digest {
     let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
     bytes.bytes(audience.as_bytes()).digest()
 }
 
-/// ReplacePrimary: account, new device key, platform, app version, display name, keep_companions (0 or 1). Both proofs
-/// cover this hash.
+/// Hashes the arguments of ReplacePrimary: account, new device key, platform, app version, display name,
+/// keep_companions (0 or 1). The caller's proof and the new key's proof both cover this hash.
 pub fn replace_primary(account: &AccountId, device_key: &DeviceKey, device: &Device, keep_companions: bool) -> Digest {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device)
         .u64(u64::from(keep_companions))
         .digest()
 }
 
-/// Delete: account.
+/// Hashes the argument of Delete.
 pub fn delete(account: &AccountId) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).digest()
 }
 
-/// Pin: account, session, pinned (0 or 1).
+/// Hashes the arguments of Pin: account, session, pinned (0 or 1).
 pub fn pin(account: &AccountId, session: &SessionId, pinned: bool) -> Digest {
     let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
     bytes.u64(u64::from(pinned)).digest()
 }
 
-/// RotateDeviceKey: account, session, new device key. Both proofs cover this hash.
+/// Hashes the arguments of RotateDeviceKey. The proofs by the old and the new key both cover this hash.
 pub fn rotate(account: &AccountId, session: &SessionId, device_key: &DeviceKey) -> Digest {
     let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
     bytes.bytes(device_key.as_bytes()).digest()

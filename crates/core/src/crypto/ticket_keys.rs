@@ -18,7 +18,7 @@ pub struct TicketKeys {
 }
 
 impl TicketKeys {
-    /// New tickets and nonces use `active`, if it is among `keys`.
+    /// Builds the key set. `active` names the key for new tickets and nonces, and is ignored if not among `keys`.
     pub fn new(active: Option<RegionKeyId>, keys: impl IntoIterator<Item = TicketKey>) -> Self {
         let keys: BTreeMap<_, _> = keys.into_iter().map(|key| (key.id(), key)).collect();
         Self { active: active.filter(|id| keys.contains_key(id)), keys }

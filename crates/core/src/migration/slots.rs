@@ -22,13 +22,13 @@ use crate::state_machine::state::{Key, ReadError, Record, View, record};
 /// A batch of records of frozen slots, sent to the destination.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SlotBatch {
-    /// Epoch of the map under which they are frozen.
+    /// Epoch of the shard map under which the slots were frozen.
     pub epoch: u64,
     /// The source's shard time, which the records' timestamps are relative to.
     pub time_ms: u64,
     /// The source's idle clock ([`crate::account::activity`]) at the same instant.
     pub idle_ms: u64,
-    /// Each has a [`Key::slot`].
+    /// The copied records, each of which belongs to a frozen slot.
     pub records: Vec<(Key, Record)>,
 }
 

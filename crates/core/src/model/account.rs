@@ -11,16 +11,16 @@ pub struct Account {
     pub home: RegionIndex,
     /// Fencing token for migrations (I16). Every attempt raises it, including an aborted one.
     pub home_epoch: u64,
-    /// Raised by UnlinkOthers and other commands that void earlier approvals (I22).
+    /// A counter that approvals and proofs sign. Commands such as UnlinkOthers raise it to void earlier ones (I22).
     pub auth_epoch: u64,
-    /// Incremented by each membership change (I5).
+    /// Version of the session set, incremented by each membership change (I5).
     pub set_version: u64,
     /// Hash chain over the membership changes.
     pub set_digest: Digest,
     /// Next session number. Never decreases (I4).
     pub next_session_seq: u64,
     pub companion_limit: u32,
-    /// The directory claim under which it was registered.
+    /// The claim that reserved the account's id in the directory shard.
     pub claim: ClaimId,
     /// Shard time of registration.
     pub registered_at_ms: u64,
@@ -48,7 +48,7 @@ pub struct Deletion {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DirectoryEntry {
     pub account: AccountId,
-    /// The claim that won.
+    /// The claim that reserved the account id.
     pub claim: ClaimId,
     pub home: RegionIndex,
     pub state: DirectoryState,
@@ -71,7 +71,7 @@ pub struct AuditEvent {
     /// The account's `record_version` after the change.
     pub version: u64,
     pub kind: AuditKind,
-    /// `None` if the change concerns the whole account.
+    /// The affected session; `None` if the change concerns the whole account.
     pub session: Option<SessionId>,
     /// The new companion limit, key generation or warning number, depending on `kind`; otherwise 0.
     pub value: u64,

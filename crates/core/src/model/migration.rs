@@ -31,9 +31,9 @@ pub struct OutboundMove {
     pub to: RegionIndex,
     /// The account's `home_epoch` at the destination. Unique to this attempt.
     pub home_epoch: u64,
-    /// Shard time.
+    /// Shard time at which the migration began.
     pub since_ms: u64,
-    /// Once fenced, only the directory shard can say which region owns the account.
+    /// Whether the source has stopped serving the account. From then on, only the directory shard knows the owner.
     pub is_fenced: bool,
     /// The operator who requested it.
     pub operator: String,
@@ -44,7 +44,7 @@ pub struct CompletedMove {
     pub from: RegionIndex,
     /// `set_version` on arrival.
     pub set_version: u64,
-    /// The leader's wall clock.
+    /// The leader's wall clock when the account arrived.
     pub wall_ms: u64,
     /// The operator who requested it.
     pub operator: String,

@@ -18,7 +18,7 @@ pub enum Rejection {
     TicketNotReady,
     /// The approval does not verify, or does not cover this ticket, key, envelope or account.
     ApprovalInvalid,
-    /// auth_epoch has changed; scan again.
+    /// The account's `auth_epoch` has changed since the request or approval was signed.
     EpochChanged {
         auth_epoch: u64,
     },
@@ -37,7 +37,7 @@ pub enum Rejection {
         /// Shard time at which the quarantine ends.
         until_ms: u64,
     },
-    /// The permission table ([`crate::account::permissions`]) forbids it.
+    /// The permission table ([`crate::account::permissions`]) forbids this caller the action.
     CallerNotAllowed,
     /// The proof does not verify, or its session is not live.
     ProofInvalid,

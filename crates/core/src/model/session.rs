@@ -26,7 +26,7 @@ pub struct Device {
 /// One device's live membership in an account.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
-    /// Never reused.
+    /// The session's id, which is never reused.
     pub id: SessionId,
     /// Sequence number within the account, never reused.
     pub seq: u64,
@@ -43,9 +43,9 @@ pub struct Session {
     pub ticket: Option<TicketId>,
     /// Linking policy in force at the link.
     pub policy_version: u64,
-    /// Raised by RotateDeviceKey only.
+    /// Version of the device key. Starts at 1 and rises with each key rotation.
     pub key_generation: u64,
-    /// Raised by every change of this record.
+    /// Version of this record, raised by every change to it.
     pub record_version: u64,
     /// Until this shard time the session may end only itself (I20); 0 for the primary.
     pub quarantine_until_ms: u64,
@@ -70,7 +70,7 @@ impl Session {
 pub struct Connection {
     /// Incremented by each connection, starting at 1.
     pub number: u64,
-    /// Number of the connection that it resumed; 0 for a new one.
+    /// Number of the connection that this one resumed; 0 if it resumed none.
     pub continues: u64,
     /// The gateway's self-reported name.
     pub gateway: String,
@@ -94,7 +94,7 @@ pub enum EndReason {
     AccountDeleted,
     /// An operator revoked it because its device key is compromised.
     CredentialCompromised,
-    /// It stayed idle after its owner was warned.
+    /// The companion stayed idle after its owner was warned.
     CompanionIdle,
 }
 
@@ -202,9 +202,9 @@ pub struct SetChange {
 /// When a session was last seen, and the idle warnings issued since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Activity {
-    /// On the idle clock, with a granularity of one day.
+    /// When the session was last seen, on the idle clock, to within one day.
     pub seen_ms: u64,
-    /// The same instant on the leader's wall clock. Informational only.
+    /// When the session was last seen, on the leader's wall clock. Informational only.
     pub seen_wall_ms: u64,
     /// Warnings since it was last seen.
     pub warnings: u8,
@@ -216,7 +216,7 @@ pub struct Activity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SuspensionNotice {
     pub session: SessionId,
-    /// Shard time.
+    /// Shard time at which the suspension began.
     pub since_ms: u64,
     /// Shard time at which the notice expires unless renewed; 0 if the suspension is lifted.
     pub until_ms: u64,

@@ -6,9 +6,9 @@ use crate::id::{AccountId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestI
 /// How a ticket reaches the approving device.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// As a QR code with rotating refs.
+    /// The companion shows a QR code that changes periodically.
     Qr,
-    /// As a code typed on a device of the named account. The ticket is looked up by account, never by id.
+    /// The companion shows a code, which the user types on a device of the named account.
     Code {
         /// The account that the user entered on the companion.
         account: AccountId,
@@ -29,12 +29,12 @@ pub struct Requester {
 /// A single-use, expiring pairing offer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ticket {
-    /// See [`TicketId::compose`].
+    /// The ticket's id, derived by [`TicketId::compose`].
     pub id: TicketId,
     /// The companion's key; everything in the ticket is bound to it.
     pub device_key: DeviceKey,
     pub method: Method,
-    /// A second account tried to scan it after it was bound. The companion should open a new ticket.
+    /// Whether a second account scanned the ticket after the first. If so, the companion should open a new one.
     pub contested: bool,
     pub opened_by: RequestId,
     pub requester: Requester,
@@ -44,7 +44,7 @@ pub struct Ticket {
     pub opened_at_ms: u64,
     /// Shard time at which an OPEN or SCANNED ticket expires.
     pub deadline_ms: u64,
-    /// Raised by every change, starting with 1.
+    /// The ticket's version, which starts at 1 and rises with every change.
     pub version: u64,
     pub state: TicketState,
 }
@@ -56,7 +56,7 @@ pub enum TicketState {
     Open,
     /// Bound to an account; waiting for its decision.
     Scanned(Scan),
-    /// Approved. Only Settle leaves this state.
+    /// Approved, and waiting for the account's shard to decide the link.
     Approved {
         scan: Scan,
         approval: Approval,
@@ -67,22 +67,22 @@ pub enum TicketState {
         /// The request that approved it; a retry of it gets the receipt.
         approved_by: RequestId,
     },
-    /// The account's shard linked it.
+    /// The account's shard linked the companion.
     Linked {
         account: AccountId,
         receipt: Receipt,
         /// Opaque bytes for the companion.
         envelope: Vec<u8>,
     },
-    /// The account's shard refused it.
+    /// The account's shard refused the link.
     Refused {
         account: AccountId,
         reason: Rejection,
     },
     Expired,
-    /// The owner rejected it.
+    /// The account's owner rejected the link.
     Denied,
-    /// The companion abandoned it.
+    /// The companion abandoned the ticket.
     Cancelled,
     /// Too many wrong codes were typed.
     Locked,
@@ -141,7 +141,7 @@ pub struct Approval {
 pub struct Receipt {
     /// The new session.
     pub session: SessionId,
-    /// Its sequence number.
+    /// The new session's sequence number.
     pub seq: u64,
     /// set_version before the link.
     pub version_before: u64,

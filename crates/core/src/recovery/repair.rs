@@ -19,11 +19,11 @@ use crate::model::Stub;
 pub enum Repair {
     /// Records revocations that a gateway had received; at most [`crate::limits::REMINDERS_MAX`].
     Record(Vec<Stub>),
-    /// Ends those recorded sessions that are live.
+    /// Ends those of `sessions` that are still live although [`Self::Record`] stored their revocation.
     Revoke {
         /// The reporting gateway's name, from its certificate.
         gateway: String,
-        /// At most [`crate::limits::REMINDERS_MAX`].
+        /// The sessions to end; at most [`crate::limits::REMINDERS_MAX`].
         sessions: Vec<(AccountId, SessionId)>,
     },
     /// Publishes recorded revocations to gateways, once none of the sessions is live; at most

@@ -48,8 +48,8 @@ impl AdmissionContext<'_> {
     }
 }
 
-/// Returns `Ok(Ok(envelope))` to propose, with the verified principal, or `Ok(Err(result))` to reply without proposing.
-/// In the latter, `log_index` is 0 for a rejection and nonzero for a stored reply.
+/// Checks a submission on the leader. Returns `Ok(Ok(envelope))` to propose, with the verified principal, or
+/// `Ok(Err(result))` to reply without proposing; its `log_index` is 0 for a rejection and nonzero for a stored reply.
 ///
 /// Combines [`examine`] and [`PendingAdmission::decide`], for callers that do not batch signatures across submissions.
 pub fn admit(
@@ -256,7 +256,7 @@ fn check_proof(
     context.check_nonce(submission, proof)
 }
 
-/// A command that introduces a device key needs a second proof, by that key, over the same arguments.
+/// Checks the second proof that a command with a new device key needs: one by that key, over the same arguments.
 fn check_possession(
     context: &AdmissionContext<'_>,
     submission: &Submission,
@@ -287,7 +287,7 @@ fn principal_of(command: &Command, proof: &DeviceProof, key: DeviceKey) -> Resul
     }
 }
 
-/// The key that must have signed.
+/// The device key that must have signed the submission's proof.
 fn signing_key(
     view: &dyn View,
     context: &AdmissionContext<'_>,

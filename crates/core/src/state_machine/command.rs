@@ -30,18 +30,18 @@ pub struct Entry {
     /// Whether new sessions get a status-list index. False in entries written before status lists existed, so that
     /// every release applies them identically.
     pub assigns_status_indexes: bool,
-    /// At most [`crate::limits::ENTRY_COMMANDS_MAX`].
+    /// The commands, in order; at most [`crate::limits::ENTRY_COMMANDS_MAX`].
     pub commands: Vec<Envelope>,
 }
 
 /// A command with its idempotency key and authenticated principal.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Envelope {
-    /// Idempotency key within the command's aggregate.
+    /// Idempotency key, scoped to the command's account or ticket.
     pub request: RequestId,
     /// Linking policy in force at the frontend.
     pub policy_version: u64,
-    /// Verified once, by the leader, before it proposes.
+    /// The command's author, as verified by the leader before it proposed.
     pub principal: Principal,
     pub command: Command,
 }
@@ -186,7 +186,7 @@ pub enum Decision {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission {
     pub envelope: Envelope,
-    /// `None` for the cluster's own commands.
+    /// The device's signature over the request; `None` if no device signed it.
     pub proof: Option<DeviceProof>,
     /// For ReplacePrimary and RotateDeviceKey: proof of possession of the new key. It names the account and no session.
     pub possession: Option<DeviceProof>,

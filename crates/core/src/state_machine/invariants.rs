@@ -37,7 +37,7 @@ pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Re
     check_account(after)
 }
 
-/// Each removed session has exactly one matching tombstone, and every other session is unchanged.
+/// Checks that each removed session has exactly one matching tombstone, and that all others are unchanged.
 fn check_removed(
     old: &BTreeMap<SessionId, &Session>,
     new: &BTreeMap<SessionId, &Session>,
@@ -61,7 +61,7 @@ fn check_removed(
     Ok(())
 }
 
-/// At most one session was added. The change lists it, its number is new, and it is within the limit.
+/// Checks that at most one session was added, that `change` lists it, and that it has a new `seq` and fits the limit.
 fn check_added(
     before: &Account,
     after: &Account,

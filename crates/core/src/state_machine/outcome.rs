@@ -73,7 +73,7 @@ pub enum SweepResult {
     Nothing,
     /// The owner was warned that the session will expire unless it is used.
     Warned {
-        /// Measured on the shard's idle clock.
+        /// Time left until the session expires, on the idle clock.
         ends_in_ms: u64,
     },
     Ended(Box<Tombstone>),
@@ -93,14 +93,14 @@ pub enum Effect {
     MarkDeleted { account: AccountId, claim: ClaimId },
     /// Ticket's shard → account's shard, found through the directory shard. Dropped if the account does not exist.
     AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
-    /// Routed like [`Self::AttachCode`].
+    /// Tells the account's shard that the ticket's code was typed.
     HoldCode { account: AccountId, ticket: TicketId },
-    /// Routed like [`Self::AttachCode`].
+    /// Tells the account's shard that the ticket accepts no more codes.
     DetachCode { account: AccountId, ticket: TicketId },
     /// Drives the outbound or inbound account migration that has this `home_epoch`.
     MoveHome { account: AccountId, home_epoch: u64 },
-    /// Account's shard → its shard in a former home region: see [`MoveStep::RevokeStatusIndexes`], and
-    /// [`crate::model::FormerStatusIndex`] for `shard`.
+    /// Revokes status-list indexes in a former home region of the account. `shard` is as in
+    /// [`crate::model::FormerStatusIndex`].
     RevokeStatusIndexes { account: AccountId, home: RegionIndex, shard: Option<ShardId>, status_indexes: Vec<u64> },
 }
 

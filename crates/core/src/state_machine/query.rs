@@ -104,7 +104,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
     })
 }
 
-/// Derives expiry from the code's age, so the account's shard needs no notification of it.
+/// Describes an attached code, treating it as closed once it is older than a ticket's lifetime.
 fn code_answer(code: AttachedCode, now_ms: u64) -> CodeAnswer {
     let age_ms = now_ms.saturating_sub(code.attached_at_ms);
     let (ttl_ms, state) = match CODE_TICKET_TTL_MS.checked_sub(age_ms) {
@@ -114,7 +114,7 @@ fn code_answer(code: AttachedCode, now_ms: u64) -> CodeAnswer {
     CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, state }
 }
 
-/// The ref window at `now_ms`, and the time left in it.
+/// The number of the ticket's QR code that is current at `now_ms`, and the time until the next one.
 pub fn window(ticket: &Ticket, now_ms: u64) -> (u16, u64) {
     let age = now_ms.saturating_sub(ticket.opened_at_ms);
     match age.checked_sub(REF_WINDOW_FIRST_MS) {
@@ -228,7 +228,7 @@ fn ended_status(view: &dyn View, id: &AccountId, session: SessionId) -> Result<S
 pub enum Query {
     Account(AccountId),
     Session(AccountId, SessionId),
-    /// At most [`crate::limits::SESSIONS_PER_QUERY_MAX`].
+    /// The status of up to [`crate::limits::SESSIONS_PER_QUERY_MAX`] sessions.
     Sessions(Vec<(AccountId, SessionId)>),
     /// The live or most recently ended session with this device key. Returns [`Answer::Session`].
     SessionByKey(AccountId, DeviceKey),
@@ -274,7 +274,7 @@ pub enum SessionStatus {
     /// Live, but denied while its account is locked.
     Suspended {
         session: Box<Session>,
-        /// Shard time.
+        /// Shard time at which the account was locked.
         since_ms: u64,
     },
     /// Ended long ago, or when its account was deleted.
@@ -293,7 +293,7 @@ pub enum SessionStatusSummary {
     Unknown,
     /// Live, but denied while its account is locked.
     Suspended {
-        /// Shard time.
+        /// Shard time at which the account was locked.
         since_ms: u64,
     },
     /// Ended long ago, or when its account was deleted.
@@ -305,7 +305,7 @@ pub enum SessionStatusSummary {
 #[allow(clippy::large_enum_variant)] // values are short-lived
 pub enum Answer {
     Account(Option<Box<Account>>),
-    /// `set_version` is `None` if the account is not in this shard.
+    /// A session's status and its account's `set_version`, which is `None` if the account is not in this shard.
     Session {
         status: SessionStatus,
         set_version: Option<u64>,
@@ -323,14 +323,14 @@ pub enum Answer {
     Outcome(Option<TicketOutcome>),
     /// The account was deleted in this shard.
     Deleted(Deletion),
-    /// `next` is the nonce to use next; empty if this replica lacks the region's keys.
+    /// Whether the nonce is fresh, and the one to use next (empty if this replica lacks the region's keys).
     Nonce {
         is_fresh: bool,
         next: Vec<u8>,
     },
     Code(Option<Box<CodeAnswer>>),
     Export(Box<ExportPage>),
-    /// `None` if the account is not in this shard.
+    /// How the client's view compares with the session set; `None` if the account is not in this shard.
     Reconcile(Option<Box<Comparison>>),
     /// The keys of all regions. Only the first directory shard has them.
     RegionKeys(RegionKeys),
@@ -343,23 +343,22 @@ pub enum Answer {
         last_status_index: u64,
         entries: Vec<(u64, RevocationBatch)>,
     },
-    /// Only the first directory shard has the registry.
+    /// The node registry. Only the first directory shard has it.
     Registry(Registry),
     /// The live sessions found, and the last account scanned; `last` is `None` when no accounts remain.
     FindSessions {
         found: Vec<(AccountId, SessionId)>,
         last: Option<AccountId>,
     },
-    /// Oldest first.
+    /// The account's suspensions, oldest first.
     Suspensions(Vec<Suspension>),
-    /// `None` if this replica cannot decrypt the key.
+    /// The requested signature; `None` if this replica cannot decrypt the key.
     Signed(Option<Signature>),
-    /// Answers any single-account query if the account is migrating or has migrated.
+    /// The account is migrating or has migrated. Any single-account query can get this answer.
     Redirect(Redirect),
     /// The latest shard map in this shard's log, if any.
     Map(Option<Box<ShardMap>>),
-    /// Answers any query for a slot that this shard does not own. The router retries at the owner; clients never see
-    /// it.
+    /// This shard does not own the query's slot. The router retries at the owner, so clients never see this answer.
     WrongShard,
 }
 
@@ -393,7 +392,8 @@ pub struct TicketAnswer {
     pub reference_ttl_ms: u64,
     /// Time until the ticket expires.
     pub ticket_ttl_ms: u64,
-    /// Resumes the watch without a signature, but gives no access to the token or envelope. Zeros without the key.
+    /// A secret that resumes the ticket's watch without a signature, but gives no access to the token or envelope. All
+    /// zeros if this replica lacks the ticket key.
     pub watch_secret: Digest,
     /// The ticket key has been removed permanently. False if this replica merely lacks the region's keys.
     pub is_keyless: bool,
@@ -410,8 +410,8 @@ impl Query {
     }
 }
 
-/// Whether the source's `answer` proves that the attempt with this `home_epoch` was aborted. A redirect proves nothing:
-/// the source may be fenced and about to commit.
+/// Whether the source shard's `answer` proves that the account migration with this `home_epoch` was aborted. A redirect
+/// proves nothing: the source may be fenced and about to commit.
 pub fn is_aborted(answer: &Answer, home_epoch: u64) -> bool {
     match answer {
         Answer::Account(Some(account)) => {
@@ -439,10 +439,10 @@ impl Query {
     }
 }
 
-/// Entries per read, initially and while they are large.
+/// Revocation batches fetched by the first read, and by any read that follows a large one.
 const ENTRIES_READ_MIN: usize = 2;
 
-/// Most entries per read, while they are small.
+/// Most revocation batches fetched by one read.
 const ENTRIES_READ_MAX: usize = 32;
 
 /// The retained revocations after log index `after`, as many as fit in one answer.

@@ -20,40 +20,40 @@ use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, OutboxItem, Re
 pub enum Key {
     /// The shard's clock and counters; one per shard.
     Shard,
-    /// One per account id claimed in this directory shard.
+    /// An account's entry in the directory shard.
     Directory(AccountId),
     Account(AccountId),
-    /// One per ended session.
+    /// The record of how and why a session ended.
     Tombstone(AccountId, SessionId),
     /// The latest `CHANGES_KEPT` membership changes, by `set_version`.
     Change(AccountId, u64),
-    /// One per ticket decided at this account.
+    /// The outcome of a ticket, as decided at this account.
     Outcome(AccountId, TicketId),
     Ticket(TicketId),
     /// The stored reply for a request id of an account.
     AccountReply(AccountId, RequestId),
     /// The stored reply for a request id of a ticket.
     TicketReply(TicketId, RequestId),
-    /// One per deadline, ordered by the shard time at which it is due.
+    /// A timer, keyed by the shard time at which it is due.
     Timer(u64, Timer),
-    /// One per pending effect, by sequence number.
+    /// A pending effect, keyed by its sequence number.
     Outbox(u64),
     /// Permanent index from a device key's [`key_hash`] to the latest session that ended with that key. The view
     /// derives it from tombstones; `apply` writes it only for sessions that have none.
     KeyIndex(AccountId, Digest),
-    /// One per ended session whose tombstone was removed.
+    /// The permanent record of an ended session whose tombstone was removed.
     Stub(AccountId, SessionId),
-    /// One per deleted account.
+    /// The permanent record of an account's deletion.
     Deleted(AccountId),
     /// The account's pairing codes, until they expire.
     Codes(AccountId),
     /// First directory shard only: the keys of all regions.
     RegionKeys,
-    /// One per log entry that ended or suspended a session, by log index; kept for `REVOCATION_TTL_MS`.
+    /// The revocations and suspensions of one log entry, by log index; kept for `REVOCATION_TTL_MS`.
     Revoked(u64),
     /// First directory shard only: the node registry.
     Registry,
-    /// One per revocation that a recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
+    /// A revocation that a recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
     Replayed(SessionId),
     /// The staged payload of an account that is migrating here.
     StagedPayload(AccountId),
@@ -179,7 +179,7 @@ pub struct Shard {
     pub recovered_ms: u64,
     /// Number of accounts with suspensions stored here.
     pub suspended_accounts: u64,
-    /// `None` until a split or merge has involved this shard.
+    /// The slots that this shard serves; `None` until a split or merge has involved it.
     pub ownership: Option<SlotOwnership>,
 }
 
@@ -194,15 +194,15 @@ pub enum Record {
     Change(SetChange),
     Outcome(TicketOutcome),
     Ticket(Ticket),
-    /// For [`Key::AccountReply`] and [`Key::TicketReply`].
+    /// A stored reply, under [`Key::AccountReply`] or [`Key::TicketReply`].
     Reply(IdempotencyRecord),
-    /// The key holds all the data.
+    /// A timer. It has no value, because its key holds all the data.
     Timer,
-    /// For [`Timer::Removals`]; each timer removes one record.
+    /// The timers batched under a [`Timer::Removals`] key; each removes one record.
     Removals(Vec<Timer>),
     Outbox(OutboxItem),
     KeyIndex(SessionId),
-    /// For [`Key::Stub`] and [`Key::Replayed`].
+    /// An ended session's stub, stored under [`Key::Stub`] or [`Key::Replayed`].
     Stub(Stub),
     Deleted(Deletion),
     Codes(Codes),
@@ -211,7 +211,7 @@ pub enum Record {
     Registry(Registry),
     StagedPayload(Box<AccountPayload>),
     Moved(ForwardingRecord),
-    /// Never empty.
+    /// An account's suspensions; never empty.
     Suspensions(Vec<Suspension>),
     Map(Box<ShardMap>),
 }
@@ -250,7 +250,7 @@ pub struct ValidationView {
 }
 
 impl ValidationView {
-    /// `None` while the account is fenced for a migration.
+    /// Extracts the fields for `session`; `None` if a migration has stopped reads of the account.
     pub fn of(account: &Account, session: SessionId) -> Option<Self> {
         let Account { set_version, locked_at_ms, .. } = *account;
         let connection = account.sessions.iter().find(|live| live.id == session).map(Session::connection_number);
@@ -270,7 +270,8 @@ pub trait View {
         Ok(())
     }
 
-    /// `None` if this shard does not serve the account. Implementations can override this to use a faster index.
+    /// The fields needed to validate `session`; `None` if this shard does not serve the account. Implementations can
+    /// override this to use a faster index.
     fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
         let mut found = None;
         self.with_account(id, &mut |account| found = ValidationView::of(account, session))?;
@@ -344,7 +345,7 @@ pub struct ApplyResult {
     pub changes: Vec<Change>,
     /// One reply per command, in order, with the log index that produced it (an earlier one for a retry).
     pub replies: Vec<(Reply, u64)>,
-    /// Aggregates whose watchers must be notified.
+    /// The accounts, tickets and feeds whose watchers must be notified.
     pub touched: Vec<Aggregate>,
     /// Shard time after the entry.
     pub time_ms: u64,

@@ -30,13 +30,14 @@ pub struct Member {
     /// The node's region when it joined. The registry takes precedence.
     pub region: RegionIndex,
     pub is_voter: bool,
-    /// It responded recently.
+    /// Whether the replica responded recently.
     pub is_reachable: bool,
-    /// It has been unreachable for so long that its vote should move.
+    /// Whether the replica has been unreachable for so long that another should vote in its place.
     pub is_dead: bool,
     /// Replication lag, in entries.
     pub lag: u64,
-    /// Its node reported that it lacks the region's keys. It could not admit proofs, so it should not lead.
+    /// Whether the node reported that it lacks the region's keys. If so, it cannot check device proofs and should not
+    /// lead.
     pub lacks_keys: bool,
 }
 
@@ -44,7 +45,7 @@ pub struct Member {
 #[derive(Clone, Debug)]
 pub struct ShardView<'a> {
     pub shard: ShardId,
-    /// `None` for a directory shard.
+    /// The shard's home region; `None` for a directory shard.
     pub home: Option<RegionIndex>,
     pub registry: &'a Registry,
     pub members: &'a [Member],
@@ -64,7 +65,7 @@ pub enum Step {
         replica: u64,
     },
     SetVoters {
-        /// The complete new set.
+        /// Replica ids of all voters after the change.
         voters: BTreeSet<u64>,
         /// Whether demoted voters stay as learners instead of being removed.
         retain: bool,
@@ -100,11 +101,11 @@ pub enum Plan {
 /// A shard's membership status, as reported by its leader.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ShardStatus {
-    /// The registry version that it is based on.
+    /// The version of the node registry that this status is based on.
     pub version: u64,
-    /// Node name.
+    /// Name of the leader's node.
     pub leader: String,
-    /// Sorted by node.
+    /// The shard's replicas, sorted by node name.
     pub members: Vec<Member>,
     /// Names of the nodes that should vote.
     pub desired_voters: Vec<String>,
@@ -197,7 +198,7 @@ impl ShardView<'_> {
         }
     }
 
-    /// Each node has one replica per shard: a joining replica replaces any that its node had before.
+    /// The next step in adding a replica that asked to join. It replaces any replica that its node had before.
     fn replacement(&self) -> Option<Step> {
         for (node, replica) in self.join_requests.iter().filter(|(node, _)| self.registry.may_have_replicas(node)) {
             let Some(new) = self.replicas_on(node).find(|member| member.replica == *replica) else {
@@ -229,7 +230,7 @@ impl ShardView<'_> {
         (!gone.is_empty()).then_some(Step::RemoveLearners(gone))
     }
 
-    /// Adds, removes or moves one vote. [`Self::grow_single_voter`] is the exception.
+    /// Plans to add, remove or swap one voter. A lone voter may add two; see [`Self::grow_single_voter`].
     fn plan_voters(&self, desired: &[String]) -> Plan {
         let voting: Vec<_> = self.members.iter().filter(|member| member.is_voter).collect();
         let count = usize::from(self.registry.policy(self.home).voters);
@@ -299,7 +300,7 @@ impl ShardView<'_> {
         }
     }
 
-    /// Whether it is reachable, caught up and its node's only replica.
+    /// Whether `member` can be promoted: it is reachable, caught up and its node's only replica.
     fn is_ready(&self, member: &Member) -> bool {
         member.is_reachable && member.lag <= VOTER_LAG_MAX && self.replicas_on(&member.node).count() == 1
     }

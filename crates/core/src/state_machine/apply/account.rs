@@ -76,7 +76,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Registered { session: id, set_version: account.set_version }))
     }
 
-    /// Decides the ticket exactly once. A repeat returns the recorded outcome.
+    /// Links an approved ticket's device, or refuses to, and records the outcome. A repeat returns that outcome.
     pub(super) fn link(&mut self, envelope: &Envelope) -> StepResult {
         let Command::Link { ticket, approval, .. } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
@@ -397,7 +397,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Indexes are shard-wide and dense, which keeps the status lists short.
+    /// Allocates the shard's next status-list index; 0 if this entry assigns none.
     pub(super) fn next_status_index(&mut self) -> u64 {
         if !self.assigns_status_indexes {
             return 0;

@@ -34,7 +34,7 @@ impl Tx<'_> {
         }
     }
 
-    /// False while the account or its slot is migrating.
+    /// Whether the account accepts writes, which it does unless it or its slot is migrating.
     pub(super) fn is_writable(&self, account: &Account) -> bool {
         account.migration.outbound.is_none() && self.shard.accepts_writes(|| Some(account.id.slot()))
     }
@@ -222,7 +222,7 @@ impl Tx<'_> {
         self.commit_records(&account, account.clone(), None);
     }
 
-    /// Preserves sessions, versions, `auth_epoch` and stored replies, so that in-flight requests can continue here.
+    /// Installs a migrated account's records, including stored replies, so that in-flight requests can continue here.
     fn install_payload(&mut self, payload: AccountPayload) {
         let AccountPayload { account: id, from, shard, home_epoch, records, .. } = payload;
         for (key, record) in records {

@@ -20,7 +20,7 @@ use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
-    /// Trusts the leader's `is_correct`, as it does for signatures: checking the code needs the ticket key.
+    /// Applies an attempt to type a ticket's code. Trusts the leader's `is_correct`, which needs the ticket key.
     pub(super) fn scan_code(
         &mut self,
         envelope: &Envelope,
@@ -77,7 +77,7 @@ impl Tx<'_> {
         }
     }
 
-    /// The new code replaces the current one, unless that has already been typed.
+    /// Makes this ticket's code the account's current one, unless the current one has already been typed.
     pub(super) fn attach_code(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> StepResult {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
@@ -142,7 +142,7 @@ impl Tx<'_> {
         Ok(record!(Codes, self.get(&Key::Codes(account.clone()))?))
     }
 
-    /// Stores the record for longer than any of its tickets can be open.
+    /// Stores the account's codes and restarts the timer that removes them.
     fn put_codes(&mut self, account: &AccountId, mut codes: Codes) {
         if codes.until_ms > 0 {
             self.delete(Key::Timer(codes.until_ms, Timer::CodesRemoval(account.clone())));

@@ -11,7 +11,7 @@ impl Tx<'_> {
         Ok(record!(Directory, self.get(&Key::Directory(account.clone()))?))
     }
 
-    /// The first claim wins. Repeating it returns the same reply.
+    /// Reserves an account id. The first claim wins, and repeating it returns the same reply.
     pub(super) fn claim(&mut self, account: &AccountId, claim: &ClaimId, home: RegionIndex) -> StepResult {
         if let Some(entry) = self.directory(account)? {
             // A deleted account's id is never reused, even under the same claim.
@@ -36,7 +36,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// The commit point of an account migration (I16).
+    /// Changes the account's home region in its directory entry, which commits a migration (I16).
     pub(super) fn commit_home(
         &mut self,
         account: &AccountId,

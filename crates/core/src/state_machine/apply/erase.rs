@@ -7,7 +7,7 @@ use crate::model::Tombstone;
 use crate::state_machine::state::{Key, ReadError, Record};
 
 impl Tx<'_> {
-    /// Reduces the tombstone, if it still exists. The key index keeps pointing to the session.
+    /// Replaces the session's tombstone, if it still exists, with a stub.
     pub(super) fn age_tombstone(&mut self, account: &AccountId, session: &SessionId) -> Result<bool, ReadError> {
         if let Some(tombstone) = self.tombstone(account, session)? {
             self.reduce_to_stub(account, &tombstone);

@@ -13,7 +13,7 @@ use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, Record, Timer};
 
 impl Tx<'_> {
-    /// Idempotent by its claim, which is derived from the request id and the bundle.
+    /// Imports an account from a bundle. A retry is recognized by its claim and changes nothing.
     pub(super) fn install(&mut self, envelope: &Envelope) -> StepResult {
         let Command::Install { bundle, claim, home } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
@@ -39,9 +39,9 @@ impl Tx<'_> {
         Ok(Ok(installed(&account, false)))
     }
 
-    /// Ids, sequence numbers, version and digest are kept, so the chain continues. After a recovery, counters move to
-    /// the current incarnation, because the lost writes may include this same import. Both epochs rise, which voids
-    /// every approval, proof and command from before the import (I16, I22).
+    /// Writes the imported account's records, keeping ids, version and digest. After a recovery, counters move to the
+    /// current incarnation, because the lost writes may include this same import. Both epochs rise, which voids every
+    /// approval, proof and command from before the import (I16, I22).
     fn write_bundle(&mut self, envelope: &Envelope, bundle: &Bundle, claim: &ClaimId) -> Account {
         let Bundle { mut account, tombstones, stubs, key_hashes, linked, .. } = bundle.clone().rebased(self.now());
         // Idle clocks, gateway connections and tokens do not carry over from the other cluster, so reset them.

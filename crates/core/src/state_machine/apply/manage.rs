@@ -13,7 +13,7 @@ use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, Record, Timer, key_hash};
 
 impl Tx<'_> {
-    /// Lowering the limit ends no session.
+    /// Sets the account's companion limit. Lowering it ends no session.
     pub(super) fn set_limit(&mut self, envelope: &Envelope, id: &AccountId, limit: u32) -> StepResult {
         let (before, _) = match self.authorize(envelope, id, None)? {
             Ok(authorized) => authorized,
@@ -30,7 +30,7 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Ends no session, but voids earlier approvals and proofs. No effect if the account is already in that state.
+    /// Locks or unlocks the account. A change voids earlier approvals and proofs, but ends no session.
     pub(super) fn lock(&mut self, envelope: &Envelope, id: &AccountId, locked: bool) -> StepResult {
         let (before, _) = match self.authorize(envelope, id, None)? {
             Ok(authorized) => authorized,
@@ -57,7 +57,7 @@ impl Tx<'_> {
         })
     }
 
-    /// Invalidates the old key, including approvals that it has already signed (see `check_link`).
+    /// Replaces a session's device key, which voids approvals signed with the old one.
     pub(super) fn rotate(
         &mut self,
         envelope: &Envelope,
@@ -130,7 +130,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Ends the old primary, and either all companions or none.
+    /// Installs a new primary. Ends the old one and, unless `keep_companions` is set, all companions.
     pub(super) fn replace_primary(&mut self, envelope: &Envelope) -> StepResult {
         let Command::ReplacePrimary { account: id, device_key, device, keep_companions, ends } = &envelope.command
         else {

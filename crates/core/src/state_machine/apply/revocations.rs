@@ -8,13 +8,13 @@ use crate::state_machine::outcome::Aggregate;
 use crate::state_machine::state::{Key, Record, Timer};
 
 impl Tx<'_> {
-    /// Every session that ends passes through here.
+    /// Queues ended sessions for the revocation feed, here and in former home regions.
     pub(super) fn revoke(&mut self, account: &Account, ended: &[Tombstone]) {
         self.revoked.extend(ended.iter().map(Stub::from));
         self.revoke_former_indexes(account, ended);
     }
 
-    /// Called once per entry, after its commands.
+    /// Writes the entry's revocations and suspension notices as one batch, after all its commands have run.
     pub(super) fn write_revocations(&mut self) {
         let (sessions, status_indexes) = (std::mem::take(&mut self.revoked), std::mem::take(&mut self.status_indexes));
         let notices = std::mem::take(&mut self.notices);

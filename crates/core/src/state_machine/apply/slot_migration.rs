@@ -143,7 +143,7 @@ impl Tx<'_> {
         self.touched.push(Aggregate::Moves);
     }
 
-    /// Batched removal timers are left in place; they find nothing when they fire.
+    /// Deletes a record that migrated away, and its timer. A batched timer stays and finds nothing when it fires.
     fn clear(&mut self, key: &Key) -> Result<(), ReadError> {
         if let Key::Suspensions(id) = key {
             return self.release_suspensions(id);

@@ -13,7 +13,7 @@ use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
-    /// Idempotent by session: a repeat returns the original start time.
+    /// Suspends a session and stores the primary's unlink. A repeat returns the original start time.
     pub(super) fn suspend(
         &mut self,
         envelope: &Envelope,
@@ -141,7 +141,7 @@ impl Tx<'_> {
         Ok(record!(Suspensions, self.get(&Key::Suspensions(account.clone()))?).unwrap_or_default())
     }
 
-    /// Maintains `Shard::suspended_accounts`, which lets readers skip shards without suspensions.
+    /// Stores the account's suspensions and updates the count in `Shard::suspended_accounts`.
     fn put_suspensions(&mut self, account: &AccountId, all: Vec<Suspension>) -> Result<(), ReadError> {
         let key = Key::Suspensions(account.clone());
         match (self.get(&key)?.is_some(), all.is_empty()) {

@@ -219,7 +219,7 @@ impl Tx<'_> {
         }
     }
 
-    /// An APPROVED ticket is returned unchanged: the caller must cancel it at the account's shard.
+    /// Cancels an OPEN or SCANNED ticket. An APPROVED one must be cancelled at the account's shard instead.
     pub(super) fn cancel(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
         if envelope.principal != Principal::Key(ticket.device_key) {

@@ -219,7 +219,6 @@ fn multi_target_actions_follow_the_table() {
     }
 }
 
-/// For links, the actor is the approver.
 #[test]
 fn links_follow_the_table() {
     for (action, target, locked, actor_kind) in combinations(&[Action::Link, Action::LinkReplacing]) {

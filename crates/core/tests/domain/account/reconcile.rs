@@ -13,7 +13,7 @@ struct History {
     shard: Shard,
     id: AccountId,
     primary: Session,
-    /// Indexed by version; version 0 is empty.
+    /// The digest and sessions at each version; version 0 is empty.
     sets: Vec<(Digest, Vec<(SessionId, u64)>)>,
 }
 

@@ -17,7 +17,7 @@ use kindred_core::state_machine::outcome::CommitResult;
 
 const HOME: ShardId = ShardId(100);
 const REMOTE: ShardId = ShardId(200);
-/// Each region has its own key.
+/// The ticket key of the region that stores the suspensions.
 const OTHER_KEY: TicketKey = TicketKey([0x55; 32]);
 
 /// An account with a primary (key 1) and two companions, and an empty shard in another region.

@@ -15,7 +15,7 @@ use kindred_core::state_machine::query::answer;
 use kindred_core::state_machine::query::is_aborted;
 use proptest::prelude::*;
 
-/// Shards 0 to 2 are the regions; this one is the directory shard.
+/// Index of the directory shard. Shards 0 to 2 are the regions.
 const DIRECTORY: usize = 3;
 const OLD: usize = 0;
 const NEW: usize = 1;

@@ -81,7 +81,7 @@ impl World {
         stage_step
     }
 
-    /// Always uses the same request id.
+    /// Submits the unlink to shard `at`, always under the same request id.
     fn unlink(&mut self, at: ShardId) -> Reply {
         let by = self.source.principal(&self.ann, &self.primary);
         let command = unlink(&self.ann, self.laptop.id);

@@ -58,7 +58,7 @@ struct CallerSpec {
 struct Round {
     sleep_ms: u64,
     elapsed_ms: u64,
-    /// Each with its request id, or `None` for a fresh one.
+    /// The operations, each with its request id or `None` for a fresh one.
     intents: Vec<(Option<u64>, Intent)>,
 }
 
@@ -312,7 +312,7 @@ impl Run {
         }
     }
 
-    /// The model's Tick is unbounded, so after a long sleep the shard needs several to match it.
+    /// Applies enough Ticks for the shard to catch up with the model, whose Tick is unbounded.
     fn run_ticks(&self, round: &Round, bridge: &mut Bridge) {
         let ticks = match round.sleep_ms {
             0 => 0,

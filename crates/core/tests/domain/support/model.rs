@@ -97,7 +97,7 @@ impl Op {
     }
 }
 
-/// Tickets share five keys, so that devices link repeatedly.
+/// The device key of ticket `t`. Tickets share five keys, so that devices link repeatedly.
 pub fn ticket_key(t: u8) -> u8 {
     100 + t % 5
 }
@@ -280,7 +280,7 @@ impl Model {
         }
     }
 
-    /// A session may end itself. The primary and unquarantined companions may end companions. An operator may end any.
+    /// The reasons, if any, for which `caller` may not end session `target`.
     fn end_violations(&self, a: u8, caller: &Caller, target: u64, named: &Member) -> Vec<String> {
         match self.member(a, caller) {
             None => vec![],
