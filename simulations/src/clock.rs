@@ -15,7 +15,7 @@ pub const EPOCH_MS: u64 = 1_767_225_600_000;
 /// The source of this thread's simulated time. A run has one thread and one world.
 #[derive(Clone, Copy)]
 enum Source {
-    /// Between steps.
+    /// A fixed time, used between simulation steps.
     At(Duration),
     /// Inside a runtime of the message network. Its clock read `started` at world time `base`.
     Runtime { base: Duration, started: Instant },
@@ -139,7 +139,7 @@ pub fn rng(seed: u64, stream: u64) -> StdRng {
     StdRng::seed_from_u64(seed.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add(stream))
 }
 
-/// An environment with an accurate clock and the random stream `process`.
+/// An environment with an accurate clock, whose entropy is the seed's random stream number `process`.
 pub fn env(seed: u64, process: u64) -> Env {
     env_with(Arc::new(NodeClock::default()), seed, process)
 }

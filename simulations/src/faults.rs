@@ -97,11 +97,11 @@ faults! {
     AbandonedTicket = "abandoned_ticket",
     /// Most of the load goes to one account.
     HotAccount = "hot_account",
-    /// The approved key is not the companion's.
+    /// The primary approves a device key other than the companion's.
     SwappedKey = "swapped_key",
     Malformed = "malformed",
     Oversized = "oversized",
-    /// A token names another region's signing key.
+    /// A client presents a forged token that names another region's signing key.
     ForeignToken = "foreign_token",
     /// A watcher reads its stream slowly.
     SlowReader = "slow_reader",

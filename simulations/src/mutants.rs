@@ -14,16 +14,16 @@ pub struct Mutant {
     /// The entry of the required-bug list that this mutant implements, if any. A test holds that list.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub listed: Option<String>,
-    /// Invariants that it violates.
+    /// The invariants that the mutant violates.
     pub breaks: Vec<String>,
-    /// Source files that contain it, relative to the workspace root.
+    /// Source files that contain the mutant, relative to the workspace root.
     pub sites: Vec<String>,
     pub scenario: String,
-    /// Conditions that a run must reach to trigger it.
+    /// Conditions that a run must reach to trigger the bug.
     pub needs: Vec<String>,
-    /// How it fares against the runtime checks in production code.
+    /// Why the runtime checks in production code do not stop the bug.
     pub runtime_check: String,
-    /// Checkers that are expected to detect it.
+    /// Checkers that are expected to detect the bug.
     pub found_by: String,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
@@ -45,7 +45,7 @@ pub struct PendingMutant {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Registry {
-    /// Ordered by file name, then by position in the file.
+    /// All mutants, ordered by file name, then by position in the file.
     #[serde(default, rename = "mutant")]
     pub mutants: Vec<Mutant>,
     #[serde(default)]

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 pub struct Summary {
     pub scenario: String,
     pub seed: u64,
-    /// `tonic` or `messages`.
+    /// The simulated network: `tonic` or `messages`.
     pub network: String,
     pub mutant: Option<String>,
     /// Whether the run completed without a violation.
@@ -52,7 +52,7 @@ pub struct Violation {
     pub account: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
-    /// Simulated time.
+    /// Simulated time of the violation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub at_us: Option<u64>,
     /// Ids of the history events that show the violation.
@@ -70,9 +70,9 @@ impl Violation {
 #[serde(default)]
 pub struct OutcomeCounts {
     pub ok: u64,
-    /// Refused without effect.
+    /// Calls that were refused and had no effect.
     pub refused: u64,
-    /// May or may not have taken effect.
+    /// Calls that may or may not have taken effect.
     pub unknown: u64,
 }
 

@@ -36,7 +36,7 @@ const RETRY_POLICY: RetryPolicy = RetryPolicy {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
-    /// `raft.snapshot_every_entries`.
+    /// The nodes' `raft.snapshot_every_entries` setting.
     pub snapshot_every: u64,
     /// Runs every node under strace.
     pub is_traced: bool,
@@ -51,7 +51,7 @@ impl Default for Options {
 
 /// A running cluster. Dropping it kills its processes, removes its files and, on a panic, prints the logs' tails.
 pub struct Cluster {
-    /// In region order.
+    /// The cluster's nodes, in region order.
     pub nodes: Vec<Node>,
     /// Connects to the nodes as a gateway.
     pub net: Arc<dyn Net>,

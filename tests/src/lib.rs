@@ -29,7 +29,7 @@ pub use users::{TestUsers, ValidationResult};
 /// Default timeout for [`eventually`], long enough for a busy two-core machine.
 pub const WAIT_TIMEOUT: Duration = Duration::from_secs(45);
 
-/// A timing-sensitive test takes the write lock to run alone. `run_test` holds the read lock, so do not nest it.
+/// Lets a timing-sensitive test run alone by taking the write lock. `run_test` holds the read lock, so do not nest it.
 pub static MACHINE_LOCK: RwLock<()> = RwLock::const_new(());
 
 const POLL_INTERVAL: Duration = Duration::from_millis(25);

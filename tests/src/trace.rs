@@ -33,7 +33,7 @@ pub struct SyncTimes {
     pub synced_us: u64,
 }
 
-/// Fails with instructions if strace is missing or cannot trace.
+/// Checks that strace is installed and can trace. The error says how to fix it.
 pub fn check_strace() -> anyhow::Result<()> {
     match Command::new("strace").args(["-f", "-o", "/dev/null", "true"]).output() {
         Ok(output) if output.status.success() => Ok(()),

@@ -36,7 +36,7 @@ pub struct LinkResult {
 pub enum ValidationResult {
     Valid,
     SignedOut,
-    /// Carries the reason's name.
+    /// The node could not decide. Holds the name of the reason.
     Undetermined(String),
     /// An error or any other verdict, as text.
     NoVerdict(String),

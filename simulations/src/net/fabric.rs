@@ -61,7 +61,7 @@ struct Stream {
     /// Whether this is a gateway's revocation feed.
     is_feed: bool,
     is_mutation: bool,
-    /// Once set, only resets are delivered.
+    /// Whether the stream is broken. A broken stream delivers only resets.
     dead: bool,
     /// Arrival time of the latest packet in each direction, µs.
     last_due_us: [u64; 2],

@@ -35,7 +35,7 @@ struct Group {
     /// Simulated time and the runtime's own clock at its creation.
     base: Duration,
     started: Instant,
-    /// Simulated time up to which it has run.
+    /// Simulated time up to which the group has run.
     at: Duration,
     paused: bool,
 }

@@ -16,11 +16,11 @@ pub const LATENCY_US: (u64, u64) = (10_000, 25_000);
 #[derive(Default)]
 pub struct NetworkConditions {
     pub loss: u32,
-    /// Rate, and maximum extra delay in µs.
+    /// Rate of delayed messages, and their maximum extra delay in µs.
     pub delay: (u32, u64),
-    /// Applies only between nodes.
+    /// Rate of duplicated messages between nodes.
     pub duplicate: u32,
-    /// Applies only between nodes.
+    /// Rate of reordered messages between nodes.
     pub reorder: u32,
     /// Replay rate and reorder rate on revocation feeds.
     pub feed: (u32, u32),
@@ -31,7 +31,7 @@ pub struct NetworkConditions {
 }
 
 impl NetworkConditions {
-    /// Of two faults of one kind, the higher rate applies.
+    /// Combines the active faults. Of two faults of one kind, the higher rate applies.
     pub fn from_faults<'a>(active: impl Iterator<Item = &'a Injection>, nodes: usize) -> Self {
         let mut conditions = Self::default();
         for injection in active {
@@ -87,7 +87,7 @@ pub struct Delivery {
     pub after_us: Option<u64>,
     /// Latency of a duplicate, µs.
     pub duplicate_after_us: Option<u64>,
-    /// Whether it may arrive before earlier messages.
+    /// Whether the message may arrive before earlier ones.
     pub is_reordered: bool,
 }
 

@@ -69,7 +69,7 @@ impl Streams {
         self.process(host).muted.store(muted, Ordering::Relaxed);
     }
 
-    /// Resets the connection in place of each of the host's next replies to a gateway.
+    /// Drops the host's next `count` replies to gateways by resetting the connection instead of sending them.
     pub fn drop_replies(&self, host: &str, count: u32) {
         self.process(host).replies_to_drop.fetch_add(count, Ordering::Relaxed);
     }
@@ -129,7 +129,7 @@ pub struct SimNet {
 }
 
 impl SimNet {
-    /// Connections accepted on `gateway_port` count as client connections.
+    /// Creates the view for `host`. Connections accepted on `gateway_port` count as client connections.
     pub fn new(host: &str, gateway_port: u16, streams: Arc<Streams>) -> Self {
         Self { host: host.to_owned(), gateway_port, streams }
     }

@@ -95,16 +95,16 @@ pub struct Scenario {
 #[derive(Clone, Debug, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct RawWorld {
-    /// Assigned to the regions round-robin.
+    /// Number of nodes, assigned to the regions round-robin.
     nodes: usize,
     /// How many nodes bootstrap the cluster; 0 means all. Steps add the others.
     founders: usize,
     /// Downtime after which a node's voters are replaced.
     replace_after: String,
-    /// The bootstrap window, from the start of the run.
+    /// How long after the start of the run the cluster may be bootstrapped.
     founds_for: String,
     regions: usize,
-    /// Not counting the directory shard.
+    /// Number of shards in each region, not counting the directory shard.
     shards_per_region: u32,
     snapshot_every_entries: u64,
     networks: Vec<Network>,
@@ -144,7 +144,7 @@ struct RawRun {
     sparse: bool,
     /// Whether the run waits for abandoned tickets to expire.
     patient: bool,
-    /// Maximum think time of a primary.
+    /// Maximum delay between two operations of a primary device.
     breath: String,
     /// Share of mutations that are abandoned before the first reply.
     hasty_per_mille: u32,
@@ -245,12 +245,12 @@ impl Scenario {
         Ok(scenario)
     }
 
-    /// Whether it has steps with expected results.
+    /// Whether the scenario has steps with expected results.
     pub fn is_scripted(&self) -> bool {
         !self.step.is_empty()
     }
 
-    /// Whether the seed generates its faults, from all kinds.
+    /// Whether the scenario's workload and faults are generated from the seed.
     pub fn is_swarm(&self) -> bool {
         self.run.swarm
     }

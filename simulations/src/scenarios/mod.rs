@@ -21,7 +21,7 @@ use crate::trace::line;
 use crate::world::setup::REGION_NAMES;
 use crate::world::{ClientConnector, EventKind, Network, Setup, World};
 
-/// The scripts run on three nodes, one per region.
+/// Indexes of the three nodes that the scripts run on, one per region.
 const NODES: [usize; 3] = [0, 1, 2];
 /// Time after which each shard is led from its own region.
 const LEADERS_SETTLE_AFTER: Duration = Duration::from_secs(5);
@@ -109,7 +109,7 @@ fn link(seed: u64) -> Result<(), SimError> {
     run_script(setup(seed), async |owner, nodes, _| link_and_check(owner, nodes, 3).await, |_, _| Ok(())).map(drop)
 }
 
-/// The account's home region, its primary and its companions are in three different regions.
+/// Links companions with the account's home region, its primary and the companions in three different regions.
 fn cross_region(seed: u64) -> Result<(), SimError> {
     let devices = async |owner: &mut Owner, nodes: &ClientConnector, _: &Progress| {
         tokio::time::sleep(LEADERS_SETTLE_AFTER).await;

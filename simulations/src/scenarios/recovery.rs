@@ -21,7 +21,7 @@ use crate::world::{ClientConnector, Setup, World};
 const VICTIM: usize = 2;
 /// The node from which the cluster is recovered.
 const SURVIVOR: usize = 1;
-/// Long enough for nodes to discover each other.
+/// How long to wait for nodes to discover each other.
 const DISCOVERY_TIME: Duration = Duration::from_secs(5);
 /// The home shard of the account in these scenarios (region 1).
 const HOME: ShardId = ShardId(200);
@@ -53,7 +53,7 @@ fn disk(world: &World, node: usize) -> Result<Arc<SimEngine>, SimError> {
     Ok(world.disk(node).ok_or("no such node")?)
 }
 
-/// Whether the victim has the same state of the home shard as node 0.
+/// Whether the `VICTIM` node stores the same state for the account's shard as node 0.
 fn caught_up(world: &World) -> bool {
     let state = |node: usize| {
         let disk = world.disk(node)?;

@@ -20,8 +20,8 @@ use crate::{SimError, clock};
 /// The node in the tickets' region. It leads the shard that counts attempts.
 const TICKET_NODE: usize = 0;
 
-/// The leader crashes after two wrong codes. Three more lock the ticket, so the correct code is refused. A second
-/// ticket links, but only with its match number. An unknown account also gets a code.
+/// Tests pairing by typed code. The leader crashes after two wrong codes; three more lock the ticket, so the correct
+/// code is refused. A second ticket links, but only with its match number. An unknown account also gets a code.
 pub(super) fn code(seed: u64) -> Result<(), SimError> {
     let devices = async move |owner: &mut Owner, nodes: &ClientConnector, progress: &Progress| {
         // A separate random stream, so that no request id repeats.

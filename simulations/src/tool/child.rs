@@ -16,9 +16,9 @@ use super::summary::Summary;
 
 /// Bytes read from the end of a crashed run's standard error.
 const TAIL_BYTES_MAX: u64 = 4_000;
-/// The child's standard output, in its directory.
+/// Name of the file that receives the child's standard output.
 pub const TRACE_FILE: &str = "trace.txt";
-/// The child's standard error.
+/// Name of the file that receives the child's standard error.
 pub const ERRORS_FILE: &str = "errors.txt";
 
 /// The `--only-faults` value that disables all faults.
@@ -29,7 +29,7 @@ pub const NONE: &str = "none";
 pub struct Job {
     pub scenario: String,
     pub seed: u64,
-    /// `tonic` or `messages`.
+    /// The simulated network: `tonic` or `messages`.
     pub network: String,
     pub mutant: Option<String>,
     /// Inject only these faults: kinds, or `#N` for one event of the plan.
@@ -95,7 +95,7 @@ pub enum RunStatus {
 pub struct RunResult {
     pub job: Job,
     pub status: RunStatus,
-    /// Always present for [`RunStatus::Ok`] and [`RunStatus::Violated`].
+    /// The run's summary. Always present for [`RunStatus::Ok`] and [`RunStatus::Violated`].
     pub summary: Option<Summary>,
     pub wall: Duration,
     pub dir: PathBuf,

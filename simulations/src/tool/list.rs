@@ -17,7 +17,7 @@ pub struct Scenario {
     pub name: String,
     pub about: String,
     pub networks: Vec<Network>,
-    /// Path relative to the repository root; `None` for scenarios written in Rust.
+    /// The scenario's file, relative to the repository root; `None` for scenarios written in Rust.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub file: Option<PathBuf>,
 }
@@ -64,7 +64,7 @@ pub fn can_run(scenario: &str, network: Network) -> bool {
     file::Scenario::find(scenario).map_or(true, |scenario| scenario.networks().contains(&network))
 }
 
-/// The requested network, or else the faster one if the scenario supports it.
+/// Returns the requested network. The default is `messages` if the scenario supports it, otherwise `tonic`.
 pub fn network(scenario: &str, requested: Option<Network>) -> Network {
     requested.unwrap_or_else(|| if can_run(scenario, Network::Messages) { Network::Messages } else { Network::Tonic })
 }

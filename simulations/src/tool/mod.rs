@@ -38,8 +38,8 @@ use output::Output;
 /// Deterministic simulation of Kindred clusters: the production node code runs in simulated time with network, disk and
 /// clock faults. All randomness comes from the seed, so every failure can be replayed.
 ///
-/// Exit codes: 0 success · 1 invariant violation, non-determinism or surviving mutant · 2 invalid arguments or file ·
-/// 3 a run panicked or timed out · 4 a sweep failed a coverage gate.
+/// Exit codes: 0 success · 1 invariant violation, non-determinism or undetected deliberate bug · 2 invalid arguments or
+/// file · 3 a run panicked or timed out · 4 a sweep missed its required coverage.
 #[derive(Parser)]
 #[command(name = "sim", version, max_term_width = 110)]
 pub struct Cli {
@@ -64,7 +64,7 @@ enum Command {
     Mutants(mutants::Args),
     /// List the scenarios.
     Scenarios,
-    /// Run the checkers on a recorded history (docs/testing/history-format.md).
+    /// Check a recorded history of client operations for invariant violations (docs/testing/history-format.md).
     Judge(judge::Args),
 }
 

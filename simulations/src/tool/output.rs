@@ -15,7 +15,7 @@ pub mod exit {
     pub const USAGE: u8 = 2;
     /// A run panicked, was killed or timed out.
     pub const BROKEN: u8 = 3;
-    /// A sweep failed a coverage gate.
+    /// A sweep missed its required coverage, such as triggering every kind of fault.
     pub const VACUOUS: u8 = 4;
 }
 
@@ -39,7 +39,7 @@ impl Exit {
     }
 }
 
-/// Prints an error as one line on standard error. An error without its own code exits with [`exit::BROKEN`].
+/// Converts a command's result to an exit code and prints any error. The default for errors is [`exit::BROKEN`].
 pub fn finish(result: anyhow::Result<u8>) -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),

@@ -15,7 +15,7 @@ pub struct Progress {
 }
 
 impl Progress {
-    /// `unit` names what is counted, such as "seeds".
+    /// Starts reporting progress over `total` steps. `unit` names what is counted, such as "seeds".
     pub fn new(total: u64, unit: &str) -> Self {
         let on_terminal = std::io::stderr().is_terminal();
         let bar = if on_terminal { ProgressBar::new(total) } else { ProgressBar::hidden() };

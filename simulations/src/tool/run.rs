@@ -29,7 +29,7 @@ pub struct Args {
     /// Write the history and summary to this directory, replacing earlier ones.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
-    /// Activate a mutant (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
+    /// Activate a deliberate bug (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
@@ -42,7 +42,8 @@ pub struct Args {
 /// Selects which of a seed's faults are injected.
 #[derive(clap::Args, Clone, Default)]
 pub struct FaultArgs {
-    /// Inject only these faults, by kind or plan index (`pause,#12`), or `none`. Random draws are unaffected.
+    /// Inject only these faults, given by kind or by number in the run's fault plan (`pause,#12`), or `none`. The
+    /// seed's other random choices stay the same.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     only_faults: Option<Vec<String>>,
     /// Do not inject these faults.
@@ -54,7 +55,7 @@ pub struct FaultArgs {
 }
 
 impl FaultArgs {
-    /// A run with these faults. An empty `--only-faults` list disables all faults.
+    /// Builds a job with this fault selection. An empty `--only-faults` list disables all faults.
     pub fn job(&self, scenario: &str, seed: u64, network: Network) -> Job {
         let chosen =
             |list: &Vec<String>| list.iter().filter(|word| !word.is_empty() && *word != NONE).cloned().collect();

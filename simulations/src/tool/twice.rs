@@ -22,7 +22,7 @@ use super::{list, sweep};
 
 /// Lines shown before the first difference.
 const CONTEXT_LINES: usize = 3;
-/// Longer lines are truncated for display.
+/// Maximum bytes of a line that are displayed.
 const LINE_BYTES_MAX: usize = 300;
 
 #[derive(clap::Args)]
@@ -33,7 +33,7 @@ pub struct Args {
     /// Inclusive range of seeds.
     #[arg(long, value_name = "A..B", default_value = "1..3")]
     seeds: Seeds,
-    /// Simulated network; `both` runs each seed on each.
+    /// Simulated network; `both` runs every seed on both networks.
     #[arg(long, value_enum, default_value_t = Networks::Both)]
     network: Networks,
     /// Parallel processes [default: one per core].
@@ -96,7 +96,7 @@ struct Difference {
     above: Vec<String>,
     /// The line from the first process; `None` if its file ends earlier.
     first: Option<String>,
-    /// The same for the second process.
+    /// The line from the second process; `None` if its file ends earlier.
     second: Option<String>,
 }
 
@@ -201,7 +201,7 @@ fn compare(first: &RunResult, second: &RunResult) -> anyhow::Result<(u64, Option
     Ok((lines, None))
 }
 
-/// A missing file counts as empty.
+/// Returns the number of lines compared and the first difference, if any. A missing file counts as empty.
 fn compare_files(first: &Path, second: &Path, file: &str) -> std::io::Result<(u64, Option<Difference>)> {
     let open = |path: &Path| match File::open(path) {
         Ok(file) => Ok(Some(BufReader::new(file))),

@@ -18,13 +18,13 @@ use crate::summary::Violation;
 pub enum Phase {
     /// Faults are injected under load.
     Faults,
-    /// Set by the world once all faults are healed. Clients finish and resolve their requests.
+    /// All faults are healed, and clients finish and resolve their requests.
     Heal,
-    /// Set by the clients once they stop writing, so that replicas can be compared.
+    /// Clients have stopped writing, so that replicas can be compared.
     Quiet,
-    /// Set by the world once the replicas have converged. Clients run the final checks.
+    /// The replicas have converged, and clients run the final checks.
     Serve,
-    /// Set by the clients after the final checks.
+    /// Clients have finished the final checks.
     Done,
 }
 
@@ -54,7 +54,7 @@ pub enum WorldCommand {
     AddNode(usize),
     /// Stops a node that has left the cluster.
     RemoveNode(usize),
-    /// Destroys all other nodes and recovers the cluster from this one.
+    /// Destroys all nodes except the given one and recovers the cluster from it.
     Recover(usize),
     /// Like `Recover`, from any node that has every committed entry, if there is one.
     RecoverUpToDate,

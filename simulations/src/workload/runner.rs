@@ -12,9 +12,9 @@ use crate::{SimError, trace};
 
 /// Simulated time after healing in which clients must resolve their pending requests.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(240);
-/// Time after that in which the replicas of each shard must become equal.
+/// Simulated time after clients stop writing in which the replicas of each shard must become equal.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
-/// Time after that in which the final checks must finish.
+/// Simulated time after the replicas converge in which the final checks must finish.
 const FINAL_CHECKS_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often replicas are compared while they converge.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(100);
@@ -55,8 +55,8 @@ impl Runner<'_> {
         self.run_until(Phase::Done, FINAL_CHECKS_TIMEOUT)
     }
 
-    /// Returns false if the world refuses the fault, for example because the node is already down or the network does
-    /// not support it.
+    /// Injects one fault. Returns false if it is refused, for example because the node is already down or the network
+    /// does not support it.
     fn inject(&mut self, index: usize, event: &Event) -> bool {
         match event {
             Event::Clients(fault) => self.run_state.queue_client_fault(index, *fault),
@@ -71,7 +71,8 @@ impl Runner<'_> {
         true
     }
 
-    /// Returns false if the command cannot be executed. After the fault phase, nodes can only be added or removed.
+    /// Executes a command and returns whether it was possible. After the fault phase, nodes can only be added or
+    /// removed.
     fn execute(&mut self, command: WorldCommand) -> Result<bool, SimError> {
         match command {
             WorldCommand::AddNode(node) => self.world.add_node(node)?,
@@ -156,8 +157,8 @@ impl Runner<'_> {
         Some(format!("{} is still not ready ({reason})", self.world.setup().name(node)))
     }
 
-    /// Skips replicas with undetected corruption: their disks differ from their peers' until they read the corrupt
-    /// record.
+    /// Whether every node has every shard and all replicas of a shard are equal. Skips replicas with undetected
+    /// corruption, which differ from their peers until they read the corrupt record.
     fn are_replicas_equal(&self) -> bool {
         let (nodes, mut shards) = (self.world.members().len(), BTreeMap::<_, Vec<_>>::new());
         for replica in self.world.replica_states() {

@@ -12,7 +12,7 @@ use super::script::steps::Step;
 /// Simulated time before the first fault of a drawn plan, by which the cluster has bootstrapped.
 pub const BOOTSTRAP_MS: u64 = 5_000;
 
-/// The range of account counts and the pace from which a swarm run draws.
+/// The range of account counts and the pace for a workload generated from the seed.
 #[derive(Clone, Debug)]
 pub struct LoadProfile {
     accounts: Range<usize>,
@@ -21,9 +21,9 @@ pub struct LoadProfile {
 }
 
 impl LoadProfile {
-    /// Operations mostly race with each other.
+    /// Many fast accounts, so that operations mostly race with each other.
     pub const BUSY: Self = Self { accounts: 3..10, slowdown: 1 };
-    /// Operations mostly race with faults. The `wrong_phone` fault needs at least two accounts.
+    /// Few slow accounts, so that operations mostly race with faults. The `wrong_phone` fault needs at least two.
     pub const SPARSE: Self = Self { accounts: 2..4, slowdown: 3 };
 }
 
@@ -53,7 +53,7 @@ pub struct WorkloadSpec {
 }
 
 impl WorkloadSpec {
-    /// Draws a swarm run from `seed` and applies `filter` to its plan.
+    /// Generates the workload and the fault plan from `seed`, and applies `filter` to the plan.
     pub fn draw(seed: u64, (nodes, profile): (Vec<String>, LoadProfile), fault_phase_ms: u64, filter: &Filter) -> Self {
         let mut rng = StdRng::seed_from_u64(seed ^ 0x0DE5_1600);
         let accounts = rng.random_range(profile.accounts);

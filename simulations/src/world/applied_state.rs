@@ -35,7 +35,7 @@ pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id
     records.iter().all(|record| verify_checksum(record).is_ok()).then(|| sha256(&parts))
 }
 
-/// Completes the header fields in `found` with the account's state from `visible`. `None` if a read fails.
+/// Adds the account's stored state and the effects of the entry's commands to `found`. `None` if a read fails.
 pub(super) fn read_account(
     visible: &dyn Read,
     (shard, generation): (ShardId, u32),

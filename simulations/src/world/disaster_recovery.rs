@@ -22,7 +22,7 @@ use crate::{SimError, trace};
 
 /// The first random stream used by recoveries.
 const RECOVERY_RNG_STREAM: u64 = 300;
-/// Number of such streams. The restart count selects one, so that recoveries do not share a stream.
+/// Number of random streams for recoveries. The restart count selects one, so that recoveries do not share a stream.
 const RECOVERY_RNG_STREAMS: u64 = 600;
 
 impl World {

@@ -7,12 +7,12 @@ use crate::world::node::ExitCause;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
-    /// Simulated time.
+    /// Simulated time of the event.
     pub at_us: u64,
     pub kind: EventKind,
 }
 
-/// Nodes are identified by index.
+/// What happened in the simulated cluster. Nodes are identified by index.
 #[derive(Clone, Debug, PartialEq)]
 pub enum EventKind {
     Started {
@@ -60,7 +60,7 @@ pub enum EventKind {
     /// Disaster recovery rebuilt a shard.
     Recovered {
         shard: u32,
-        /// The survivor.
+        /// The surviving node from which the shard was rebuilt.
         node: usize,
         /// The last committed entry that the survivor had.
         log_index: u64,

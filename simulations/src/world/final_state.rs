@@ -80,7 +80,7 @@ impl World {
     }
 }
 
-/// The live generation, its last applied index and its records. `None` if there is no replica.
+/// Reads a replica's current state generation, last applied index and records. `None` if the node has no replica.
 pub(super) fn state(sim_node: &SimNode, shard: ShardId) -> Option<((u32, u64), Vec<Pair>)> {
     let disk = sim_node.disk();
     let applied = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;

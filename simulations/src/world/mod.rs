@@ -77,7 +77,7 @@ pub struct World {
     survivor: Option<usize>,
     /// Ids of the replicas with corrupt records, which they may not have read yet.
     corrupt_replicas: BTreeMap<(usize, ShardId), u64>,
-    /// How long a node stays down after an armed fault kills it.
+    /// Per node, the downtime after a pending fault, such as a failpoint crash, kills it.
     down_ms: BTreeMap<usize, u64>,
     observer: WorldObserver,
     restarts: u64,
@@ -459,7 +459,7 @@ pub struct RunStats {
     /// Observed changes of a shard's leader or of its term.
     pub leader_changes: u64,
     pub snapshots_installed: u64,
-    /// Summed over all replicas.
+    /// Log entries applied, summed over all replicas.
     pub entries_applied: u64,
     pub restarts: u64,
     /// Messages sent or, over tonic, stream writes.

@@ -71,7 +71,7 @@ impl SimNetwork {
         }
     }
 
-    /// Call this for every node, in order, before adding any client.
+    /// Adds a node's host to the network. Call this for every node, in order, before adding any client.
     pub(super) fn add_node(&mut self, name: &str) -> (NetworkHandle, Arc<dyn Net>) {
         match self {
             Self::Tonic(tonic) => {
@@ -132,7 +132,7 @@ impl SimNetwork {
         }
     }
 
-    /// Returns false if the network does not support pausing.
+    /// Pauses or resumes the node's process. Returns false if the network does not support pausing.
     pub(super) fn pause(&mut self, sim_node: &SimNode, paused: bool) -> bool {
         match self {
             Self::Tonic(_) => false,

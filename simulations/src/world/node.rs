@@ -94,7 +94,7 @@ impl KillSwitch {
 }
 
 impl FailpointHook for KillSwitch {
-    /// Never blocks. A killed process is already cut off, so it can safely keep running.
+    /// Kills the process if the failpoint is armed. Never blocks: a killed process is cut off from disk and network.
     fn reach(&self, point: &'static str, _: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
         self.hit_failpoint(point, log_index);
         Box::pin(std::future::ready(()))
@@ -255,7 +255,7 @@ impl SimNode {
         }
     }
 
-    /// As in `kindred serve`: a failed sync ends the process.
+    /// Creates the node's log writer. As in `kindred serve`, a failed sync ends the process.
     fn log_writer(&self, engine: Arc<SimEngine>) -> LogWriter {
         let kill_switch = self.kill_switch.clone();
         let on_failure = Box::new(move |error: StoreError| kill_switch.die(ExitCause::Storage(error.to_string())));

@@ -221,7 +221,7 @@ impl Tap {
         state.prune_reported(shard, log_id.index);
     }
 
-    /// The account's state after the entry. Only the header, if another replica has reported the same state.
+    /// Reads the account's state after a log entry. Omits the sessions if another replica has reported the same state.
     fn account(
         &self,
         state: &mut TapState,

@@ -17,7 +17,7 @@ use crate::world::fault_injection::VOTERS;
 use crate::world::node::SimNode;
 use crate::world::observer::read_replica_id;
 
-/// Only this many of the latest entries are read. Earlier checks covered the older ones.
+/// How many of each log's latest entries are read. Earlier checks covered the older ones.
 const TAIL_ENTRIES: u64 = 64;
 
 pub struct ShardLogs {

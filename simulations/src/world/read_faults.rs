@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kindred_store::engine::{Batch, Column, Durability, Engine, Error, Pair, Read};
 use kindred_store::simulated::SimEngine;
 
-/// Outlives the node's processes.
+/// Counts a node's pending and past injected read errors. It outlives the node's processes.
 #[derive(Default)]
 pub(super) struct ReadFaults {
     to_fail: AtomicU32,
@@ -34,7 +34,7 @@ impl ReadFaults {
     }
 }
 
-/// The storage engine that one process sees.
+/// A storage engine that wraps the simulated disk and fails reads on demand.
 pub(super) struct FaultyEngine {
     disk: Arc<SimEngine>,
     faults: Arc<ReadFaults>,

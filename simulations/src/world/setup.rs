@@ -21,7 +21,7 @@ pub const NODE_PORT: u16 = 7401;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, clap::ValueEnum)]
 #[serde(rename_all = "snake_case")]
 pub enum Network {
-    /// HTTP/2 over turmoil's TCP. Exercises every production layer.
+    /// gRPC over HTTP/2 and simulated TCP. Exercises every production layer.
     Tonic,
     /// Passes whole messages. Faster, and supports per-message faults.
     #[default]
@@ -63,7 +63,7 @@ impl Default for RaftSettings {
 }
 
 impl RaftSettings {
-    /// WAN timings (`docs/reference/configuration.md`). The defaults suit a single region.
+    /// Switches to the WAN timings of `docs/reference/configuration.md`. The defaults suit a single region.
     #[must_use]
     pub fn with_wan_timings(self) -> Self {
         Self { heartbeat_ms: 300, election_min_ms: 1_500, election_max_ms: 2_500, ..self }
@@ -107,9 +107,9 @@ pub(crate) const DISK_RNG_STREAM: u64 = 1 << 41;
 pub struct Setup {
     pub seed: u64,
     pub network: Network,
-    /// 1 to 9.
+    /// Number of regions, 1 to 9.
     pub regions: usize,
-    /// 1 to 27, assigned to the regions round-robin.
+    /// Number of nodes, 1 to 27, assigned to the regions round-robin.
     pub nodes: usize,
     /// How many nodes bootstrap the cluster; `None` means all. The others are added explicitly.
     pub bootstrap_nodes: Option<usize>,
@@ -119,7 +119,7 @@ pub struct Setup {
     pub bootstrap_window: Duration,
     /// Downtime after which a node's voters are replaced.
     pub replace_after: Duration,
-    /// Not counting the directory shard.
+    /// Number of shards in each region, not counting the directory shard.
     pub shards_per_region: u32,
     /// Simulated time after which `World::step` fails.
     pub time_limit: Duration,
@@ -167,7 +167,7 @@ impl Setup {
         self.bootstrap_nodes.unwrap_or(self.nodes).min(self.nodes)
     }
 
-    /// Every region has three zones.
+    /// The node's availability zone. Every region has three.
     pub fn zone(&self, node: usize) -> &'static str {
         ["a", "b", "c"][node / self.regions.max(1) % 3]
     }

@@ -132,7 +132,7 @@ fn listed() -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
-/// The files that test for each mutant.
+/// For each mutant, the source files that check whether it is active.
 fn call_sites() -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut found: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
     let mut pending = vec![root().join("crates")];

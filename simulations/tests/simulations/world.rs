@@ -286,7 +286,7 @@ fn node_recovers_from_bad_config() {
     }
 }
 
-/// Only over tonic: the message network detects a broken stream without keepalives.
+/// Runs only on the tonic network, because the message network detects a broken stream without keepalives.
 #[test]
 fn watch_resumes_after_half_open_connection() {
     let mut world = World::new(Setup::new(7, Network::Tonic)).unwrap();

@@ -19,7 +19,7 @@ pub async fn start() -> Cluster {
     Cluster::start(Options::default()).await.unwrap()
 }
 
-/// Also returns a client of all three nodes.
+/// Starts a cluster. Returns it with a client of all three nodes and a factory for test devices.
 pub async fn start_with_users() -> (Cluster, Client, TestUsers) {
     let cluster = start().await;
     let client = cluster.client(&[0, 1, 2]).unwrap();

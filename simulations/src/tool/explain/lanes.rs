@@ -12,7 +12,7 @@ use super::record::{Kind, Row, RunRecord};
 pub struct Span {
     pub from_us: u64,
     pub to_us: Option<u64>,
-    /// `down`, `paused`, a fault kind or a shard number.
+    /// The span's label: `down`, `paused`, a fault kind or a shard number.
     pub is: String,
     pub detail: String,
     /// Id of the note that started the span.
@@ -22,19 +22,19 @@ pub struct Span {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Node {
     pub name: String,
-    /// When it was down or paused.
+    /// The spans in which the node was down or paused.
     pub status: Vec<Span>,
-    /// When it led which shard.
+    /// The spans in which the node led a shard.
     pub leads: Vec<Span>,
-    /// Faults injected into it. An instantaneous fault has zero length.
+    /// Faults injected into the node. An instantaneous fault has zero length.
     pub faults: Vec<Span>,
-    /// When it installed a snapshot of which shard.
+    /// The node's snapshot installations, labelled by shard.
     pub installed: Vec<Span>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Lanes {
-    /// Sorted by name.
+    /// One lane per node, sorted by name.
     pub nodes: Vec<Node>,
     /// Faults that do not target one node.
     pub world: Vec<Span>,
@@ -163,7 +163,7 @@ impl LanesBuilder {
         }
     }
 
-    /// Treats every fault that was never healed as instantaneous.
+    /// Returns the lanes, treating every fault that was never healed as instantaneous.
     fn finish(mut self) -> Lanes {
         let faults = self.nodes.values_mut().flat_map(|node| &mut node.faults).chain(&mut self.world);
         for span in faults.filter(|span| span.to_us.is_none()) {

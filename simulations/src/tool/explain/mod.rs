@@ -39,7 +39,7 @@ pub struct Args {
     /// Simulated network [default: messages, if the scenario supports it].
     #[arg(long, value_enum)]
     network: Option<Network>,
-    /// Activate a mutant (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
+    /// Activate a deliberate bug (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]

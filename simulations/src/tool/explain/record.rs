@@ -51,7 +51,7 @@ pub struct Row {
     pub what: String,
     pub about: String,
     pub kind: Kind,
-    /// `ok`, `refused`, `unknown`; empty for notes.
+    /// The operation's outcome: `ok`, `refused` or `unknown`. Empty for notes.
     pub outcome: String,
     pub answer: String,
     #[serde(skip_serializing_if = "Option::is_none")]

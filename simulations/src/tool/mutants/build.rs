@@ -33,7 +33,7 @@ pub async fn build(repository: &Path) -> anyhow::Result<PathBuf> {
     Ok(target.join("debug/sim"))
 }
 
-/// A separate target directory, because switching `RUSTFLAGS` in a shared one would rebuild everything each time.
+/// The mutant build's own target directory. Switching `RUSTFLAGS` in a shared one would rebuild everything each time.
 fn target_dir() -> PathBuf {
     let named = std::env::var_os("KINDRED_MUTANTS_TARGET_DIR").map(PathBuf::from);
     let home = || std::env::var_os("HOME").map(PathBuf::from).unwrap_or_else(std::env::temp_dir);

@@ -25,19 +25,19 @@ const REGISTRY_DIR: &str = "simulations/mutants";
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// List the mutants without running them.
+    /// List the mutants (deliberate bugs) without running them.
     #[arg(long)]
     list: bool,
-    /// Test only these mutants.
+    /// Test only these mutants (deliberate bugs; see --list).
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     only: Vec<String>,
-    /// Simulated network.
+    /// Simulated network to run on.
     #[arg(long, value_enum, default_value_t = Network::Messages)]
     network: Network,
-    /// Seeds to try in each search before the mutant counts as surviving.
+    /// Seeds to try in each search for a deliberate bug before it counts as undetected.
     #[arg(long, value_name = "N", default_value_t = 200)]
     seeds_max: u64,
-    /// Searches per mutant, from widely spaced seeds; the report gives their median and maximum.
+    /// Independent searches for each deliberate bug; the report gives the median and maximum of the seeds they needed.
     #[arg(long, value_name = "N", default_value_t = 5)]
     starts: u64,
     /// Parallel processes [default: one per core].

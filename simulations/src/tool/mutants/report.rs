@@ -30,7 +30,7 @@ pub struct Trial {
     pub survived: u64,
     /// Median number of seeds to a kill. A search without a kill counts as infinite.
     pub seeds_median: Option<u64>,
-    /// `None` if any search ended without a kill.
+    /// Largest number of seeds needed to detect the mutant. `None` if any search missed it.
     pub seeds_max: Option<u64>,
     pub rules: Vec<String>,
     pub seeds_run: u64,
@@ -70,9 +70,9 @@ pub struct Report {
     pub elusive: Vec<String>,
     /// Seeds rerun without a mutant.
     pub clean_runs: u64,
-    /// Commands of the reruns that reported a violation.
+    /// Commands of the runs without a mutant that reported a violation.
     pub false_alarms: Vec<String>,
-    /// Reruns that panicked or timed out.
+    /// Number of reruns without a mutant that panicked or timed out.
     pub clean_broken: u64,
     pub trials: Vec<Trial>,
 }

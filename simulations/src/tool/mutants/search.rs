@@ -81,7 +81,8 @@ pub async fn search_all(plan: &Plan, mutants: Vec<Mutant>) -> anyhow::Result<Rep
     Ok(Report::new(plan.seeds_max, plan.starts, trials.into_values().collect(), clean_runs, alarms, clean_broken))
 }
 
-/// The rule for a scenario's own step expectations. They may be written for the mutant, so they do not count as a kill.
+/// The rule name reported when a scenario step has an unexpected result. Such a violation does not count as detecting
+/// the mutant, because the step may have been written for it.
 const SCENARIO_RULE: &str = "scenario";
 
 /// Runs consecutive seeds until one has a violation. Only a checker can kill a mutant; a panic or timeout does not.

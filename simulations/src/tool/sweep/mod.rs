@@ -57,17 +57,18 @@ pub struct Args {
     /// Start no new seed after this many have failed.
     #[arg(long, value_name = "N", default_value_t = 20)]
     failures_max: u64,
-    /// Number of failing seeds to minimise.
+    /// Number of failing seeds to reduce to the fewest faults that still fail.
     #[arg(long, value_name = "N", default_value_t = 2)]
     minimise: usize,
     /// Maximum runs for minimising one seed.
     #[arg(long, value_name = "N", default_value_t = 80)]
     minimise_runs: usize,
-    /// Coverage gates that the sweep must pass: faults, points, operations, leaders, snapshots, or `none` [default: all
-    /// for a swarm scenario, none for a scripted or Rust scenario, otherwise operations].
+    /// Coverage that the sweep must reach: `faults` (every kind fired), `points` (a crash at every failpoint),
+    /// `operations` (half succeeded), `leaders` (a leader changed), `snapshots` (one was installed), or `none`
+    /// [default: all if the seed generates the faults, none for a scripted or Rust scenario, otherwise operations].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     gates: Option<Vec<String>>,
-    /// Activate a mutant (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
+    /// Activate a deliberate bug (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
     #[arg(long, value_name = "NAME")]
     mutant: Option<String>,
     #[command(flatten)]
@@ -110,7 +111,7 @@ pub struct Failure {
     /// The first few violations.
     pub violations: Vec<Violation>,
     pub replay: String,
-    /// Where its history and summary were saved.
+    /// Where the run's history and summary were saved.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kept: Option<PathBuf>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -323,7 +324,7 @@ fn text(report: &Report) -> String {
     text
 }
 
-/// A violation takes precedence over an incomplete run, and that over a failed gate.
+/// The sweep's exit code. Violations take precedence, then incomplete runs, then failed coverage gates.
 fn exit_code(report: &Report) -> u8 {
     if report.totals.violated > 0 {
         exit::VIOLATION

@@ -11,11 +11,11 @@ use crate::tool::child::{RunResult, RunStatus};
 use crate::tool::output::{duration, fields, lines, table, thousands};
 use crate::tool::summary::OutcomeCounts;
 
-/// Sums over runs. Incomplete and vacuous runs are counted but add nothing to the other figures.
+/// Sums over a sweep's runs. Incomplete runs and those in which most operations failed add only to the run counts.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Totals {
     pub runs: u64,
-    /// Runs without a violation, excluding vacuous ones.
+    /// Runs without a violation in which at least half of the operations succeeded.
     pub ok: u64,
     pub violated: u64,
     /// Runs that panicked, were killed or timed out.

@@ -21,7 +21,7 @@ const CONCURRENCY: usize = 8;
 /// Bound on a link or validation after healing, in simulated time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
-/// Tickets expire after 180 s of shard time, which may run slower than simulated time.
+/// How long to wait for a ticket to expire. Tickets last 180 s of shard time, which may run slower than simulated time.
 const TICKET_EXPIRY_TIMEOUT: Duration = Duration::from_secs(240);
 /// Attempts to resolve a pending change of the primary.
 const RESOLVE_ATTEMPTS: usize = 3;

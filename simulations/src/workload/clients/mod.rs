@@ -23,9 +23,9 @@ use crate::faults::Fault;
 use crate::world::ClientConnector;
 
 pub struct NodeClients {
-    /// One per node, by index.
+    /// One connector per node, by node index.
     pub nodes: Vec<ClientConnector>,
-    /// Tries each node in turn.
+    /// A connector that tries each node in turn.
     pub any_node: ClientConnector,
 }
 
@@ -49,7 +49,7 @@ impl Deref for Clients {
 }
 
 impl NodeSelector for RunState {
-    /// Maps a node that is not part of the cluster to one that is.
+    /// Returns `node` if it is a cluster member, and otherwise a node that is.
     fn select(&self, node: usize) -> usize {
         let serving = self.members();
         if serving.contains(&node) { node } else { serving.get(node % serving.len().max(1)).copied().unwrap_or(0) }

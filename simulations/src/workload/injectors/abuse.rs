@@ -11,7 +11,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::workload::clients::account::SimAccount;
 
-/// Exceeds a node's request size limit.
+/// A payload size that exceeds a node's request size limit.
 const OVERSIZED_BYTES: usize = 200 * 1024;
 /// Number of messages that a slow reader reads.
 const READS: usize = 4;
@@ -33,7 +33,7 @@ impl SimAccount {
         true
     }
 
-    /// Presents a token of this account that names another region's key to a node and to the gateway.
+    /// Forges a token of this account to name another region's key, and presents it to a node and to the gateway.
     pub(super) async fn present_foreign_token(&self, node: usize, rng: &mut StdRng) -> bool {
         let sim_accounts = self.clients.sim_accounts();
         let other_regions = sim_accounts.iter().filter(|other| other.home != self.home);

@@ -25,7 +25,7 @@ const RNG_STREAM: u64 = 1_100;
 /// Simulated time after healing in which an event in progress must complete.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// Splits per run. Each adds a Raft group to simulate.
+/// Maximum shard splits per run. Each adds a Raft group to simulate.
 const SPLITS_MAX: usize = 3;
 
 /// Runs the spec's topology events until the fault phase is over and those in progress have completed.
@@ -64,7 +64,7 @@ impl Operator<'_> {
         }
     }
 
-    /// Returns `None` if the event is not possible now or does not complete.
+    /// Carries out one topology event. Returns `None` if it is not possible now or does not complete.
     async fn execute(&mut self, kind: TopologyEvent) -> Option<()> {
         let region = self.rng.random_range(0..self.clients.regions.len());
         let (nodes, for_ms) = (self.nodes_in(region), self.rng.random_range(4_000..18_000));
@@ -192,7 +192,7 @@ impl Operator<'_> {
         }
     }
 
-    /// Returns `None` if the call is refused, or gets no reply even after healing.
+    /// Makes an operator call with retries. Returns `None` if it is refused, or gets no reply even after faults heal.
     async fn call<T>(&self, call: impl AsyncFn(&Client) -> Result<T, Error>) -> Option<T> {
         let actor = Actor::new("operator");
         loop {

@@ -9,8 +9,8 @@ use kindred_recorder::driver::{Actor, LinkOptions, Route};
 use crate::workload::clients::account::SimAccount;
 
 impl SimAccount {
-    /// Cancels a ticket `after` its approval starts. The approval, the companion's watch and the cancellation must all
-    /// report the same outcome.
+    /// Approves a ticket and cancels it after the delay `after`. The approval, the companion's watch and the
+    /// cancellation must all report the same outcome.
     pub async fn cancel_late(&self, actor: &Actor, options: &LinkOptions, after: Duration) {
         let Some(displayed) = self.open(options.companion_at).await else { return };
         let (name, device, ticket) = (displayed.name.clone(), displayed.device.clone(), displayed.ticket);

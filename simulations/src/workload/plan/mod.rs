@@ -32,7 +32,7 @@ pub struct ClientFault {
     pub fault: Fault,
     /// Index of the account.
     pub account: usize,
-    /// Depends on the fault: concurrent pairings or streams, repetitions, a delay in ms, or a rate multiplier.
+    /// The fault's size. By kind: concurrent pairings or streams, repetitions, a delay in ms, or a rate multiplier.
     pub amount: u64,
     /// Duration in ms; 0 for one-off faults.
     pub for_ms: u64,
@@ -130,9 +130,9 @@ pub fn numbered(mut plan: Vec<PlannedFault>) -> Vec<PlannedFault> {
 /// Selects the events of a plan to inject.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filter {
-    /// If set, keeps only these: fault names, or `#12` for the event with that index.
+    /// If set, the only events to keep: fault names, or `#12` for the event with that index.
     pub only: Option<Vec<String>>,
-    /// Removes these, in the same notation.
+    /// The events to remove: fault names, or `#12` for the event with that index.
     pub without: Vec<String>,
     /// Removes events that start at or after this time, in simulated ms.
     pub until_ms: Option<u64>,

@@ -10,7 +10,7 @@ use super::steps::{Step, Verb};
 use super::{ScriptRunner, outcome, status};
 use crate::workload::clients::account::SimAccount;
 
-/// Used if the step sets no timeout. Simulated time.
+/// How long to wait for a migration, in simulated time, if the step sets no timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 

@@ -67,8 +67,8 @@ impl ScriptRunner<'_> {
         }
     }
 
-    /// Sweeps a session, retrying while its shard does not respond. No run lasts the 45 days after which a session is
-    /// idle, so the sweep is not recorded, and the checkers treat any session that it ends as wrongly signed out.
+    /// Runs the idle sweep on a session, retrying while its shard does not respond. No session reaches the 45-day idle
+    /// limit in a run, so the sweep is not recorded, and any session that it ends counts as wrongly signed out.
     async fn sweep(&self, sim_account: &SimAccount, step: &Step) -> String {
         let (actor, route) = (Self::actor(step), Route::write(step.through));
         let (account, session) = (raw(sim_account.account.as_bytes()), raw(self.session(sim_account, step).as_bytes()));

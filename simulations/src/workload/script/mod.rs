@@ -43,7 +43,7 @@ struct ScriptRunner<'a> {
     clients: &'a Arc<Clients>,
     nodes: &'a [String],
     accounts: BTreeMap<String, Arc<SimAccount>>,
-    /// By account and device name.
+    /// The linked companions, by account and device name.
     devices: BTreeMap<(String, String), LinkedDevice>,
     /// The latest session linked under each name.
     sessions: BTreeMap<(String, String), SessionId>,

@@ -13,7 +13,7 @@ use super::{ScriptRunner, status};
 use crate::trace;
 use crate::workload::run_state::WorldCommand;
 
-/// Used if the step sets no timeout. Simulated time.
+/// How long to wait for a topology change, in simulated time, if the step sets no timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(180);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -13,7 +13,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().to_owned()
 }
 
-/// `KINDRED_PYTHON` or the interpreter from `scripts/setup`. A missing one fails the test instead of skipping it.
+/// The Python interpreter to use: `KINDRED_PYTHON`, or the one from `scripts/setup`. Panics if it is missing.
 fn interpreter() -> PathBuf {
     let named = std::env::var_os("KINDRED_PYTHON").map(PathBuf::from);
     let python = named.unwrap_or_else(|| {

@@ -86,7 +86,7 @@ fn verify_chain(account: &AccountId, changes: &[pb::SetChange]) -> Digest {
     chain
 }
 
-/// Converts only the fields that the digest covers; the rest are placeholders.
+/// Converts a protobuf session. Fields that the set digest does not cover get placeholders.
 fn session(record: &pb::SessionRecord) -> Session {
     Session {
         id: SessionId::from_slice(&record.session).unwrap(),

@@ -21,7 +21,7 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
     command
 }
 
-/// Returns the exit code and the last JSON line, or standard error if there is no output.
+/// Runs `kindred`. Returns the exit code and the last JSON line, or standard error if there is no output.
 async fn run(cluster: &Cluster, args: &[&str]) -> (i32, Value) {
     let mut command = command(cluster, args);
     let output = spawn_blocking(move || command.output().unwrap()).await.unwrap();

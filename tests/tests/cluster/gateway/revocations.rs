@@ -58,7 +58,7 @@ impl Gateway {
     }
 }
 
-/// Ends sessions in every way that is possible on the first day. Returns the expected revocations.
+/// Ends sessions in every way that is possible for a new account. Returns the expected revocations.
 async fn end_all(cluster: &Cluster, users: &TestUsers, client: &Client) -> Revocations {
     let ops = client_as(cluster, "operator");
     let mut phone = users.register(client, "ann", REGIONS[0]).await.unwrap();

@@ -62,7 +62,7 @@ fn serve(file: &Path, arguments: &[&str], environment: &[(&str, &str)]) -> Outpu
     command.stdin(std::process::Stdio::null()).output().unwrap()
 }
 
-/// (text to replace, replacement, text that the error must contain).
+/// Edits that make the configuration invalid: (text to replace, replacement, text that the error must contain).
 const INVALID_EDITS: &[(&str, &str, &str)] = &[
     ("heartbeat_ms = 75", "heartbeats_ms = 75", "heartbeats_ms"),
     ("[raft]", "[rafts]", "rafts"),

@@ -23,10 +23,10 @@ const COMMIT_TIMEOUT: Duration = Duration::from_secs(6);
 /// Time that the frozen node runs between two attempts.
 const THAW_DURATION: Duration = Duration::from_secs(2);
 
-/// Long enough for a wrongful bootstrap, or an election without a quorum, to happen.
+/// How long to watch a cluster without a quorum: long enough for a wrongful bootstrap or election to happen.
 const OBSERVATION_PERIOD: Duration = Duration::from_secs(3);
 
-/// Small enough that the log is purged and a wiped replica needs a snapshot.
+/// Log entries between snapshots: few enough that the log is purged and a wiped replica needs a snapshot.
 const SNAPSHOT_EVERY: u64 = 8;
 
 #[tokio::test]

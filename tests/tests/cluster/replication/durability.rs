@@ -104,7 +104,7 @@ impl Account {
         Self { phone, live, unlinked }
     }
 
-    /// UNDETERMINED is allowed until the shards have leaders again; a wrong verdict never is.
+    /// Waits for the expected verdict and panics on a wrong one. UNDETERMINED is allowed while shards elect leaders.
     async fn assert_verdict(&self, client: &Client, session: &SessionId, expected: ValidationResult) {
         wait_for("a verdict", async || {
             match validate(client, &self.phone.account, session, Level::Linearizable).await {

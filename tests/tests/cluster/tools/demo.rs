@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use crate::support::temp_dir;
 
-/// Covers startup, three kills and a power failure on a busy machine.
+/// Time limit for the demo: startup, three kills and a power failure on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(180);
 
 #[tokio::test]

@@ -8,7 +8,7 @@ use serde_json::json;
 
 use crate::support::temp_dir;
 
-/// Covers startup, about 30 s of faults and a final restart on a busy machine.
+/// Time limit for the run: startup, about 30 s of faults and a final restart on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(400);
 
 const FAULTS: [&str; 13] = [

@@ -6,7 +6,7 @@ use serde_json::json;
 
 use crate::support::temp_dir;
 
-/// Covers startup, two region outages and the final checks on a busy machine.
+/// Time limit for the run: startup, two region outages and the final checks on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Needs root and network namespaces. Without them the test fails instead of being skipped.
