@@ -55,7 +55,7 @@ const HEALTH_POLL_READY: Duration = Duration::from_millis(500);
 
 pub struct Options {
     pub engine: Arc<dyn Engine>,
-    /// Must write to `engine`.
+    /// The group-commit writer for all Raft logs. It must write to `engine`.
     pub log_writer: LogWriter,
     pub env: Env,
     pub net: Arc<dyn Net>,
@@ -63,7 +63,7 @@ pub struct Options {
     /// Advertised peer address, `host:port`.
     pub address: String,
     pub region: String,
-    /// Empty if the node has no zone.
+    /// The node's availability zone, or empty if it has none.
     pub zone: String,
     /// Peer addresses by node name. The listed nodes bootstrap a new cluster; an unlisted node joins it.
     pub peers: BTreeMap<String, String>,
@@ -72,7 +72,7 @@ pub struct Options {
     /// A node that is unreachable for this long is replaced as a voter.
     pub replace_after: Duration,
     pub map: ShardMap,
-    /// Decrypt the secret keys of the regions whose shards this node may lead.
+    /// Key-encryption keys for the secret keys of the regions whose shards this node may lead.
     pub keks: vault::Keks,
     /// Listen address for gateways.
     pub listen_gateway: String,
@@ -80,7 +80,7 @@ pub struct Options {
     pub listen_node: String,
     pub raft: RaftOptions,
     pub failpoints: FailpointMode,
-    /// Applies to both gRPC listeners.
+    /// Connection and request limits for both gRPC listeners.
     pub limits: Limits,
     /// Roles for unauthenticated connections. `None` refuses them.
     pub plaintext: Option<Plaintext>,
@@ -104,9 +104,9 @@ pub struct TokenOptions {
 pub enum FailpointMode {
     #[default]
     Off,
-    /// Callers of the testing service (proto/kindred/testing/v1).
+    /// Remote tests control the failpoints through the testing service (proto/kindred/testing/v1).
     Served,
-    /// The code that constructs the node.
+    /// The code that constructs the node controls the failpoints through this hook.
     Injected(Arc<dyn FailpointHook>),
 }
 
@@ -146,7 +146,7 @@ pub struct Node {
 }
 
 impl Node {
-    /// Returns once all listeners are bound. The health service reports when the node is serving.
+    /// Starts the node and returns once all listeners are bound. The health service reports when it is serving.
     // Boxed so that the future is compiled once, in this crate.
     #[inline(never)]
     pub fn start(options: Options) -> LocalBoxFuture<'static, Result<Self, Error>> {
@@ -304,8 +304,8 @@ async fn report_health(replicas: Arc<Replicas>, reporter: HealthReporter, shutti
     }
 }
 
-/// Closes the gateway listener once a disaster recovery has fenced this node. It could only return UNDETERMINED, which
-/// clients accept as an answer; refusing connections makes them try another node.
+/// Closes the gateway listener once the cluster was recovered without this node. Clients accept the node's UNDETERMINED
+/// replies as answers, whereas a refused connection makes them try another node.
 async fn close_when_fenced(replicas: Arc<Replicas>, open: CancellationToken) {
     replicas.fenced().await;
     open.cancel();

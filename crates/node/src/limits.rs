@@ -4,13 +4,13 @@ use std::time::Duration;
 
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Gateway and operator connections. Any beyond this are closed before the handshake.
+    /// Maximum gateway and operator connections. Any more are closed before the handshake.
     pub connections_max: usize,
     pub node_connections_max: usize,
     pub streams_per_connection_max: u32,
-    /// Total size of one call's header names and values.
+    /// Maximum total size of one call's header names and values.
     pub header_bytes_max: u32,
-    /// Size of one request to the public services.
+    /// Maximum size of one request to the public services.
     pub request_bytes_max: usize,
     /// Timeout for the TLS handshake, and again for the HTTP/2 preface after it.
     pub handshake_timeout: Duration,
@@ -22,7 +22,7 @@ pub struct Limits {
     pub keepalive_timeout: Duration,
     /// Age (±10%) at which a gateway connection gets GOAWAY, so that its client reconnects.
     pub connection_age: Duration,
-    /// Like `connection_age`, for a peer connection. Its single stream is cut.
+    /// Age (±10%) at which a connection from another node is closed, which cuts its stream.
     pub node_connection_age: Duration,
     /// Time that in-flight calls have to finish after GOAWAY.
     pub connection_grace: Duration,

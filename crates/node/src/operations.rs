@@ -40,9 +40,9 @@ const DISK_STALL_MAX_MS: u64 = 20_000;
 pub type Render = Arc<dyn Fn() -> String + Send + Sync>;
 
 pub struct Options {
-    /// Must not use TLS.
+    /// The network to listen on. It must not use TLS.
     pub net: Arc<dyn Net>,
-    /// `host:port`.
+    /// Listen address, `host:port`.
     pub listen: String,
     pub render: Render,
 }
@@ -88,7 +88,7 @@ struct AppState {
     render: Render,
 }
 
-/// Serves until aborted.
+/// Serves the health probes and metrics until aborted.
 pub(crate) async fn run(node: NodeHandles, listener: Box<dyn Listener>, render: Render) {
     let now_ms = node.env.clock.monotonic_ms();
     let liveness = Arc::new(Liveness::new(now_ms));

@@ -23,7 +23,7 @@ impl Kek {
         Self(LessSafeKey::new(key))
     }
 
-    /// Returns nonce (12) ‖ ciphertext (32) ‖ tag (16).
+    /// Encrypts `secret` and returns nonce (12 bytes) ‖ ciphertext (32) ‖ tag (16).
     fn seal(&self, context: Canonical, secret: &[u8; 32], env: &Env) -> Vec<u8> {
         let nonce: [u8; NONCE_LEN] = env.random();
         let (mut sealed, aad) = (secret.to_vec(), Aad::from(context.finish()));

@@ -14,13 +14,13 @@ use kindred_wire::net::{Listener, Net};
 const CONNECTIONS_MAX: usize = 256;
 
 pub struct Options {
-    /// Must not use TLS.
+    /// The network to listen on. It must not use TLS.
     pub net: Arc<dyn Net>,
-    /// `host:port`.
+    /// Listen address, `host:port`.
     pub listen: String,
 }
 
-/// Serves until dropped.
+/// Serves public keys, issuer metadata and status lists until dropped.
 pub(crate) async fn run(listener: Box<dyn Listener>, signer: Arc<TokenSigner>, env: Env) {
     let router = Router::new().fallback(document).with_state(signer);
     crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env).await;

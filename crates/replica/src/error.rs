@@ -76,7 +76,7 @@ pub const NO_LEADER: ShardError = ShardError::Unavailable { retry_after_ms: 150 
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RequestError {
-    /// The request had no effect. Carries the leader's node name, if known.
+    /// This replica is not the leader, so the request had no effect. Holds the leader's node name, if known.
     NotLeader(Option<String>),
     Shard(ShardError),
 }

@@ -21,11 +21,11 @@ use crate::raft::types::LogEntry;
 
 /// The leader is about to propose the command.
 pub const PROPOSED: &str = "link.proposed";
-/// In this replica's log, in memory only.
+/// The Link entry is in this replica's log, in memory only.
 pub const APPENDED: &str = "link.appended";
-/// Synced to disk but not yet acknowledged.
+/// The Link entry is synced to disk but not yet acknowledged.
 pub const SYNCED: &str = "link.synced";
-/// Applied, but no reply sent yet.
+/// The Link entry is applied, but no reply has been sent.
 pub const APPLIED: &str = "link.applied";
 /// The leader has sent the reply.
 pub const ANSWERED: &str = "link.answered";

@@ -51,7 +51,7 @@ const WOULD_LEAD_TIMEOUT: Duration = Duration::from_millis(500);
 const TRANSFER_LAG_MAX: u64 = 16;
 
 pub struct Replica {
-    /// Random and never reused.
+    /// The Raft id of this replica. It is random and never reused.
     pub id: u64,
     pub raft: Raft,
     pub state: Arc<State>,
@@ -85,7 +85,7 @@ struct Candidate {
 
 pub struct ReplicaParts {
     pub id: u64,
-    /// `None` for the directory shard.
+    /// The shard's home region; `None` for the directory shard.
     pub home: Option<RegionIndex>,
     pub cluster: ClusterId,
     pub(crate) keyring: Arc<Keyring>,
@@ -226,7 +226,7 @@ impl Replica {
         matches!(found, Ok(Some(Record::Ticket(ticket))) if keys.is_key_removed(&ticket))
     }
 
-    /// Call before reporting a key as gone: it may only be newer than the local copy.
+    /// Reloads the region keys. Call this before reporting a key as removed, since the local copy may be stale.
     async fn refresh_keys(&self) -> Result<(), RequestError> {
         if self.keyring.refresh().await { Ok(()) } else { Err(NO_LEADER.into()) }
     }
@@ -235,7 +235,8 @@ impl Replica {
         AdmissionContext { cluster: &self.cluster, shard: self.shard(), keys, now_ms }
     }
 
-    /// Holds no lock while verifying signatures. `apply` rechecks anything that changed in the meantime.
+    /// Checks a submission and returns the command to propose, or a stored reply or rejection. No lock is held while
+    /// verifying signatures; `apply` rechecks anything that changed meanwhile.
     async fn admit(&self, submission: &Submission) -> Result<Result<Envelope, CommitResult>, RequestError> {
         let keys = self.ticket_keys();
         let examined = self.state.read(|view, live| {
@@ -334,7 +335,7 @@ impl Replica {
         candidates.iter().filter(follows).count() * 2 > candidates.len()
     }
 
-    /// Leader only.
+    /// Answers a query after a ReadIndex round. Fails unless this replica is the leader.
     pub async fn query_linearizable(&self, query: &Query) -> Result<ReadResult, RequestError> {
         if !self.is_leader() {
             return Err(self.not_leader());
@@ -398,7 +399,7 @@ impl Replica {
         self.age_ms().is_some_and(|age_ms| age_ms < LEADER_CONTACT_MAX_MS)
     }
 
-    /// Set at shutdown: the replica gives up leadership and does not accept it.
+    /// Whether the replica is giving up leadership and refusing it, because the node is shutting down.
     pub fn is_stepping_down(&self) -> bool {
         self.stepping_down.load(Ordering::Relaxed)
     }
@@ -408,7 +409,7 @@ impl Replica {
         self.keyring.may_lead(self.home)
     }
 
-    /// False if this replica is or may become the leader and has not loaded the ticket keys yet.
+    /// Whether the ticket keys are loaded. Always true for a replica that does not need them to lead.
     pub fn has_keys(&self) -> bool {
         let needs_keys = self.home.is_some() && (self.is_leader() || self.may_lead());
         !needs_keys || self.ticket_keys().active().is_some()
@@ -454,8 +455,8 @@ impl Replica {
         membership.voter_ids().filter_map(candidate).collect()
     }
 
-    /// Asks the target first, because openraft cannot cancel a transfer. If the target refused it, the shard would be
-    /// unavailable until the next election.
+    /// Whether the candidate would accept leadership. openraft cannot cancel a transfer, so a refused one would leave
+    /// the shard unavailable until the next election.
     async fn would_lead(&self, peers: &PeerPool, candidate: &Candidate) -> bool {
         self.ask_to_lead(peers, &candidate.member.name, candidate.id).await.is_ok()
     }
@@ -497,7 +498,7 @@ impl Replica {
         false
     }
 
-    /// Returns false on timeout.
+    /// Waits until another replica is the leader. Returns false on timeout.
     pub(crate) async fn wait_for_new_leader(&self, time_limit: Duration) -> bool {
         let mut metrics = self.raft.metrics();
         let elected = async {
@@ -518,8 +519,8 @@ impl Replica {
     }
 }
 
-/// Whether another region may turn this command into a suspension (docs/design/sharding.md). The client then has that
-/// region's nonce, and a leader without a quorum must not keep demanding one of its own.
+/// Whether this is a signed unlink, which another region may turn into a suspension (docs/design/sharding.md). The
+/// client then has that region's nonce, and a leader without a quorum must not keep demanding its own.
 fn may_become_suspension(submission: &Submission) -> bool {
     submission.proof.is_some() && matches!(submission.envelope.command, Command::Unlink { .. })
 }

@@ -41,8 +41,8 @@ impl RocksEngine {
     }
 }
 
-/// Without CURRENT, RocksDB would treat an existing store as new and start empty. That must fail, because a replica
-/// with an old id and an empty log can form a second quorum.
+/// Fails if an existing store lacks its CURRENT file. RocksDB would start empty, and a replica with an old id and an
+/// empty log can form a second quorum.
 fn check_current_file(path: &Path) -> Result<(), Error> {
     if path.join("CURRENT").exists() || !path.exists() {
         return Ok(());

@@ -3,7 +3,7 @@
 use kindred_store::engine::Error;
 use rocksdb::ErrorKind;
 
-/// Not for syncs: a failed sync is always [`Error::SyncFailed`], since the disk state is unknown.
+/// Converts a RocksDB error. Do not use it for a failed sync, which is always [`Error::SyncFailed`].
 pub(crate) fn from_rocksdb(error: rocksdb::Error) -> Error {
     match error.kind() {
         ErrorKind::Corruption => Error::Corrupt(error.into_string()),
@@ -16,7 +16,7 @@ pub(crate) fn from_io(error: std::io::Error) -> Error {
     Error::Io(error.to_string())
 }
 
-/// RocksDB's C API returns only text. These are its messages for `Status::NoSpace` and the underlying OS errors.
+/// Whether a RocksDB error message reports a full disk. The C API returns only text.
 fn is_out_of_space(text: &str) -> bool {
     ["No space left on device", "Space limit reached", "Disk quota exceeded"].iter().any(|words| text.contains(words))
 }

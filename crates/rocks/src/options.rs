@@ -35,7 +35,7 @@ pub(crate) fn database() -> Options {
     options
 }
 
-/// The column families share one block cache.
+/// Describes the column families, which share one block cache.
 pub(crate) fn columns() -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(128 * MIB);
     Column::ALL.map(|column| ColumnFamilyDescriptor::new(column.name(), column_options(column, &cache))).into()

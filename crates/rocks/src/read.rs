@@ -6,7 +6,7 @@ use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, Snapshot};
 
 use crate::error;
 
-/// `open` creates all column families, so an error here is a bug.
+/// Looks up a column family. `open` creates them all, so an error here is a bug.
 pub(crate) fn handle(db: &DB, column: Column) -> Result<&ColumnFamily, Error> {
     db.cf_handle(column.name()).ok_or_else(|| Error::Io(format!("no column family {}", column.name())))
 }

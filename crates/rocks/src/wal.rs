@@ -62,9 +62,9 @@ fn find_corruption(mut log: impl std::io::Read) -> std::io::Result<Option<&'stat
 }
 
 enum BlockEnd {
-    /// With a complete or torn record.
+    /// The block ends with a complete or torn record.
     None,
-    /// With zeros where a header should be.
+    /// The block ends with zeros where a record header should be.
     Zeros,
     /// The apparent end is followed by more data.
     Corrupt(&'static str),

@@ -38,21 +38,21 @@ pub enum Write {
 /// Writes that are applied atomically and in order.
 pub type Batch = Vec<Write>;
 
-/// When a commit returns.
+/// How durable a batch must be before its commit returns.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// After the write-ahead log, including all earlier commits, is on disk (fdatasync).
+    /// The commit returns once it and all earlier commits are on disk (fdatasync).
     Synced,
-    /// Once the batch is visible. A power loss may drop a suffix of the buffered batches.
+    /// The commit returns once the batch is visible. A power loss may drop the latest buffered batches.
     Buffered,
 }
 
 #[derive(Debug, Clone, thiserror::Error)]
 pub enum Error {
-    /// No part of the batch was applied.
+    /// The disk is full. No part of the batch was applied.
     #[error("disk full")]
     Full,
-    /// The node must exit without retrying or acknowledging any further write.
+    /// A sync failed. The node must exit without retrying or acknowledging any further write.
     #[error("sync failed, the node must stop: {0}")]
     SyncFailed(String),
     #[error("corrupt data: {0}")]
@@ -81,6 +81,6 @@ pub trait Engine: Read + 'static {
     /// A point-in-time view. Keep it short-lived, since it pins files, and do not use it for point reads, since it may
     /// cost a thread.
     fn snapshot(&self) -> Result<Box<dyn Read>, Error>;
-    /// `None` if unknown or unlimited.
+    /// Free disk space, or `None` if it is unknown or unlimited.
     fn free_bytes(&self) -> Result<Option<u64>, Error>;
 }

@@ -28,7 +28,7 @@ pub type Callback = Box<dyn FnOnce(Result<(), Error>) + Send>;
 /// Called once, when the writer fails permanently.
 pub type OnFailure = Box<dyn Fn(Error) + Send>;
 
-/// Clones share one writer, which stops when the last is dropped and the queue is empty.
+/// A handle to the node's group-commit writer, which stops once all clones are dropped and its queue is empty.
 #[derive(Clone)]
 pub struct LogWriter {
     queue: UnboundedSender<Item>,
@@ -36,7 +36,7 @@ pub struct LogWriter {
     chain: Chain,
 }
 
-/// For a chain of dependent batches: set once one of them fails with a full disk.
+/// A flag shared by the batches of a [`LogWriter::chained`] handle, set once one fails with a full disk.
 type Chain = Option<Arc<AtomicBool>>;
 
 /// Cumulative counts of successful synced writes and their contents.
@@ -144,7 +144,7 @@ struct Worker {
     engine: Arc<dyn Engine>,
     on_failure: Option<OnFailure>,
     counters: Arc<Counters>,
-    /// Never cleared.
+    /// The fatal error, if any. All later batches fail with it.
     failed: Option<Error>,
 }
 

@@ -27,7 +27,7 @@ pub trait Observer: Send + Sync {
     fn committing(&self, batch: &[Write]) {
         let _ = batch;
     }
-    /// `visible` already includes `batch`. Runs under the engine's lock, so it must not call the engine.
+    /// Called after `batch` is applied to `visible`. It runs under the engine's lock and must not call the engine.
     fn committed(&self, batch: &[Write], visible: &dyn Read);
 }
 
@@ -38,7 +38,7 @@ pub struct SimEngine {
     power_off: AtomicBool,
 }
 
-/// How often each fault has occurred, so that a sweep can check its coverage.
+/// How often each fault has occurred, so that simulations can check their coverage.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Faults {
     /// Power losses.
@@ -46,7 +46,7 @@ pub struct Faults {
     /// Unsynced batches dropped by power losses.
     pub batches_lost: u64,
     pub syncs_failed: u64,
-    /// Refused for lack of space.
+    /// Commits refused for lack of space.
     pub commits_refused: u64,
     pub values_damaged: u64,
     /// Syncs interrupted by a power loss.
@@ -132,17 +132,17 @@ impl SimEngine {
         self.disk.lock().tear_next_sync = true;
     }
 
-    /// Whether that torn sync has happened.
+    /// Whether the power loss armed by [`Self::tear_next_sync`] has happened.
     pub fn is_torn(&self) -> bool {
         self.disk.lock().torn
     }
 
-    /// Replaces any previous observer.
+    /// Sets the observer of commits, replacing any previous one.
     pub fn observe(&self, observer: Arc<dyn Observer>) {
         self.disk.lock().observer = Some(observer);
     }
 
-    /// `None` is unlimited. Puts consume their key and value size; deletes free nothing.
+    /// Sets the free space; `None` is unlimited. Puts consume their key and value size; deletes free nothing.
     pub fn set_free_bytes(&self, free: Option<u64>) {
         self.disk.lock().free_bytes = free;
     }
@@ -284,7 +284,7 @@ impl Columns {
     }
 }
 
-/// `BTreeMap::range` panics on inverted bounds; the engine contract treats them as empty.
+/// Iterates over `[from, to)`. Inverted bounds yield nothing, whereas `BTreeMap::range` would panic.
 fn range<'a>(
     map: &'a BTreeMap<Vec<u8>, Bytes>,
     from: &'a [u8],

@@ -52,7 +52,7 @@ pub(crate) fn spawn(server: GrpcServer, listener: Box<dyn Listener>, stop: Cance
 }
 
 impl GrpcServer {
-    /// Puts `routes` behind authorization, with the limits of the gateway listener.
+    /// Creates a server for `routes`, with authorization and the gateway listener's limits.
     pub(crate) fn new(
         name: &'static str,
         routes: Routes,

@@ -45,11 +45,11 @@ const _: () = assert!(
 );
 const _: () = assert!(PROBE_INTERVAL.as_millis() + 2 * PROBE_TIMEOUT.as_millis() < BOOTSTRAP_DELAY.as_millis());
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-/// Joining includes catch-up, which grows with shard size. A request that times out is retried.
+/// Timeout for a join request, which includes log catch-up. A request that times out is retried.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(35);
 const MEMBERSHIP_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// The period in which this node may bootstrap a cluster, and the latest reason why it has none.
+/// The period in which this node may bootstrap a cluster, and the latest reason why it is not in one yet.
 pub(crate) struct BootstrapWindow {
     started: Instant,
     duration: Duration,
@@ -69,7 +69,7 @@ impl BootstrapWindow {
         self.started.elapsed() < self.duration
     }
 
-    /// Returns true if the reason changed.
+    /// Records why the node has no cluster yet. Returns true if the reason changed.
     fn set_blocked_reason(&self, reason: String) -> bool {
         let mut current = self.blocked_reason.lock();
         let changed = *current != reason;
@@ -103,7 +103,7 @@ pub async fn run(replicas: Arc<Replicas>) {
     tokio::join!(replicas.sync_shards(), probe_silent_peers(&replicas));
 }
 
-/// Runs during the bootstrap window, so that a wiped peer rejoins instead of bootstrapping a second cluster.
+/// Probes silent peers during the bootstrap window, so that a wiped one rejoins instead of starting a second cluster.
 async fn probe_silent_peers(replicas: &Replicas) {
     while replicas.bootstrap_window.is_open() {
         sleep(PROBE_INTERVAL).await;

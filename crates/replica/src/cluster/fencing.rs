@@ -19,7 +19,7 @@ use crate::host::Replicas;
 use crate::raft::meta::read_meta;
 use crate::state::AppliedMeta;
 
-/// Waits for a later incarnation to appear, then stops this one from serving.
+/// Stops all replicas once this node learns that the cluster was recovered without it.
 pub(crate) async fn run(replicas: Arc<Replicas>) {
     let mut incarnations = replicas.identity().watch_incarnations();
     loop {

@@ -15,21 +15,21 @@ use crate::raft::codec::{Compact, compact_struct};
 use crate::transport::frames::{FORMAT, Hello};
 
 pub struct Identity {
-    /// Random, generated once per data directory.
+    /// A random id, generated once per data directory.
     pub node_id: u64,
     pub name: String,
     cluster_identity: watch::Sender<ClusterIdentity>,
     incarnations: watch::Sender<Incarnations>,
     /// Why the cluster rejects this node, if it does.
     rejection: watch::Sender<Option<String>>,
-    /// Held until a change is durable.
+    /// Serializes identity changes. Held until the change is durable.
     write_lock: Mutex<()>,
 }
 
 /// The cluster that the data directory belongs to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ClusterIdentity {
-    /// `None` while the node is empty.
+    /// The cluster id, or `None` until the node bootstraps or joins a cluster.
     pub cluster: Option<ClusterId>,
     /// This node has started bootstrapping the cluster and not finished.
     pub bootstrapping: bool,
@@ -189,7 +189,7 @@ impl Identity {
 }
 
 impl StoredIdentity {
-    /// `None` if the data directory is empty.
+    /// Reads the stored identity. Returns `None` if the data directory is empty.
     pub(crate) fn read(engine: &dyn Engine) -> Result<Option<Self>, Error> {
         let Some(record) = engine.get(Column::Meta, &keys::node_identity())? else { return Ok(None) };
         Ok(Some(Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?))
@@ -205,7 +205,7 @@ impl StoredIdentity {
     }
 }
 
-/// Never 0, which means "none" on the wire.
+/// Generates a random node or replica id. It is never 0, which means "none" on the wire.
 pub fn random_id(env: &Env) -> u64 {
     loop {
         let id = u64::from_be_bytes(env.random());

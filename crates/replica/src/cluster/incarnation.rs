@@ -8,7 +8,7 @@ use crate::raft::codec::{Compact, Malformed, compact_struct};
 pub struct Incarnation {
     /// Number of recoveries so far.
     pub number: u64,
-    /// Random. Distinguishes two independent recoveries from the same loss.
+    /// A random value that distinguishes two independent recoveries with the same `number`.
     pub tag: u64,
 }
 
@@ -33,7 +33,7 @@ impl Incarnations {
 
 compact_struct!(Incarnation: number, tag);
 
-/// number (8) ‖ tag (8) for `own`, then `latest`. Empty before the first recovery, so it must be the last field.
+/// Encodes `own`, then `latest`. Writes nothing before the first recovery, so it must be a message's last field.
 impl Compact for Incarnations {
     fn write_to(&self, out: &mut BytesMut) {
         if *self != Self::default() {

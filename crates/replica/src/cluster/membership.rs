@@ -39,7 +39,7 @@ use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 pub(crate) const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between steps, and poll interval while a join is pending.
 const STEP_DELAY: Duration = Duration::from_millis(5);
-/// Covers the two entries of a joint-consensus change.
+/// Timeout for one membership change, including both joint-consensus entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one JOIN waits. Catch-up grows with shard size, so the caller retries.
 const JOIN_WAIT: Duration = Duration::from_secs(20);
@@ -57,7 +57,7 @@ const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Pending join requests and the latest shard status, kept by the leader.
 #[derive(Default)]
 pub(crate) struct JoinQueue {
-    /// By node name.
+    /// Join requests by node name.
     pending: Mutex<BTreeMap<String, JoinRequest>>,
     wakeup: Notify,
     status: Mutex<Option<ShardStatus>>,
@@ -70,8 +70,8 @@ struct JoinRequest {
 }
 
 impl JoinQueue {
-    /// Returns false once another replica on the same node has asked to join. Otherwise two processes with one name
-    /// would keep displacing each other.
+    /// Whether `replica` is its node's latest to ask to join; queues a request if the node has none. An older replica
+    /// must give up, or two processes with one name would keep displacing each other.
     fn is_current(&self, replica: u64, member: &Member) -> bool {
         let other = self.pending.lock().get(&member.name).map(|request| request.replica);
         if other.is_none() {
@@ -104,7 +104,7 @@ impl JoinQueue {
         !self.pending.lock().is_empty()
     }
 
-    /// Called on non-leaders, since requests go to the new leader.
+    /// Drops all join requests and the shard status. Called when this replica is not the leader.
     fn clear(&self) {
         self.pending.lock().clear();
         *self.status.lock() = None;
@@ -120,7 +120,7 @@ pub(crate) fn is_member(replica: &Replica, id: u64, name: &str) -> bool {
     own.next().is_some_and(|(first, _)| *first == id) && own.next().is_none()
 }
 
-/// Runs for every replica and acts only on the leader.
+/// Drives the shard's membership changes whenever this replica is the leader.
 pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
     let mut monitor = Monitor::default();
     let mut metrics = replica.raft.metrics();
@@ -364,7 +364,7 @@ impl Replicas {
         Err(Failure::Unavailable.into())
     }
 
-    /// Handles STANDING on the leader.
+    /// Handles a STANDING request on the leader: returns the shard's membership status.
     pub(crate) fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
         let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         let status = replica.join_queue.status.lock().clone().filter(|_| replica.is_leader());

@@ -36,15 +36,15 @@ use crate::transport::client::{CallError, PeerConnection, rejection_reason};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Covers a probe of the name's previous owner and a forwarded write to the directory shard.
+/// Timeout for an ANNOUNCE call, which may probe the name's previous owner and write to the directory shard.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(6);
-/// The part of that time allowed for the write, so that the receiver can respond even without a leader.
+/// Timeout for the registry write. Below [`ANNOUNCE_TIMEOUT`], so that a node can respond even without a leader.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
 const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for an announcement to appear in the local registry.
 const ANNOUNCE_COOLDOWN: Duration = Duration::from_secs(2);
 
-/// Encoded as name, id (8), address, region (2), zone.
+/// A node's name and details, sent to register it in the cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Announcement(pub(crate) String, pub(crate) Node);
 
@@ -112,7 +112,7 @@ async fn fetch_from_leader(replicas: &Replicas) -> bool {
     received
 }
 
-/// The registry overrides a peer's rejection, which may be based on older information.
+/// Updates from the registry whether the cluster rejects this node, overriding a peer's possibly outdated rejection.
 fn update_rejection(replicas: &Replicas) {
     let (registry, identity) = (replicas.registry(), replicas.identity());
     let barred = registry.ban_reason(&identity.name, identity.node_id);
@@ -153,13 +153,13 @@ fn apply_registry(replicas: &Replicas, registry: Registry) {
     *current = Arc::new(registry);
 }
 
-/// The advertised address, then the configured one.
+/// The addresses to try for a peer: the advertised one, then the configured one.
 fn addresses(replicas: &Replicas, name: &str, advertised: &str) -> Vec<String> {
     let configured = replicas.seed_peers.get(name).filter(|configured| *configured != advertised);
     std::iter::once(advertised.to_owned()).chain(configured.cloned()).collect()
 }
 
-/// Whether there is nothing to announce.
+/// Whether this node can skip announcing itself, because its registry entry is current or it is banned.
 fn is_up_to_date(replicas: &Replicas) -> bool {
     let (registry, name) = (replicas.registry(), &replicas.identity().name);
     registry.ban_reason(name, replicas.identity().node_id).is_some()

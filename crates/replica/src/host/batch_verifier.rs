@@ -4,12 +4,12 @@ use kindred_core::crypto::signatures::{SignedMessage, verify_all};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
-/// Larger batches save little, and this size blocks other tasks for under a millisecond.
+/// Signatures at which a batch is full. Larger batches save little; this size takes under a millisecond.
 const BATCH_SIGNATURES_MAX: usize = 32;
-/// Beyond this, callers verify their own signatures.
+/// Capacity of the request queue. When it is full, callers verify their own signatures.
 const QUEUED_MAX: usize = 1_024;
 
-/// Clones share one task, which ends when the last is dropped.
+/// A handle to the task that verifies signatures in batches. The task ends when the last clone is dropped.
 #[derive(Clone)]
 pub struct BatchVerifier(mpsc::Sender<PendingVerification>);
 

@@ -62,7 +62,7 @@ const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Options {
     pub engine: Arc<dyn Engine>,
-    /// Must write to `engine`.
+    /// The group-commit writer for all Raft logs. It must write to `engine`.
     pub log_writer: LogWriter,
     pub env: Env,
     pub net: Arc<dyn Net>,
@@ -74,7 +74,7 @@ pub struct Options {
     /// Advertised peer address.
     pub address: String,
     pub region: RegionIndex,
-    /// Empty if the node has no zone.
+    /// The node's availability zone, or empty if it has none.
     pub zone: String,
     /// A voter that is unreachable for this long is replaced.
     pub replace_after: Duration,
@@ -98,7 +98,7 @@ pub struct ReplicaStatus {
     pub replica: u64,
     /// Node names of the voters.
     pub voters: Vec<String>,
-    /// Since the process started.
+    /// Log entries applied since the process started.
     pub entries_applied: u64,
 }
 
@@ -112,7 +112,7 @@ pub struct Replicas {
     region: RegionIndex,
     pub(crate) zone: String,
     pub(crate) replace_after: Duration,
-    /// Latest copy from the local replica of the directory shard.
+    /// The latest known copy of the node registry.
     pub(crate) registry: RwLock<Arc<Registry>>,
     pub(crate) shard_map: SharedShardMap,
     keyring: Arc<Keyring>,
@@ -258,7 +258,7 @@ impl Replicas {
         self.replica(*self.shard_map.latest().directory.first()?)
     }
 
-    /// Ordered by shard.
+    /// All replicas running on this node, ordered by shard id.
     pub fn all(&self) -> Vec<Arc<Replica>> {
         self.hosted.read().values().map(|hosted| hosted.replica.clone()).collect()
     }
@@ -410,7 +410,7 @@ impl Replicas {
     }
 }
 
-/// docs/design/replication.md explains each deviation from openraft's defaults.
+/// Builds the openraft configuration. docs/design/replication.md explains each deviation from the defaults.
 fn raft_config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>, Error> {
     let config = openraft::Config {
         cluster_name: "kindred".into(),

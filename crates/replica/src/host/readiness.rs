@@ -12,8 +12,8 @@ pub struct ShardCounts {
 }
 
 impl Replicas {
-    /// Empty if the node is ready. A shard is ready when the local replica is a committed member and has recent contact
-    /// with a leader that has a quorum.
+    /// Lists why the node is not ready; empty if it is. Each local replica must be a committed member and have recent
+    /// contact with a leader that has a quorum.
     pub fn unready_reasons(&self) -> Vec<String> {
         let mut reasons = self.unstarted_reasons();
         reasons.extend(self.identity().rejection());
@@ -40,7 +40,7 @@ impl Replicas {
         reasons
     }
 
-    /// Empty once the node belongs to a cluster and runs a replica of every shard.
+    /// Lists why startup is incomplete; empty once the node is in a cluster and runs a replica of every shard.
     pub fn unstarted_reasons(&self) -> Vec<String> {
         if self.cluster().is_none() {
             return vec![format!("this node belongs to no cluster yet: {}", self.bootstrap_blocked_reason())];

@@ -36,7 +36,7 @@ pub(crate) struct Keyring {
     vault: Arc<dyn Vault>,
     map: Arc<ShardMap>,
     cache: RwLock<KeyCache>,
-    /// Set after startup. Used to query the directory shard.
+    /// The node's replicas, for querying the directory shard. Set after startup.
     replicas: OnceLock<Weak<Replicas>>,
 }
 
@@ -44,7 +44,7 @@ pub(crate) struct Keyring {
 struct KeyCache {
     /// Version of the `RegionKeys` record.
     version: u64,
-    /// Only regions that have an active ticket key.
+    /// Decrypted ticket keys of each region that has an active one.
     tickets: BTreeMap<RegionIndex, Arc<TicketKeys>>,
 }
 
@@ -53,7 +53,7 @@ impl Keyring {
         Arc::new(Self { vault, map, cache: RwLock::default(), replicas: OnceLock::new() })
     }
 
-    /// Empty if this node cannot decrypt the region's keys or has not loaded them yet.
+    /// The region's ticket keys. Empty if this node cannot decrypt them or has not loaded them yet.
     pub(crate) fn tickets(&self, home: Option<RegionIndex>) -> Arc<TicketKeys> {
         let cache = self.cache.read();
         home.and_then(|region| cache.tickets.get(&region).cloned()).unwrap_or_default()
@@ -119,7 +119,7 @@ impl Keyring {
         }
     }
 
-    /// Whether a region whose key-encryption key this node has lacks an active key.
+    /// Whether any region lacks an active key. Only regions whose key-encryption key this node holds are checked.
     fn lacks_active_key(&self, keys: &RegionKeys) -> bool {
         let lacks_key = |region| Purpose::ALL.iter().any(|purpose| keys.active(*purpose, region).is_none());
         self.regions().any(|(region, entry)| self.vault.has_region(&entry.name) && lacks_key(region))
@@ -161,8 +161,8 @@ pub(crate) async fn run(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
     }
 }
 
-/// Reads the local replica of the directory shard, however stale, so that keys are available before any election. Asks
-/// the leader if that replica is missing or empty.
+/// Reads the region keys from the local directory shard replica, however stale, so that they are available before any
+/// election. Asks the leader if that replica is missing or empty.
 async fn read(replicas: &Replicas) -> RegionKeys {
     match replicas.directory_replica().and_then(|replica| read_local(&replica)) {
         Some((keys, _)) if keys.version > 0 => keys,
@@ -179,7 +179,7 @@ async fn fetch_from_leader(replicas: &Replicas) -> Option<RegionKeys> {
     }
 }
 
-/// Also returns the shard time of the read.
+/// Reads the region keys and the shard time from a local replica.
 fn read_local(replica: &Replica) -> Option<(RegionKeys, u64)> {
     let read = replica.state.read(|view, live| Ok((view.get(&Key::RegionKeys)?, live.time_ms)));
     match replica.ok_or_report(read)? {

@@ -25,7 +25,7 @@ use crate::raft::codec::{Compact as _, read_list, write_list};
 use crate::transport::client::CallError;
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
-/// Includes queueing and commit at the leader.
+/// Timeout for a command forwarded to the leader, including queueing and commit there.
 const FORWARD_SUBMIT_TIMEOUT: Duration = Duration::from_secs(12);
 const FORWARD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -33,7 +33,7 @@ const FORWARD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const SLOT_MIGRATION_TIMEOUT: Duration = Duration::from_secs(2);
 const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How long an acknowledgement query may wait at a peer. The caller retries after that.
+/// How long a peer may wait for gateways to acknowledge a revocation before it responds.
 const ACK_WAIT_MAX_MS: u64 = 2_000;
 /// Allowance for the network round trip.
 const ACK_ROUND_TRIP: Duration = Duration::from_millis(500);

@@ -17,7 +17,7 @@ use crate::raft::types::{LogId, Member, Membership, StoredMembership, Vote, log_
 use crate::state::{AppliedMeta, FIRST_GENERATION};
 
 impl Replicas {
-    /// Runs until aborted.
+    /// Creates and deletes local replicas as the shard map changes, until aborted.
     pub(crate) async fn sync_shards(self: &Arc<Self>) {
         let (mut maps, mut joins) = (self.shard_map.watch(), JoinSet::new());
         let mut joining = BTreeSet::new();

@@ -29,7 +29,7 @@ const MIGRATIONS_MAX: usize = 16;
 /// Poll interval, and delay before retrying a stalled migration.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Runs for one replica, whenever it leads, until aborted.
+/// Drives the shard's account migrations whenever this replica is the leader, until aborted.
 pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut poll = tokio::time::interval(RETRY_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -74,7 +74,7 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     }
 }
 
-/// Outbox id, account and home epoch.
+/// An account migration that is due to run: (outbox item id, account, home epoch).
 type DueMigration = (u64, AccountId, u64);
 
 fn due_migrations(view: &dyn View, now_ms: u64, first: &mut u64) -> Result<Vec<DueMigration>, ReadError> {
@@ -145,7 +145,7 @@ impl MigrationDriver<'_> {
             && (has(Key::Account)? || has(Key::StagedPayload)?))
     }
 
-    /// Returns false if the step must be retried.
+    /// Submits one migration step to its target shard. Returns false if it must be retried.
     async fn run_step(&self, here: RegionIndex, target: StepTarget, step: MoveStep) -> bool {
         // After the fence, no region serves the account until the directory shard commits, so check that it is up.
         if matches!(step, MoveStep::Fence { .. }) && !self.is_directory_reachable().await {

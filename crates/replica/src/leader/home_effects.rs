@@ -55,7 +55,7 @@ pub(crate) fn is_expired(command: &Command, since_ms: u64, now_ms: u64) -> bool 
     ttl_ms(command).is_some_and(|ttl_ms| now_ms.saturating_sub(since_ms) >= ttl_ms)
 }
 
-/// `None` for effects that must always be delivered.
+/// How long delivery of an outbox effect is retried. `None` if it must always be delivered.
 pub(crate) fn ttl_ms(command: &Command) -> Option<u64> {
     match command {
         // A former home region may never return. After the TTL no valid token refers to these indexes.

@@ -36,7 +36,7 @@ use crate::replica::Replica;
 const IDLE_TICK_MS: u64 = 4_000;
 // One entry advances shard time by at most one step. Any excess would be lost and delay deadlines.
 const _: () = assert!(IDLE_TICK_MS + TICK_INTERVAL_MS <= SHARD_TIME_STEP_MS_MAX);
-/// Effects read per round. More than are delivered, so that an unreachable shard does not starve the others.
+/// Outbox effects read per round. It exceeds the number delivered, so that an unreachable shard starves no others.
 const EFFECTS_PER_SCAN_MAX: usize = 1_024;
 /// Outbox items that one scan may read in search of matching effects.
 const EFFECTS_SCANNED_MAX: usize = 16_384;
@@ -49,7 +49,7 @@ const SAGAS_MAX: usize = 64;
 /// After this many ticks without a leader (several election timeouts), replicas without region keys also campaign.
 const LEADERLESS_TICKS: u32 = 4;
 
-/// Runs until aborted. The tasks are idle unless the replica is the leader.
+/// Runs a shard's background tasks until aborted. They are idle unless the replica is the leader.
 pub async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut tasks = JoinSet::new();
     tasks.spawn(run_timers(replica.clone(), shards.clone()));
@@ -134,7 +134,8 @@ struct DueTickets {
     approved: Vec<TicketId>,
 }
 
-/// Scans each kind separately, so that neither starves the other. Skips the sagas in `driven`, which ran recently.
+/// Finds expired tickets and unfinished pairing sagas, separately so that neither starves the other. Skips the sagas in
+/// `driven`, which ran recently.
 fn due_tickets(replica: &Replica, driven: &BTreeSet<TicketId>) -> Result<DueTickets, ReadError> {
     replica.state.read(|view, live| {
         let shard = Shard::of(view)?;
@@ -215,7 +216,7 @@ async fn run_outbox(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     }
 }
 
-/// Runs one round and returns the number of effects acknowledged.
+/// Delivers one batch of outbox effects and returns the number acknowledged.
 async fn deliver_batch(
     replica: &Replica,
     shards: &Arc<dyn Shards>,

@@ -33,7 +33,7 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 const FROZEN_RECORDS_MAX: usize = 4 * SLOT_BATCH_RECORDS_MAX;
 const FROZEN_SLOTS_MAX: usize = 128;
 
-/// Runs until aborted. Idle unless the replica is the leader.
+/// Drives this shard's part of splits and merges whenever the replica is the leader, until aborted.
 pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
     let mut maps = replicas.shard_map.watch();
     let mut driver = MigrationDriver { replica, replicas, leaderless_since: None };
@@ -100,7 +100,7 @@ impl MigrationDriver {
         self.submit_step(self.replica.shard(), SlotMigrationStep::Decide(Box::new(next))).await
     }
 
-    /// On the source leader: moves slots in batches while it stays leader and the scan covers them.
+    /// On the source shard's leader: moves slots to the destination in batches. Returns `None` if interrupted.
     async fn migrate_slots(&self, transfer: SlotMigration) -> Option<()> {
         let mut scan = None;
         loop {
@@ -128,7 +128,7 @@ impl MigrationDriver {
         }
     }
 
-    /// Repeats until no keys remain, because timers still turn tombstones into stubs in frozen slots.
+    /// Copies the frozen slots' records to shard `to`, repeating for any that timers rewrite meanwhile.
     async fn copy_slots(&self, scan: &SlotScan, frozen: &Slots, epoch: u64, to: ShardId) -> Option<()> {
         loop {
             let mut keys = scan.take(frozen)?.into_iter();
@@ -216,7 +216,8 @@ impl MigrationDriver {
         }
     }
 
-    /// `None` if there is no response. Steps for this shard are never forwarded, so success means applied locally.
+    /// Submits a step once and returns whether it was accepted, or `None` without a response. Steps for this shard are
+    /// never forwarded, so success means applied locally.
     async fn try_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<bool> {
         let envelope = self.replica.is_leader().then(|| internal_envelope(Command::Transfer(step)))?;
         let committed = match shard == self.replica.shard() {
@@ -226,7 +227,7 @@ impl MigrationDriver {
         Some(committed.reply.is_ok())
     }
 
-    /// Sleeps. `None` if this replica is no longer the leader.
+    /// Sleeps before a retry. Returns `None` if this replica is no longer the leader.
     async fn backoff(&self) -> Option<()> {
         sleep(RETRY_INTERVAL).await;
         self.replica.is_leader().then_some(())

@@ -21,7 +21,7 @@ use tokio::time::{MissedTickBehavior, timeout};
 use crate::internal::{STEP_TIMEOUT, propose, submission};
 use crate::replica::Replica;
 
-/// An unreachable shard is tried once per round, not once per session.
+/// Interval between retries of the pending unlinks. An unreachable shard is tried only once per round.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 const PAGE_ACCOUNTS: usize = 64;
 const IN_FLIGHT_MAX: usize = 16;
@@ -31,13 +31,13 @@ type PendingUnlink = (AccountId, SessionId, SignedUnlink);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum UnlinkOutcome {
     Ended,
-    /// The session stays live.
+    /// The home region refused the unlink, so the session stays live.
     Refused,
-    /// Retry later.
+    /// The home region has not decided yet, so the unlink is retried.
     Undecided,
 }
 
-/// Runs until aborted. Idle unless the replica is the leader.
+/// Retries the unlinks of suspended sessions whenever the replica is the leader, until aborted.
 pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     let mut round = tokio::time::interval(ROUND_INTERVAL);
     round.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -67,7 +67,8 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     }
 }
 
-/// Lifts the suspension if the home region has decided. Safe to repeat, because it uses the device's request id.
+/// Submits a pending unlink to the home region and lifts the suspension once it is decided. Safe to repeat, because it
+/// uses the device's request id.
 async fn resolve(
     replica: &Replica,
     shards: &dyn Shards,

@@ -63,7 +63,7 @@ impl ElectionTimer {
     }
 }
 
-/// Runs until aborted. `tick_all` must call [`ElectionTimer::tick`] for every replica, passing on its argument.
+/// Calls `tick_all` once per heartbeat interval. It must pass its argument to every [`ElectionTimer::tick`].
 pub async fn run(timings: Timings, tick_all: impl Fn(u32)) {
     let mut ticker = interval(Duration::from_millis(timings.heartbeat_ms.max(1)));
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -16,7 +16,7 @@ pub struct Freshness {
 
 #[derive(Default)]
 struct AppendTimes {
-    /// (commit index, time), ascending.
+    /// (commit index, time) of the appends whose commit index is not applied yet, ascending.
     pending: VecDeque<(u64, u64)>,
     /// Time of the latest append whose commit index is applied.
     fresh_at_ms: Option<u64>,
@@ -27,7 +27,7 @@ impl Freshness {
         Self { env, appends: Mutex::default() }
     }
 
-    /// Read this when an append arrives.
+    /// The monotonic time, for timestamping an append when it arrives.
     pub fn now_ms(&self) -> u64 {
         self.env.clock.monotonic_ms()
     }
@@ -45,7 +45,7 @@ impl Freshness {
         appends.advance(applied_index);
     }
 
-    /// `None` until the commit index of some append has been applied.
+    /// The follower's staleness, or `None` until it has applied the commit index of some append.
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         let mut appends = self.appends.lock();
         appends.advance(applied_index);

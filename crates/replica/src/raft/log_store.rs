@@ -33,7 +33,7 @@ const TAIL_BYTES_MAX: usize = 16 << 20;
 /// Limit for one replication read. At least one entry is always returned.
 const READ_BYTES_MAX: usize = 2 << 20;
 
-/// Clones share the same log.
+/// A replica's Raft log storage. Clones share the same log.
 #[derive(Clone)]
 pub struct LogStore(Arc<Inner>);
 
@@ -175,7 +175,7 @@ impl LogStore {
     }
 }
 
-/// A gap would make this replica skip entries that the others apply.
+/// Fails if the log indexes have a gap, which would make this replica skip entries that the others apply.
 fn check_consecutive(entries: &[LogEntry]) -> Result<(), Error> {
     match entries.windows(2).find(|pair| pair[0].log_id.index + 1 != pair[1].log_id.index) {
         Some(pair) => Err(Error::Corrupt(format!("gap in the log after index {}", pair[0].log_id.index))),
@@ -257,7 +257,7 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Persisted with the next append. A stale value only means that more entries are reapplied after a restart.
+    /// Records the committed log id, which the next append persists. A stale value is safe after a restart.
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         self.lock().committed = committed;
         Ok(())
@@ -324,8 +324,8 @@ impl RaftLogStorage<Types> for LogStore {
         self.write(vec![Write::DeleteRange(Column::Log, keys::log(shard, from), keys::log_end(shard))]).await
     }
 
-    /// Does not wait for the write. The state that covers these entries precedes it in the same write-ahead log, so the
-    /// purge cannot become durable first.
+    /// Deletes entries through `upto` without waiting for the write. The state that covers them is earlier in the same
+    /// write-ahead log, so the purge cannot become durable first.
     async fn purge(&mut self, upto: LogId) -> io::Result<()> {
         self.0.health.check().map_err(to_io_error)?;
         {

@@ -27,7 +27,7 @@ use crate::transport::frames::{Frame, Kind};
 
 type RpcError = RPCError<Types>;
 
-/// Per follower.
+/// Maximum unanswered AppendEntries requests per follower.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
 /// Lower bound for append timeouts, so that an idle stream does not time out (docs/design/replication.md).
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(500);
@@ -36,11 +36,11 @@ const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 pub struct Network {
     pub peers: Arc<PeerPool>,
     pub shard: u32,
-    /// Set once the replica runs. Used to send the leader's age with each append.
+    /// The Raft handle, set once the replica runs. Used to send [`leader_age_ms`] with each append.
     pub raft: Arc<OnceLock<Raft>>,
 }
 
-/// Leader age that means "never acknowledged by a quorum".
+/// The value sent in place of [`leader_age_ms`] when no quorum has acknowledged the leader.
 const NEVER_MS: u32 = u32::MAX;
 
 /// Time since a quorum last acknowledged this leader. `None` on a non-leader or before the first acknowledgement.
@@ -55,7 +55,7 @@ pub fn leader_age_ms(raft: &Raft) -> Option<u64> {
     metrics.last_quorum_acked.map(|at| u64::try_from((*at).elapsed().as_millis()).unwrap_or(u64::MAX))
 }
 
-/// Encodes the leader's age (4), then the request.
+/// Encodes [`leader_age_ms`] in 4 bytes, then the request.
 fn encode_append(raft: &OnceLock<Raft>, request: &AppendEntriesRequest<Types>) -> Bytes {
     let age_ms = raft.get().and_then(leader_age_ms).map_or(NEVER_MS, |ms| u32::try_from(ms).unwrap_or(NEVER_MS));
     let mut out = BytesMut::new();
@@ -64,8 +64,8 @@ fn encode_append(raft: &OnceLock<Raft>, request: &AppendEntriesRequest<Types>) -
     out.freeze()
 }
 
-/// Decodes an append and the leader's age. The age is `None` if unknown, or if the leader has not committed an entry in
-/// its own term and so may not know all acknowledged writes.
+/// Decodes an append and its [`leader_age_ms`]. The age is `None` if unknown, or if the leader has not committed an
+/// entry in its own term and so may not know all acknowledged writes.
 pub fn decode_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>, Option<u64>), Malformed> {
     let age_ms = u32::read_from(&mut payload)?;
     let request = AppendEntriesRequest::decode(payload)?;
@@ -76,7 +76,7 @@ pub fn decode_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>,
 
 pub struct RaftClient {
     peers: Arc<PeerPool>,
-    /// The connection is looked up per call, because a node can become a member before this node learns its address.
+    /// The target node's name. Its connection is looked up per call, because its address may not be known yet.
     node: String,
     shard: u32,
     replica: u64,
@@ -186,7 +186,7 @@ impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<'_, S> {
         }
     }
 
-    /// Anything but success ends the stream. Errors are delayed, because openraft retries immediately.
+    /// Decodes a response and ends the stream unless it is a success. Delays errors, because openraft retries at once.
     async fn on_response(&mut self, response: Result<Bytes, CallError>) -> Result<AppendResult, RpcError> {
         let result = match response {
             Ok(bytes) => decode_append_result(bytes).map_err(malformed),

@@ -51,7 +51,7 @@ impl Proposer {
         }
     }
 
-    /// Runs until the queue is closed.
+    /// Proposes queued commands in batches until the queue is closed.
     pub async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
         let mut waiting = None;
         loop {

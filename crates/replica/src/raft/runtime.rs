@@ -16,13 +16,13 @@ thread_local! {
     static RNG: RefCell<SmallRng> = RefCell::new(default_rng());
 }
 
-/// Used only for election timeouts and snapshot ids, never for identities or secrets.
+/// A randomly seeded generator for election timeouts and snapshot ids. Never use it for identities or secrets.
 #[expect(clippy::disallowed_methods, reason = "openraft gets randomness from its runtime, not from Env; see `seed`")]
 fn default_rng() -> SmallRng {
     rand::make_rng()
 }
 
-/// Makes all replicas on this thread deterministic.
+/// Seeds this thread's generator, which makes the election timeouts of its replicas deterministic.
 pub fn seed(seed: u64) {
     RNG.with_borrow_mut(|rng| *rng = SmallRng::seed_from_u64(seed));
 }

@@ -19,7 +19,7 @@ use crate::state::{EntryChanges, State, StateSnapshot};
 
 pub type Raft = openraft::Raft<Types, StateMachine>;
 
-/// Clones share the same state.
+/// Adapts a replica's [`State`] to openraft's state machine trait. Clones share the same state.
 #[derive(Clone)]
 pub struct StateMachine(Arc<State>);
 
@@ -57,7 +57,7 @@ impl StateMachine {
         Ok(replies)
     }
 
-    /// Catches panics, so that an invariant violation stops only this replica.
+    /// Computes an entry's changes and replies. Catches panics, so that a broken invariant stops only this replica.
     fn apply_commands(&self, data: &bytes::Bytes, log_index: u64) -> Result<ApplyResult, Error> {
         let entry = decode_entry(data)?;
         #[cfg(kindred_mutants)]

@@ -34,10 +34,10 @@ pub struct Replies {
 /// The node that hosts a replica.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Member {
-    /// Random, generated once per data directory.
+    /// The node's random id, generated once per data directory.
     pub node_id: u64,
     pub region: u16,
-    /// Resolved to an address by the peer pool.
+    /// The node's name, which the peer pool resolves to an address.
     pub name: String,
 }
 

@@ -168,7 +168,7 @@ impl Rebuild<'_> {
         self.apply_commands(shard, &Principal::Operator(OPERATOR.into()), accounts.into_iter().map(command).collect())
     }
 
-    /// Applies `commands` as one entry. They must fit in one.
+    /// Applies `commands` to the shard as a single log entry, whose size limits they must fit.
     pub(super) fn apply_commands(
         &mut self,
         shard: ShardId,

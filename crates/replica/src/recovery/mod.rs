@@ -54,7 +54,7 @@ pub struct DataDirInfo {
     pub node: String,
     pub cluster: ClusterId,
     pub incarnations: Incarnations,
-    /// Only shards with a log or applied state.
+    /// The replica of each shard that has a log or applied state in this data directory.
     pub shards: BTreeMap<ShardId, ReplicaInfo>,
 }
 
@@ -84,13 +84,13 @@ impl ReplicaInfo {
 
 #[derive(Clone, Debug)]
 pub struct Plan {
-    /// The operator must confirm this id.
+    /// The id of the cluster to recover, which the operator must confirm.
     pub cluster: ClusterId,
     /// The new incarnation.
     pub incarnation: u64,
     /// A later incarnation that this recovery replaces. Its writes will be lost.
     pub supersedes: Option<u64>,
-    /// Ordered by shard id.
+    /// The replica to recover each shard from, ordered by shard id.
     pub shards: Vec<ShardSource>,
     /// Shards from a split that no given directory has. Their slots return to the source shard if it still has them.
     pub missing: Vec<ShardId>,
@@ -100,7 +100,7 @@ pub struct Plan {
 #[derive(Clone, Debug)]
 pub struct ShardSource {
     pub shard: ShardId,
-    /// `None` for the directory shard.
+    /// The shard's home region; `None` for the directory shard.
     pub home: Option<RegionIndex>,
     /// Index of the data directory with the most up-to-date log.
     pub from: usize,
@@ -139,7 +139,7 @@ pub struct RecoveryReport {
     pub missing_sample: Vec<AccountId>,
 }
 
-/// Reads a data directory without changing it. `map`, here and below, is the [`latest_map`].
+/// Describes a data directory without changing it. `map` must come from [`latest_map`].
 ///
 /// Returns [`Error::Unrecoverable`] if the data directory belongs to no cluster.
 pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error> {
@@ -162,7 +162,7 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
     Ok(DataDirInfo { node, cluster, incarnations, shards })
 }
 
-/// `None` if the shard has no log or applied state here.
+/// Describes the shard's replica. Returns `None` if it has no log or applied state.
 fn inspect_replica(engine: &dyn Engine, shard: ShardId) -> Result<Option<ReplicaInfo>, Error> {
     let replica = read_meta::<u64>(engine, shard, MetaKey::Replica)?;
     let applied = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)?;

@@ -27,7 +27,7 @@ use crate::state::{AppliedMeta, delete_other_generations};
 const PAGE_RECORDS: usize = 256;
 /// Accounts per page. This many commands fit in one entry.
 pub(super) const PAGE_ACCOUNTS: usize = 128;
-/// Fallback when no region is recorded. The node registry takes precedence.
+/// The region assumed when none is recorded. The node registry takes precedence.
 const DEFAULT_REGION: RegionIndex = RegionIndex(0);
 
 pub(super) struct Rebuild<'a> {

@@ -26,7 +26,7 @@ const INDEX_BYTES_MAX: u64 = 64 << 20;
 /// Initial capacity; the cache can grow beyond it.
 const EXPECTED_RECORDS: usize = 64 * 1024;
 
-/// Fixed seed, for deterministic simulation. Collisions only cost speed.
+/// The cache's hasher. Its seed is fixed for deterministic simulation; collisions only cost speed.
 type Hasher = foldhash::quality::FixedState;
 type CacheKey = (Namespace, Key);
 
@@ -39,7 +39,7 @@ pub struct Namespace(u64);
 struct SessionIndex {
     set_version: u64,
     locked_at_ms: Option<u64>,
-    /// A primary and four companions fit inline.
+    /// (session id, connection number) pairs. A primary and four companions fit inline.
     live: SmallVec<[(SessionId, u64); 5]>,
 }
 
@@ -100,7 +100,7 @@ impl RecordCache {
     }
 }
 
-/// Only keys that are likely to be read again soon are cached.
+/// Whether the key's record is cached. Only those likely to be read again soon are.
 fn is_cacheable(key: &Key) -> bool {
     matches!(key, Key::Shard | Key::RegionKeys | Key::Directory(_) | Key::Account(_) | Key::Ticket(_))
 }
@@ -144,7 +144,7 @@ pub struct CachedView<'a> {
 }
 
 impl<'a> CachedView<'a> {
-    /// `namespace` must be that of `stored`.
+    /// Wraps `stored` with the cache. `namespace` must belong to the same replica and generation.
     pub fn new(stored: StateView<'a>, records: &'a RecordCache, namespace: Namespace) -> Self {
         Self { stored, records, namespace }
     }

@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
 
-/// Once set, a flag is never cleared.
+/// Whether a replica's data is corrupt, and whether its writes are blocked. Neither flag is ever cleared.
 #[derive(Debug, Default)]
 pub struct Health {
     corrupt: AtomicBool,

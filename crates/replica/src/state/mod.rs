@@ -159,7 +159,7 @@ impl State {
         live.time_ms + since_ms.min(SHARD_TIME_STEP_MS_MAX)
     }
 
-    /// 0 before the first entry.
+    /// The index of the last applied entry, or 0 if there is none.
     pub fn applied_index(&self) -> u64 {
         self.live.read().applied.map_or(0, |id| id.index)
     }
@@ -169,7 +169,7 @@ impl State {
         self.effects.subscribe()
     }
 
-    /// Counted since the process started.
+    /// The number of entries applied since the process started.
     pub fn entries_applied(&self) -> u64 {
         self.entries_applied.load(Ordering::Relaxed)
     }
@@ -179,7 +179,7 @@ impl State {
         self.has_suspensions.load(Ordering::Relaxed)
     }
 
-    /// See [`kindred_wire::shards::Shards::changed`].
+    /// Subscribes to changes of `aggregate`, for [`kindred_wire::shards::Shards::changed`].
     pub fn watch(&self, aggregate: Aggregate) -> Watcher {
         self.watchers.watch(aggregate)
     }
@@ -306,7 +306,7 @@ impl State {
         entry
     }
 
-    /// Returns the part of the batch that remains to be written.
+    /// Mutant: breaks the atomicity of a commit. Returns the part of the batch that remains to be written.
     fn mutant_split_batch(&self, mut batch: Batch) -> Result<Batch, Error> {
         if kindred_core::mutants::is("snapshot-label-late") {
             let before = self.engine.snapshot()?;
@@ -346,7 +346,7 @@ pub struct StateSnapshot {
 pub struct EntryChanges {
     pub log_id: LogId,
     pub changes: Vec<Change>,
-    /// Set if the entry changed it.
+    /// The new Raft membership, if the entry changed it.
     pub membership: Option<StoredMembership>,
     /// Shard time, if the entry advanced it.
     pub time_ms: Option<u64>,

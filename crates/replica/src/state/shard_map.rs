@@ -6,7 +6,7 @@ use std::sync::Arc;
 use kindred_core::cluster::shard_map::ShardMap;
 use tokio::sync::watch;
 
-/// Clones share the same map.
+/// The newest shard map known to this node. Clones share it.
 #[derive(Clone)]
 pub struct SharedShardMap(watch::Sender<Arc<ShardMap>>);
 

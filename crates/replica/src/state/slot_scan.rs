@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 use crate::state::State;
 
-/// About 50 MiB. Slots that do not fit wait for the next scan, but one slot is always covered.
+/// Keys that one scan may hold (about 50 MiB). Further slots wait for the next scan; at least one is covered.
 const KEYS_MAX: usize = 400_000;
 /// Keys read per acquisition of the state lock.
 const PAGE_KEYS: usize = 512;
@@ -35,7 +35,7 @@ struct ScanState {
 }
 
 impl WriteTap {
-    /// Must be called before the batch becomes visible.
+    /// Adds the batch's keys to the running scan, if any. Call this before the batch becomes visible.
     pub(crate) fn record_writes(&self, batch: &[Write]) {
         let Some(scan_state) = self.0.lock().upgrade() else { return };
         let written = batch.iter().filter_map(|write| match write {

@@ -56,7 +56,7 @@ type CallResult = Result<Frame, CallError>;
 /// A self-reconnecting connection to one peer.
 pub struct PeerConnection {
     name: String,
-    /// Tried in order.
+    /// The peer's addresses, tried in order.
     addresses: Mutex<Vec<String>>,
     identity: Arc<Identity>,
     state: Mutex<State>,
@@ -380,7 +380,7 @@ impl PeerPool {
         self.connections.read().get(name).map(|(connection, _)| connection.clone())
     }
 
-    /// Ordered by name.
+    /// All peer connections, ordered by node name.
     pub fn all(&self) -> Vec<Arc<PeerConnection>> {
         self.connections.read().values().map(|(connection, _)| connection.clone()).collect()
     }

@@ -22,7 +22,7 @@ pub const FRAMES_QUEUED_MAX: usize = 4_096;
 const BATCH_FRAMES_MAX: usize = 256;
 /// A message is sent once its payloads reach this size.
 const BATCH_BYTES: usize = 1 << 20;
-/// Leaves room for a full batch plus one append of maximum-size entries.
+/// Maximum gRPC message size: a full batch of frames plus one append of maximum-size entries.
 pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 impl Frame {
@@ -66,7 +66,7 @@ pub struct PeerError {
 }
 
 impl PeerError {
-    /// The caller is barred from the cluster.
+    /// The error for a caller that is barred from the cluster.
     pub(crate) fn shut_out(reason: &impl ToString) -> Self {
         Self { failure: Failure::ShutOut, detail: reason.to_string().into() }
     }
@@ -102,7 +102,7 @@ pub const FORMAT: u16 = 1;
 pub struct Hello {
     /// The sender's [`FORMAT`]. Must remain the first field in every version.
     pub format: u16,
-    /// `None` if the node is empty.
+    /// The sender's cluster, or `None` if it has not joined one.
     pub cluster: Option<ClusterId>,
     pub node_id: u64,
     pub name: String,

@@ -29,7 +29,7 @@ use crate::transport::frames::{FRAMES_QUEUED_MAX, Failure, Frame, Frames, Hello,
 
 /// Concurrent requests per peer.
 const IN_FLIGHT_MAX: usize = 4_096;
-/// Per replica.
+/// Maximum appends queued for one replica.
 const APPENDS_QUEUED_MAX: usize = 64;
 
 type Append = AppendEntriesRequest<Types>;
@@ -147,7 +147,7 @@ impl PeerStream {
         accepted
     }
 
-    /// A node without a cluster may send only HELLO, PING and FORM.
+    /// Whether the caller may send this frame. A node without a cluster may send only HELLO, PING and FORM.
     fn is_allowed(&self, caller: &Hello, frame: &Frame) -> bool {
         match frame.kind() {
             Kind::Hello | Kind::Ping | Kind::Form => self.replicas.identity().is_compatible(caller),
@@ -231,7 +231,7 @@ impl LeaderContact {
         Self { at_ms, commit_index: request.leader_commit.map_or(0, |id| id.index) }
     }
 
-    /// Only accepted appends count as contact with a leader.
+    /// Records contact with the leader, if the replica accepted the append.
     fn record(self, replica: &Replica, appended: &AppendResult) {
         if appended.is_err() {
             return;

@@ -34,7 +34,7 @@ pub fn env() -> Env {
     Env { clock: Arc::new(FixedEnv), entropy: Arc::new(FixedEnv) }
 }
 
-/// Must be called inside a tokio runtime.
+/// Opens a log store and state machine on `engine`. Must be called inside a tokio runtime.
 pub fn store(engine: Arc<dyn Engine>) -> (LogStore, StateMachine) {
     let writer = LogWriter::run_task(engine.clone());
     let context = || StorageContext {

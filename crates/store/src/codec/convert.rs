@@ -9,7 +9,7 @@ use super::Malformed;
 use crate::proto::storage::v1::Unit;
 
 pub(super) trait FixedId: Sized {
-    /// Used in error messages.
+    /// The error text for an id of the wrong width.
     const NAME: &'static str;
     fn read(bytes: &[u8]) -> Option<Self>;
     fn raw(&self) -> &[u8];
@@ -40,7 +40,7 @@ fixed_ids! {
     RegionKeyId: "width of a region key id",
 }
 
-/// A missing id decodes as empty bytes and is therefore malformed.
+/// Decodes a fixed-width id. A missing field has no bytes and is therefore malformed.
 pub(super) fn id<T: FixedId>(bytes: &Bytes) -> Result<T, Malformed> {
     T::read(bytes).ok_or(Malformed(T::NAME))
 }

@@ -109,7 +109,7 @@ impl From<&Command> for pb::Command {
     }
 }
 
-/// `None` for commands that do not address a ticket.
+/// Encodes a command that addresses a ticket. Returns `None` for any other.
 fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
     Some(match command {
         Command::Open { ticket, device_key, method, requester, key } => {
@@ -146,7 +146,7 @@ fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
     })
 }
 
-/// Account, directory and shard commands. The match is exhaustive, so a new command must get an encoding.
+/// Encodes the commands without a dedicated encoder. The match is exhaustive, so a new command must get an encoding.
 fn account_command_to_proto(command: &Command) -> Arm {
     match command {
         Command::Claim { account, claim, home } => {

@@ -266,7 +266,7 @@ fn finish_record(mut out: BytesMut) -> Bytes {
     out.freeze()
 }
 
-/// Encodes directly into the record buffer.
+/// Encodes a message as a checksummed record, without an intermediate copy.
 fn wrap_message(kind: Kind, message: &impl Message) -> Bytes {
     let mut out = begin_record(kind, message.encoded_len());
     message.encode_raw(&mut out);

@@ -10,7 +10,7 @@ use super::{
 
 pub type KeyRange = (Vec<u8>, Vec<u8>);
 
-/// One generation of a shard's state.
+/// The key range of one generation of a shard's state.
 pub fn state_range(shard: ShardId, generation: u32) -> KeyRange {
     starting_with(prefix(shard, generation))
 }

@@ -8,7 +8,7 @@ use kindred_core::state_machine::outcome::*;
 use kindred_core::state_machine::query::*;
 use kindred_core::state_machine::state::{Key, Record, Shard, Timer};
 
-/// splitmix64, so that a failure is reproducible from its seed.
+/// A seeded random generator (splitmix64), so that failures are reproducible.
 pub struct Random(pub u64);
 
 impl Random {
@@ -217,7 +217,7 @@ pub fn rejections() -> Vec<Rejection> {
     ]
 }
 
-/// Appended after all other samples, so that the lines of golden.txt keep their numbers.
+/// Rejection samples that are listed last, so that the other lines of golden.txt keep their numbers.
 pub fn later_rejections() -> Vec<Rejection> {
     vec![
         Rejection::NonceStale { nonce: vec![1; 24] },
@@ -226,7 +226,7 @@ pub fn later_rejections() -> Vec<Rejection> {
     ]
 }
 
-/// See [`later_rejections`].
+/// Outcome samples that are listed last, like [`later_rejections`].
 pub fn later_outcomes() -> Vec<Outcome> {
     vec![
         Outcome::EndedBefore(stub()),
@@ -344,7 +344,7 @@ pub fn records() -> Vec<(Key, Record)> {
     all
 }
 
-/// See [`later_rejections`].
+/// Record samples that are listed last, like [`later_rejections`].
 fn later_records() -> Vec<(Key, Record)> {
     let account = account_id();
     let effect = Effect::MarkDeleted { account: account.clone(), claim: ClaimId([2; 16]) };
@@ -411,7 +411,7 @@ pub fn commands() -> Vec<Command> {
     .collect()
 }
 
-/// See [`later_rejections`].
+/// Command samples that are listed last, like [`later_rejections`].
 fn later_commands() -> Vec<Command> {
     let (account, session) = (account_id(), SessionId([4; 16]));
     let (device_key, device) = (DeviceKey([3; 32]), self::session(1).device);

@@ -10,7 +10,7 @@ use crate::codec::convert::{UNIT, account, id, raw, raw_account, required};
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
-/// `None` for all other commands.
+/// Encodes a Touch, Sweep or Connect command. Returns `None` for any other.
 pub(crate) fn activity_to_proto(command: &Command) -> Option<Arm> {
     match command {
         Command::Touch { seen } => Some(Arm::Touch(sessions_to_proto(seen))),

@@ -48,7 +48,7 @@ impl TryFrom<pb::Bundle> for Bundle {
     }
 }
 
-/// `None` for any command but Install.
+/// Encodes an Install command. Returns `None` for any other.
 pub(crate) fn install_to_proto(command: &Command) -> Option<pb::command::Command> {
     let Command::Install { bundle, claim, home } = command else { return None };
     let install = pb::Install { bundle: Some(bundle.as_ref().into()), claim: raw(claim), home: home.0.into() };

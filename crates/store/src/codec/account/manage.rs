@@ -7,7 +7,7 @@ use crate::codec::convert::{account, decode_required, id, ids, raw, raw_account,
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
-/// `None` for all other commands.
+/// Encodes an account management command. Returns `None` for any other.
 pub(crate) fn manage_to_proto(command: &Command) -> Option<Arm> {
     Some(match command {
         Command::Revoke { account, session } => {
@@ -41,7 +41,7 @@ pub(crate) fn manage_to_proto(command: &Command) -> Option<Arm> {
     })
 }
 
-/// Any other command variant is malformed.
+/// Decodes an account management command. Any other is malformed.
 pub(crate) fn manage_from_proto(arm: Arm) -> Result<Command, Malformed> {
     Ok(match arm {
         Arm::Revoke(c) => Command::Revoke { account: account(&c.account)?, session: id(&c.session)? },

@@ -10,7 +10,7 @@ use crate::codec::convert::{account, decode_all, decode_required, encode_all, id
 use crate::proto::storage::v1 as pb;
 use crate::proto::storage::v1::command::Command as Arm;
 
-/// `None` for all other commands.
+/// Encodes a Suspend or Lift command. Returns `None` for any other.
 pub(crate) fn suspension_to_proto(command: &Command) -> Option<Arm> {
     match command {
         Command::Suspend { account, session, key, unlink } => Some(Arm::Suspend(pb::Suspend {

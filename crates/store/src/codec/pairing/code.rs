@@ -13,7 +13,7 @@ pub(crate) fn code_ref_to_proto(account: &AccountId, ticket: &TicketId) -> pb::C
     pb::CodeOfAccount { account: raw_account(account), ticket: raw(ticket) }
 }
 
-/// An out-of-range match number is malformed, not absent.
+/// Decodes an approval's optional match number. One that is out of range is malformed.
 pub(crate) fn match_number_from_proto(number: Option<u32>) -> Result<Option<MatchNumber>, Malformed> {
     number.map(|number| MatchNumber::new(number).ok_or(Malformed("number of an Approve"))).transpose()
 }
