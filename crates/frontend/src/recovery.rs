@@ -27,8 +27,8 @@ use crate::edge::revocations::subscribed_shards;
 const PAGES_MAX: usize = 8;
 
 impl ServiceContext {
-    /// Reapplies the revocations that a gateway reports. Scans a bounded range of accounts and returns a cursor for the
-    /// rest.
+    /// Reapplies revocations that a disaster recovery lost and a gateway still holds. Scans a bounded range of accounts
+    /// for the revoked sessions and returns a cursor for the rest.
     pub(crate) async fn replay_revocations(
         &self,
         gateway: &str,
@@ -87,7 +87,7 @@ impl ServiceContext {
         Ok(pb::RemindReply { next: after.map(|id| convert::raw(id.as_bytes())).unwrap_or_default() })
     }
 
-    /// Submits `all` in chunks. Returns the log index of the last command, or 0 if there was none.
+    /// Submits one repair command per chunk of `all`. Returns the log index of the last, or 0 if `all` is empty.
     async fn repair_in_chunks<T>(
         &self,
         shard: ShardId,
@@ -108,8 +108,8 @@ impl ServiceContext {
         Ok(self.submit(shard, trusted_submission(request, Principal::Cluster, Command::Repair(repair))).await?)
     }
 
-    /// Restores a session, or its latest key, that a recovery may have lost. Requires a token for the session and a
-    /// proof by the key in that token. `set_version` is the account's. Returns false if the session does not qualify.
+    /// Restores a session, or its latest key, that a disaster recovery may have lost. Requires a token for the session
+    /// and a proof by the key in that token. `set_version` is the account's current one. Returns true if restored.
     pub(crate) async fn readmit(
         &self,
         home: RegionIndex,

@@ -35,7 +35,7 @@ impl Role {
 /// The authenticated caller, stored in a request's extensions. A request without one is refused.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Caller {
-    /// Determines which methods the caller may use.
+    /// The caller's role, which determines the methods it may call.
     pub role: Role,
     /// The caller's name within its role, for auditing; at most 64 bytes. Empty on a plaintext listener, which grants
     /// its configured role to every connection.

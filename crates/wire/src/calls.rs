@@ -17,7 +17,7 @@ use tower::Service;
 pub use crate::net::{BoxError, CallService, DirectServer};
 use crate::net::{Net, channel, channel_to_node};
 
-/// The request size that every node accepts: a maximum-size envelope plus the other fields.
+/// The request size up to which every node accepts a call. It fits an approval with the largest allowed envelope.
 pub const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 const _: () = assert!(kindred_core::limits::ENVELOPE_BYTES_MAX < REQUEST_BYTES_MAX);

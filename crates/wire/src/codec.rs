@@ -16,11 +16,11 @@ use tonic_prost::ProstEncoder;
 use crate::convert::Invalid;
 use crate::status::Failure;
 
-/// Memory that a request's repeated fields may use per encoded byte. A stub in an import uses 15. A growing vector can
-/// take up to three times the size of its contents.
+/// The most memory that a request's repeated fields may use, per encoded byte. An account import legitimately needs up
+/// to 15. A growing vector can take up to three times the size of its contents.
 const EXPANSION_FACTOR_MAX: usize = 16;
-/// Requests up to this size, which is nearly all of them, skip the check. A `ValidateStream` batch within the item
-/// limit is either this small or long enough to pass, so each item gets a verdict even if it is malformed.
+/// The largest request that skips the memory expansion check. A `ValidateStream` batch within the item limit is either
+/// this small or passes the check, so each item gets a verdict even if it is malformed.
 const UNCHECKED_BYTES_MAX: usize = 8 * 1024;
 
 /// The memory layout of a decoded message. build.rs implements it for every message of the public services.

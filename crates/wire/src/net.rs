@@ -30,10 +30,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 /// A transport error. If it is a [`tonic::Status`], the caller receives that status.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
-/// The client side of a direct network, for one address.
+/// A client that calls one address directly, without a connection. Only simulated networks provide one.
 pub type CallService = BoxCloneSyncService<Request<Body>, Response<Body>, BoxError>;
 
-/// The server side of a direct network. Every request gets a response.
+/// A server that a simulated network calls directly, without a connection. Every request gets a response.
 pub type DirectServer = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
 /// A connected byte stream.

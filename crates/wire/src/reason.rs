@@ -13,7 +13,7 @@ pub enum Retry {
     Relink,
     /// Retry with a new ticket.
     NewTicket,
-    /// Scan again, then sign again.
+    /// Scan the ticket again, then sign a new approval.
     ScanAgain,
     /// Read the current state, then decide and sign again.
     ReadAgain,

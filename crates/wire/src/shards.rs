@@ -48,9 +48,9 @@ pub struct ReadResult {
     pub answer: Answer,
     /// Time since the replica was last known to be up to date with a leader. 0 for linearizable reads.
     pub age_ms: u64,
-    /// Shard time of the state that was read.
+    /// The shard's replicated clock at the state that was read.
     pub shard_time_ms: u64,
-    /// Last log index applied to that state.
+    /// The last log index applied to the state that was read.
     pub applied_index: u64,
 }
 

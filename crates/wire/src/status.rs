@@ -23,10 +23,10 @@ use crate::shards::ShardError;
 pub const DOMAIN: &str = "kindred";
 /// The default retry delay.
 pub const RETRY_AFTER_MS: u64 = 250;
-/// Metadata key on a NEW_TICKET whose ticket has an unknown outcome. The value names the unreachable region.
+/// The metadata key that names the unreachable region in a NEW_TICKET error. The old ticket's outcome is then unknown.
 pub const LOST_REGION: &str = "lost_region";
 
-/// `ErrorInfo` metadata key. The value is base64url without padding.
+/// The `ErrorInfo` metadata key for the fresh nonce in a NONCE_STALE error. The value is base64url without padding.
 pub(crate) const NONCE: &str = "nonce";
 
 const ERROR_INFO: &str = "type.googleapis.com/google.rpc.ErrorInfo";
@@ -36,13 +36,13 @@ const TOMBSTONE: &str = "type.googleapis.com/kindred.session.v1.Tombstone";
 /// A refusal or failure to return to the caller.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Failure {
-    /// Determines the status code, message and retry rule.
+    /// Why the call failed. Determines the status code, message and retry rule.
     pub reason: Reason,
     /// Machine-readable details, sent in `ErrorInfo`.
     pub metadata: BTreeMap<String, String>,
     /// The retry delay. Set if and only if waiting can help.
     pub retry_after_ms: Option<u64>,
-    /// Set if and only if the reason is SIGNED_OUT.
+    /// The record of how the caller's session ended. Set if and only if the reason is SIGNED_OUT.
     pub tombstone: Option<Box<Tombstone>>,
 }
 
@@ -170,7 +170,7 @@ impl From<Failure> for Status {
     }
 }
 
-/// Rebuilds a `status` that has no details with `code` and the details for `reason`. Keeps the message.
+/// Returns a copy of `status` with the same message, the gRPC code `code` and the error details for `reason`.
 pub fn with_reason(status: &Status, code: tonic::Code, reason: Reason) -> Status {
     Status::with_details(code, status.message(), details(&Failure::new(reason), code, status.message()))
 }

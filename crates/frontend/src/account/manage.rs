@@ -49,8 +49,8 @@ impl ServiceContext {
         }
     }
 
-    /// Replaces the primary. The command lists the sessions to end as read here (I2), and ends none if they have
-    /// changed.
+    /// Replaces the account's primary. Reads the account first, so that the command can list the sessions to end
+    /// (invariant I2). If those have changed when the command is applied, it ends none.
     pub(crate) async fn change_primary(
         &self,
         extensions: &Extensions,
@@ -92,8 +92,8 @@ impl ServiceContext {
         }
     }
 
-    /// Deletes an account. The command names the `set_version` read here (I2). It is submitted even if the account is
-    /// gone, because the shard may have the stored reply of an earlier attempt.
+    /// Deletes an account, provided that its `set_version` is still the one read here (invariant I2). The command is
+    /// submitted even if the account is gone, because the shard may have stored the reply to an earlier attempt.
     pub(crate) async fn delete_account(
         &self,
         extensions: &Extensions,

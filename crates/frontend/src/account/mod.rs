@@ -82,8 +82,8 @@ impl pb::account_server::Account for ServiceContext {
 }
 
 impl ServiceContext {
-    /// Claims the id at the directory shard, then registers the account in its home region. A retry with the same
-    /// request id and key derives the same claim, so it resumes an interrupted attempt.
+    /// Claims the account id at the directory shard, then registers the account in its home region. A retry with the
+    /// same request id and key derives the same claim, so it resumes an interrupted attempt.
     async fn register_account(&self, request: pb::RegisterRequest) -> NonceResult<pb::RegisterReply> {
         let (proof, key) = convert::decode_proof(request.proof)?;
         let account = convert::account_id(&request.account, "account")?;
@@ -131,8 +131,8 @@ impl ServiceContext {
         Ok((reply, committed.nonce))
     }
 
-    /// Claims the id only if the nonce is fresh, so that a replayed request claims nothing. A retry with a stale nonce
-    /// continues to the home region of its existing claim, which returns the stored reply or a new nonce.
+    /// Claims the account id and returns its home region. Claims nothing if the proof's nonce is stale, as in a replay.
+    /// If an earlier attempt already made this claim, returns that claim's home region even with a stale nonce.
     async fn claim_if_fresh(
         &self,
         account: &AccountId,
@@ -152,9 +152,9 @@ impl ServiceContext {
         }
     }
 
-    /// Returns an existing claim and its home region if it produced no account, so that an abandoned registration does
-    /// not reserve the id permanently. The claim never changes; the first `Register` to commit in the home region wins.
-    /// Also succeeds if `device_key` already registered under the claim and only the reply was lost.
+    /// Returns the existing claim on an account id, and its home region, if no account was registered under it. An
+    /// abandoned registration therefore does not reserve the id; the first `Register` to commit wins. Also succeeds if
+    /// `device_key` already registered under the claim and only the reply was lost.
     async fn reusable_claim(
         &self,
         account: &AccountId,

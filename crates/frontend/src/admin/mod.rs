@@ -169,7 +169,7 @@ struct Export {
     epoch: u64,
     shards: Vec<(ShardId, RegionIndex)>,
     index: usize,
-    /// The last account exported from that shard.
+    /// The last account exported from `shards[index]`.
     after: Option<AccountId>,
     done: bool,
 }
@@ -225,7 +225,7 @@ impl ServiceContext {
         pb::ImportResult { result: Some(result) }
     }
 
-    /// Claims the id at the directory shard, then installs the account in its home region, as registration does.
+    /// Imports one account: claims its id at the directory shard, then installs it in its home region.
     async fn import_one(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
         let request = convert::request_id(&item.request_id, "request_id")?;
         let encoded = item.account.ok_or_else(|| invalid("account"))?;

@@ -21,7 +21,7 @@ use kindred_wire::status::Failure;
 
 use crate::context::{ServiceContext, invalid, operator_submission, trusted_submission, unexpected};
 
-/// Shard leaders that are queried concurrently.
+/// How many shard leaders are asked for their status concurrently.
 const STATUS_CONCURRENCY: usize = 64;
 
 impl ServiceContext {
@@ -84,7 +84,7 @@ impl ServiceContext {
         self.submit_directory(operator, Command::Registry(step)).await
     }
 
-    /// Transfers leadership, but only to an eligible node: any other leader would give it away again.
+    /// Transfers a shard's leadership to the requested node. Refuses a node that is not eligible to lead the shard.
     pub(crate) async fn request_leader_transfer(&self, request: pb::TransferLeaderRequest) -> Result<(), Failure> {
         let (shard, node) = (self.known_shard(request.shard)?, valid_node_name(request.node, "node")?);
         let unavailable = || Failure::new(Reason::ShardUnavailable);
@@ -150,7 +150,7 @@ impl ServiceContext {
         all.into_iter().map(|(id, _)| id).find(|id| id.0 == shard).ok_or_else(|| invalid("shard"))
     }
 
-    /// Submits to the directory shard. The command must state the desired result, so that it needs no request id.
+    /// Submits an operator's command to the directory shard. The command must be idempotent: it gets no request id.
     pub(crate) async fn submit_directory(&self, operator: &str, command: Command) -> Result<(), Failure> {
         let submission = operator_submission(RequestId([0; 16]), operator, command);
         let committed = self.submit(self.directory_shard()?, submission).await?;

@@ -19,7 +19,8 @@ const _: () = assert!(2 * REPORT_INTERVAL_MS < SILENCE_MS);
 type ByShard = BTreeMap<ShardId, Vec<(AccountId, SessionId)>>;
 
 pub(crate) struct ActivityTracker {
-    /// Per bucket, part of the last reported session id and the hour. Lock-free, because every validation checks it.
+    /// For each hash bucket, the session last reported (part of its id) and the hour of that report. Lock-free, because
+    /// every validation checks it.
     reported: Vec<AtomicU64>,
     pending: Mutex<PendingReports>,
 }

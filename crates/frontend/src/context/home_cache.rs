@@ -6,7 +6,7 @@ use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, UnitWeighter};
 
 const ACCOUNTS_MAX: usize = 131_072;
-/// The shard count and the hasher are fixed, so that a simulation evicts the same entries on every machine.
+/// Number of cache partitions. Fixed, like the hasher, so that a simulation evicts the same entries on every machine.
 const SHARDS: usize = 16;
 
 pub(crate) struct HomeCache(Cache<AccountId, RegionIndex, UnitWeighter, FixedState>);

@@ -35,7 +35,7 @@ use crate::edge::signing::TokenSigner;
 
 /// A submission is dropped if no leader has proposed it within this time.
 pub(crate) const PROPOSE_WITHIN_MS: u64 = 5_000;
-/// After this time a submission's outcome is unknown.
+/// How long to wait for a submitted command's result before reporting its outcome as unknown.
 const SUBMIT_TIMEOUT: Duration = Duration::from_secs(10);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a migrating account.
@@ -43,7 +43,7 @@ const MIGRATION_WAIT: Duration = Duration::from_secs(2);
 const MIGRATION_RETRY_MS: u64 = 100;
 /// Maximum concurrent `Await` calls per node. Each holds a query open at every other node.
 const CONCURRENT_AWAITS_MAX: usize = 256;
-/// The linking policy version. There is only one policy.
+/// The version of the device-linking policy that is recorded in every command. There is only one policy.
 pub(crate) const POLICY_VERSION: u64 = 0;
 
 const _: () = assert!(PROPOSE_WITHIN_MS <= PROPOSE_WITHIN_MS_MAX);
@@ -256,7 +256,7 @@ impl ServiceContext {
         self.shards().map().account(home, account).ok_or_else(|| Failure::new(Reason::AccountNotFound))
     }
 
-    /// Submits a command whose reply is the ticket.
+    /// Submits a command to the ticket's shard and returns the resulting ticket.
     pub(crate) async fn submit_ticket(
         &self,
         ticket: &TicketId,
@@ -387,8 +387,8 @@ impl ServiceContext {
         Failure::signed_out(convert::stub(&stub))
     }
 
-    /// Checks `nonce` at `shard` and returns the next one, or fails with NONCE_STALE. For proofs that no leader
-    /// verifies.
+    /// Checks `nonce` at `shard` and returns the next one, or fails with NONCE_STALE. Used for device proofs that the
+    /// frontend verifies itself instead of passing them to a shard's leader.
     pub(crate) async fn check_nonce(&self, shard: ShardId, nonce: &[u8]) -> Result<Vec<u8>, Failure> {
         let query = Query::Nonce(shard, nonce.to_vec());
         match self.query(shard, query, Consistency::Linearizable).await?.answer {
@@ -427,7 +427,7 @@ impl ServiceContext {
         }
     }
 
-    /// Reads the account's directory entry. It may be stale, but the region that it names can redirect.
+    /// Looks up the account's home region in the directory shard. If the entry is stale, the region it names redirects.
     pub(crate) async fn directory_entry(&self, account: &AccountId) -> Result<DirectoryEntry, Failure> {
         let entry = account_routing::directory_entry(self.shards(), account).await?;
         let entry = entry.ok_or_else(|| Failure::new(Reason::AccountNotFound))?;
@@ -435,7 +435,7 @@ impl ServiceContext {
         Ok(entry)
     }
 
-    /// The account's probable shard. `None` if there is no hint or cached home region.
+    /// The account's shard in the home region that `hint` names, or else in the cached one. `None` if neither is known.
     pub(crate) fn likely_shard(&self, account: &AccountId, hint: &str) -> Option<ShardId> {
         let home = self.likely_home(account, hint)?;
         self.shards().map().account(home, account)

@@ -8,8 +8,8 @@ use parking_lot::Mutex;
 /// A shard's failure record is reset after this long without another failure.
 const FAILURE_RESET_MS: u64 = 60_000;
 
-/// For each shard that is not answering, the monotonic times of its first and latest failure. Replica age is not
-/// enough: in an asymmetric partition a replica still receives from a leader that this node cannot reach.
+/// For each shard that is not answering, the monotonic times of its first and latest failure. The local replica's
+/// staleness cannot replace this: in an asymmetric partition it still hears from a leader that this node cannot reach.
 #[derive(Default)]
 pub(crate) struct UnreachableShards(Mutex<BTreeMap<ShardId, (u64, u64)>>);
 

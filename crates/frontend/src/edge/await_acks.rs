@@ -21,16 +21,16 @@ const WAIT_MS_MAX: u64 = 10_000;
 /// Extra time that nodes get for their first answer, however short the caller's wait.
 const FIRST_REPLY_GRACE: Duration = Duration::from_millis(500);
 const RETRY_DELAY_MS: u64 = 200;
-/// Long-poll time of one query. The next query also detects gateways that have disconnected.
+/// How long one query waits at a node for new acknowledgements. Each new query also detects disconnected gateways.
 const LONG_POLL_MS: u64 = 1_000;
 
 #[derive(Default)]
 struct NodeAcks {
-    /// `None` for the local node.
+    /// The node's name, or `None` for the local node.
     name: Option<String>,
     acks: AckReport,
     has_answered: bool,
-    /// The last query got no answer.
+    /// True if the node did not answer the last query.
     is_unreachable: bool,
 }
 

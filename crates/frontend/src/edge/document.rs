@@ -23,12 +23,12 @@ impl Document {
     }
 }
 
-/// One lock per shard, so that shards do not block each other.
+/// The cached token status lists of each shard. Each shard has its own lock, so that shards do not block each other.
 pub(crate) type StatusListCache = parking_lot::Mutex<BTreeMap<ShardId, Arc<tokio::sync::Mutex<ShardLists>>>>;
 
 #[derive(Default)]
 pub(crate) struct ShardLists {
-    /// Revocations up to this log index are applied.
+    /// The log index up to which the shard's revocations have been applied to `lists`.
     pub(super) applied_index: u64,
     /// The lists that have ended sessions or were requested recently.
     pub(super) lists: BTreeMap<u64, CachedList>,

@@ -20,7 +20,7 @@ use crate::edge::signing::{KeyRing, TokenSigner};
 const NAME_BYTES_MAX: usize = 128;
 
 pub const JWKS_PATH: &str = "/.well-known/jwks.json";
-/// The authorization server metadata (RFC 8414 §3).
+/// The URL path of the authorization server metadata (RFC 8414 §3).
 pub const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";
 
 #[tonic::async_trait]
@@ -127,13 +127,13 @@ fn key_state(key: &RegionKey, now_ms: u64) -> (pb::KeyState, u64) {
     (state, until_ms.saturating_sub(now_ms))
 }
 
-/// Keys are published at least an hour before use, so five minutes of caching is safe. It also bounds how long a
-/// retired key is still accepted. A gateway that cannot reach a node keeps its cached copy.
+/// The `Cache-Control` value for the JWKS and metadata. Keys are published at least an hour before use, so five minutes
+/// of caching is safe. It also bounds how long a retired key is accepted, except by a gateway that cannot reach a node.
 const KEYS_CACHE_CONTROL: &str = "public, max-age=300, stale-if-error=86400";
 
 impl TokenSigner {
-    /// Returns the document at `path`, or `None` if there is none. The error is a one-line message and means
-    /// temporarily unavailable.
+    /// Returns the JWKS, server metadata or status list at the URL `path`, or `None` if there is no such document. An
+    /// error is a one-line message and means that the document is temporarily unavailable.
     pub async fn document(self: &Arc<Self>, path: &str) -> Result<Option<Document>, String> {
         let to_message = |failure: Failure| failure.reason.advice().to_owned();
         if let Some((shard, list)) = status_list::parse_path(path) {
@@ -148,7 +148,7 @@ impl TokenSigner {
     }
 }
 
-/// Lists no token endpoint: devices obtain tokens over gRPC, by proving their keys.
+/// Builds the RFC 8414 server metadata. It lists no token endpoint, because devices obtain tokens over gRPC.
 fn metadata(issuer: &str) -> String {
     let metadata = serde_json::json!({
         "issuer": issuer,

@@ -40,7 +40,7 @@ use crate::context::{ServiceContext, invalid, position_to_proto};
 /// Heartbeat interval per shard.
 const HEARTBEAT_MS: u64 = 1_000;
 const FULL_RETRY_MS: u64 = 1_000;
-/// Maximum transit time of a Raft append, which a replica's age does not include.
+/// Assumed maximum transit time of a Raft append. A replica's reported staleness does not include this time.
 const APPEND_TRANSIT_MS: u64 = 2_000;
 /// How long a refresh of the token keys may delay a poll that found no revocations.
 const KEY_REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
@@ -100,15 +100,15 @@ struct FeedState {
 /// The stream's progress in one shard.
 struct ShardCursor {
     shard: ShardId,
-    /// Everything up to this log index has been sent.
+    /// The log index up to which the shard's revocations have been sent.
     log_index: u64,
     /// Monotonic time when the cursor last advanced.
     since_ms: u64,
     /// Monotonic time when the stream was last known to be up to date. `None` before the first successful poll.
     fresh_ms: Option<u64>,
-    /// Earlier entries are missing, so a snapshot is being sent.
+    /// True while a snapshot is being sent, because the subscriber cannot resume from its position.
     is_snapshot: bool,
-    /// The cursor seems to be past the end of this log, so the next poll is linearizable.
+    /// True if the cursor seems to be past the end of the shard's log. The next poll checks with a linearizable read.
     needs_confirmation: bool,
     heartbeat_due_ms: u64,
 }

@@ -41,7 +41,7 @@ struct CachedKeys {
     ring: Arc<KeyRing>,
     /// Monotonic time of the read.
     read_at_ms: u64,
-    /// The replica's staleness at that time.
+    /// The staleness of the replica when the keys were read from it.
     age_ms: u64,
     /// Shard time of the read.
     shard_time_ms: u64,
@@ -64,7 +64,7 @@ pub struct TokenSigner {
     lists: StatusListCache,
 }
 
-/// A vault for nodes without keys. Other nodes sign their tokens.
+/// A vault that holds no keys. A node that uses it has other nodes sign its tokens.
 pub struct NoVault;
 
 impl Vault for NoVault {
@@ -86,8 +86,8 @@ fn unavailable() -> Failure {
 }
 
 impl TokenSigner {
-    /// `issuer` is the `iss` claim and defaults to a URL derived from the cluster id. If `has_status_lists` is set,
-    /// tokens reference status lists, which must be served under the issuer's URL.
+    /// Creates a signer. `issuer` is the `iss` claim and defaults to a URL derived from the cluster id. If
+    /// `has_status_lists` is set, tokens reference status lists, which must be served under the issuer's URL.
     pub fn new(
         shards: Arc<dyn Shards>,
         env: Env,
@@ -108,7 +108,7 @@ impl TokenSigner {
         })
     }
 
-    /// The cached keys, which may be stale. Enough to verify a signature by any key among them.
+    /// Returns the cached region keys. They may be stale, so the newest keys may be missing.
     pub(crate) async fn ring(&self) -> Result<Arc<KeyRing>, Failure> {
         self.cached().await.map(|cached| cached.ring)
     }

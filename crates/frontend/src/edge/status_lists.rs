@@ -18,13 +18,14 @@ use crate::edge::document::{Document, ShardLists};
 use crate::edge::signing::TokenSigner;
 
 const SIGNED_CACHE_MS: u64 = 1_000;
-/// A replica staler than this serves no lists. Gateways keep using the copy they have.
+/// The maximum replica staleness at which status lists are served. Beyond it, gateways keep using their own copy.
 const AGE_MS_MAX: u64 = 5_000;
-/// No `stale-if-error`: if this node fails, another has a fresh list.
+/// The `Cache-Control` value for status lists. It omits `stale-if-error`, since another node can serve a fresh list.
 const CACHE_CONTROL: &str = "public, max-age=10";
 
 impl TokenSigner {
-    /// Returns `None` if the shard or list does not exist, or the shard holds no sessions.
+    /// Returns the signed token status list number `list` of `shard`. Returns `None` if the shard or list does not
+    /// exist, or the shard holds no sessions.
     pub(crate) async fn status_list(&self, shard: u32, list: u64) -> Result<Option<Document>, Failure> {
         let (map, id) = (self.shards().map(), ShardId(shard));
         let Some(region) = map.shards().into_iter().find(|(known, _)| *known == id).and_then(|(_, region)| region)
@@ -53,8 +54,8 @@ impl TokenSigner {
         Ok(Some(document))
     }
 
-    /// Applies new revocations and returns the replica's staleness. Returns `None` if no session can be in this list
-    /// yet.
+    /// Applies the shard's new revocations to `lists` and returns the replica's staleness. Returns `None` if no session
+    /// can have been assigned to list number `list` yet.
     async fn refresh_lists(
         &self,
         (shard, list): (ShardId, u64),

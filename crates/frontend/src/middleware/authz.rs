@@ -20,7 +20,7 @@ use crate::log_limiter::LogLimiter;
 use crate::metrics;
 
 const NODES: &[Role] = &[Role::Node];
-/// Methods that devices call through gateways. Operators may call them too.
+/// The roles allowed to call device-facing methods: gateways, on behalf of devices, and operators.
 const DEVICES: &[Role] = &[Role::Gateway, Role::Operator];
 const OPERATORS: &[Role] = &[Role::Operator];
 const ALL: &[Role] = &Role::ALL;
@@ -28,7 +28,7 @@ const ALL: &[Role] = &Role::ALL;
 #[derive(Clone, Copy, Debug)]
 pub struct MethodRule(pub &'static str, pub &'static [Role]);
 
-/// Every public and internal method. Must be sorted by name, for binary search.
+/// The roles allowed to call each RPC method, public or internal. Must be sorted by name, for binary search.
 pub const METHODS: &[MethodRule] = &[
     MethodRule("grpc.health.v1.Health/Check", ALL),
     MethodRule("grpc.health.v1.Health/List", ALL),

@@ -85,7 +85,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ErrorDetailsBody<B> {
     }
 }
 
-/// Adds details to a status that has none, and counts every refusal.
+/// If `headers` hold an error status, adds error details unless it has some, and counts it in the refusals metric.
 fn add_details(headers: &mut HeaderMap) {
     let failed = headers.get(GRPC_STATUS).is_some_and(|code| code.as_bytes() != b"0");
     if !failed {

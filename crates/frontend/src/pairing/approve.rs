@@ -19,14 +19,14 @@ use kindred_wire::status::Failure;
 use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid, unexpected};
 use crate::metrics;
 
-/// Failpoint: the ticket is approved, but the link is not committed.
+/// The failpoint reached after a ticket is approved and before the new session is committed.
 pub(crate) const FAILPOINT_APPROVED: &str = "ticket.approved";
-/// Failpoint: the link is committed, but the ticket is not settled.
+/// The failpoint reached after the new session is committed and before the ticket records that outcome.
 pub(crate) const FAILPOINT_LINKED: &str = "link.committed";
-/// Failpoint: the ticket is settled, but the companion is not notified.
+/// The failpoint reached after the ticket records its outcome and before the companion is notified.
 pub(crate) const FAILPOINT_SETTLED: &str = "ticket.settled";
 
-/// How long `Link` is retried. This bounds only the caller's wait; the cluster completes the link regardless.
+/// How long the `Link` command is retried. Only the caller's wait is bounded; the cluster completes the link anyway.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ServiceContext {
@@ -114,7 +114,8 @@ pub(crate) fn outcome_to_result(outcome: &TicketOutcome, caller: Option<&Session
     }
 }
 
-/// Builds the LINKED message. Pass `envelope` only for a caller that has proved possession of the device key.
+/// Builds the `Linked` message, which tells a companion its new session. Pass `envelope` (the approver's payload for
+/// the companion) only for a caller that has proved possession of the device key.
 pub(crate) fn linked_message(account: &AccountId, receipt: &Receipt, envelope: Option<&[u8]>) -> pb::Linked {
     pb::Linked {
         account: convert::raw(account.as_bytes()),

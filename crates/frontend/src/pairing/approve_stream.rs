@@ -20,7 +20,8 @@ use crate::metrics;
 
 /// Maximum approvals in flight per stream. At the limit, the stream stops reading requests.
 const IN_FLIGHT_MAX: usize = 1_024;
-/// The same limit in bytes, which one message may exceed. Bounds the memory held for a caller that reads no answers.
+/// Maximum bytes of approvals in flight per stream, which one message may exceed. Bounds the memory held for a caller
+/// that reads no answers.
 const IN_FLIGHT_BYTES_MAX: usize = 1 << 20;
 /// Approximate size of an approval without its envelope.
 const APPROVAL_BYTES: usize = 1_024;

@@ -213,7 +213,8 @@ impl ServiceContext {
         Ok((pb::CancelTicketReply { outcome: Some(outcome) }, committed.nonce))
     }
 
-    /// Cancels an approved ticket on the account's shard, where it races with the link. The first to commit wins.
+    /// Cancels a ticket that is already approved. The cancellation races with the link on the account's shard, and the
+    /// first to commit wins.
     async fn cancel_approved(&self, id: &TicketId, scan: &Scan, request: RequestId) -> Result<CancelOutcome, Failure> {
         let command =
             Command::DecideTicket { account: scan.account.clone(), ticket: *id, decision: Decision::Cancelled };

@@ -14,14 +14,14 @@ use kindred_wire::status::{Failure, LOST_REGION};
 
 use crate::context::ServiceContext;
 
-/// A shard without a leader for this long counts as unreachable. A cross-region election takes up to 5 s.
+/// How long a shard must be without a leader to count as unreachable. A cross-region election takes up to 5 s.
 const UNREACHABLE_AFTER_MS: u64 = 8_000;
-/// A shard with leader contact within this time could accept a new ticket.
+/// A shard counts as able to accept a new ticket if its local replica has heard from a leader within this time.
 const HEALTHY_WITHIN_MS: u64 = 2_000;
 
 impl ServiceContext {
-    /// Like `read_ticket`, but fails with NEW_TICKET if the ticket's shard is unreachable. The local region's shard
-    /// must be healthy, which shows that this node is not the one cut off.
+    /// Reads a ticket, but fails with NEW_TICKET if the ticket's shard is in another region and unreachable. It does so
+    /// only while the local region's shard is healthy, which shows that this node is not the one cut off.
     pub(crate) async fn read_ticket_unless_outage(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
         let age_ms = |shard: Option<ShardId>| Some(self.query_local_now(shard?, Query::Map)?.age_ms);
         let (map, here) = (self.shards().map(), self.shards().region());
@@ -34,8 +34,8 @@ impl ServiceContext {
         self.read_ticket(id).await
     }
 
-    /// Returns the ticket as LINKED if the local replica shows it linked, or shows it approved and the account's home
-    /// region has committed the link.
+    /// Checks whether a ticket in an unreachable region has linked, and if so returns it in the LINKED state. Consults
+    /// the local replica and, if that shows the ticket as approved, the account's home region.
     pub(crate) async fn linked_despite_outage(&self, id: &TicketId) -> Option<(TicketAnswer, u64)> {
         let local = self.query_local_now(self.ticket_shard(id).ok()?, Query::Ticket(*id))?;
         let Answer::Ticket(Some(mut answer)) = local.answer else { return None };

@@ -65,8 +65,8 @@ impl ServiceContext {
         Ok((id, Submission { reference: Some(reference), ..signed.submission(command) }))
     }
 
-    /// Finds the account's latest CODE ticket. If that ticket no longer accepts codes, its leader reports why. Only the
-    /// account's sessions may learn of it, so the proof is verified here as well as by the leader.
+    /// Finds the account's latest ticket for pairing by typed code, whatever its state. Verifies the device proof
+    /// first, because only the account's own sessions may learn that such a ticket exists.
     async fn code_ticket(&self, signed: &SignedRequest, scan: &Scan, input: &ScanInput) -> Result<TicketId, Failure> {
         if !self.is_valid_proof(&scan.approver_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
             return Err(Failure::new(Reason::ProofInvalid));
@@ -80,7 +80,7 @@ impl ServiceContext {
         }
     }
 
-    /// What the companion should display now.
+    /// Builds the QR payload or pairing code that the companion should display now.
     pub(crate) fn ticket_offer(&self, answer: &TicketAnswer) -> pb::Offered {
         let reference_ttl_ms = answer.reference_ttl_ms;
         match answer.ticket.method {
@@ -97,7 +97,7 @@ impl ServiceContext {
         }
     }
 
-    /// `kindred://link/1?r=<ref>&k=<device key>&g=<region>`. See `docs/reference/encoding.md`.
+    /// Builds the QR code's text, `kindred://link/1?r=<ref>&k=<device key>&g=<region>` (`docs/reference/encoding.md`).
     fn qr_payload(&self, answer: &TicketAnswer) -> String {
         let reference = URL_SAFE_NO_PAD.encode(&answer.reference);
         let key = URL_SAFE_NO_PAD.encode(answer.ticket.device_key.as_bytes());

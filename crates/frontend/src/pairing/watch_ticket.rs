@@ -24,7 +24,7 @@ use crate::pairing::approve::{FAILPOINT_SETTLED, linked_message};
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
-/// Fallback poll interval, since a notification can be missed during a leader change.
+/// How often the ticket is read without a change notification, since one can be missed during a leader change.
 const POLL_INTERVAL_MS: u64 = 1_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
@@ -33,7 +33,7 @@ const POLLS_MAX: u32 = 3_600;
 /// Timeout for issuing the first token. After it, LINKED is sent without one.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The last state sent. An event is due when it changes.
+/// The ticket state last sent to the watcher. An event is sent when the ticket's state differs from it.
 #[derive(PartialEq)]
 enum SentState {
     Nothing,
@@ -147,7 +147,7 @@ impl TicketWatch {
         }
     }
 
-    /// Returns the event for this state, unless it was already sent.
+    /// Returns the event for the ticket state in `answer`, or `None` if that event was already sent.
     async fn event_for(&mut self, answer: &TicketAnswer, applied_index: u64) -> Option<Event> {
         let (state, event) = match &answer.ticket.state {
             // The ticket key is gone, so the ticket can no longer be scanned.

@@ -17,7 +17,7 @@ use kindred_wire::status::Failure;
 
 use crate::context::{ServiceContext, invalid, operator_submission, trusted_submission, unexpected};
 
-/// Activity is collected for this long and reported as one batch.
+/// How long session activity is collected before it is reported to the shards as one batch.
 const FLUSH_INTERVAL: Duration = Duration::from_secs(10);
 
 impl ServiceContext {
@@ -67,7 +67,7 @@ impl ServiceContext {
         }
     }
 
-    /// Submits a `Touch`. On failure, returns the sessions to be queued again.
+    /// Reports the sessions in `seen` to their shard as active. On failure, returns them to be queued again.
     async fn touch(
         &self,
         shard: ShardId,
@@ -83,7 +83,8 @@ impl ServiceContext {
         }
     }
 
-    /// Sweeps idle sessions with one command per shard. A shard's failure affects only its own sessions.
+    /// Warns or ends the listed sessions if they are idle. Sends one command per shard, so a shard's failure affects
+    /// only its own sessions.
     pub(crate) async fn sweep(
         &self,
         operator: &str,

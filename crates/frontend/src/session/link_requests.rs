@@ -27,7 +27,7 @@ impl LinkRequests {
         self.shard = shard;
     }
 
-    /// Returns the next event, if any. The end of one request is sent before the start of the next.
+    /// Returns the next start or end of a request to link by code, if any. One request ends before the next starts.
     pub(crate) async fn next_event(&mut self) -> Option<Event> {
         // A local read suffices, because this replica woke the watcher.
         let query = Query::Code(self.account.clone());

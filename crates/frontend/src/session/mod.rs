@@ -130,7 +130,7 @@ impl ServiceContext {
         })
     }
 
-    /// A valid token is the only evidence required that the gateway is connected to the session's device.
+    /// Records a gateway as the holder of a session's connection. The gateway needs only a valid token for the session.
     async fn acquire(&self, request: pb::AcquireConnectionRequest) -> Result<pb::AcquireConnectionReply, Failure> {
         let pb::AcquireConnectionRequest { token, gateway, continues, request_id } = request;
         let request = convert::request_id(&request_id, "request_id")?;
@@ -197,7 +197,8 @@ impl ServiceContext {
         Ok((reply, committed.nonce))
     }
 
-    /// The command names the `set_version` read here (I2), and ends nothing if the set has changed.
+    /// Ends all of the account's sessions but one. Reads `set_version` first; the command ends nothing if the session
+    /// set has changed since (invariant I2).
     async fn unlink_all_others(
         &self,
         extensions: &Extensions,

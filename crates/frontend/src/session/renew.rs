@@ -60,8 +60,8 @@ impl ServiceContext {
         Ok((reply, next))
     }
 
-    /// The token to send with LINKED. `None` if the session has ended, the account is locked or signing failed;
-    /// `RenewToken` reports which.
+    /// Issues a newly linked session's first token. Returns `None` if the session has ended, the account is locked or
+    /// signing failed; the device learns which from `RenewToken`.
     pub(crate) async fn first_token(&self, id: &AccountId, session: &SessionId) -> Option<pb::Token> {
         let (home, account, read) = self.account(id, "").await.ok()?;
         let session = account.sessions.iter().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
@@ -113,7 +113,8 @@ impl ServiceContext {
     }
 }
 
-/// Mutant: detects token reuse with one generation counter per account. Returns 0 unless the mutant is enabled.
+/// An injected bug for mutation tests: keeps one token generation per account, so that a renewal invalidates the other
+/// sessions' tokens. Returns that generation, or 0 unless the bug is enabled.
 #[cfg(kindred_mutants)]
 pub(crate) fn mutant_generation(account: &AccountId, is_renewal: bool) -> u64 {
     static GENERATIONS: parking_lot::Mutex<std::collections::BTreeMap<AccountId, u64>> =

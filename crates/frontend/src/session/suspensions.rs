@@ -33,7 +33,7 @@ use crate::session::validate::undetermined;
 
 /// How long to wait for the home region before checking whether it is unreachable. It may still answer afterwards.
 const HOME_TIMEOUT: Duration = Duration::from_millis(700);
-/// A home region without contact for this long counts as unreachable. This allows for several elections.
+/// How long a home region must be out of contact to count as unreachable. Long enough for several elections.
 const UNREACHABLE_AFTER_MS: u64 = 5_000;
 const READ_TIMEOUT: Duration = Duration::from_millis(300);
 const SUSPEND_TIMEOUT: Duration = Duration::from_secs(3);
@@ -155,8 +155,8 @@ impl ServiceContext {
         (region != home).then_some(region)
     }
 
-    /// Returns the home region's verdict. A suspended session is SUSPENDED unless the home region promptly reports that
-    /// it has ended.
+    /// Awaits the home region's verdict `home`. For a suspended session, returns SUSPENDED instead, unless the home
+    /// region promptly reports that the session has ended.
     pub(crate) async fn verdict_or_suspended(
         &self,
         (account, session): (&AccountId, &SessionId),
@@ -206,7 +206,7 @@ impl ServiceContext {
         self.suspensions(account).await.into_iter().find(is_match)
     }
 
-    /// The suspensions that the home region has not decided yet.
+    /// Returns the account's suspensions whose unlink the home region has not yet applied or rejected.
     pub(crate) async fn pending_suspensions(&self, account: &AccountId) -> Vec<pb::Suspension> {
         let mut all = self.suspensions(account).await;
         all.retain(|suspension| !suspension.request_id.is_empty());
@@ -237,8 +237,8 @@ impl ServiceContext {
     }
 }
 
-/// Removes the request id, for callers other than the owner. Anyone who knew it could spend it on a rejected command in
-/// the home region before the unlink arrives.
+/// Removes the unlink's request id from a suspension. Anyone who knew the id could block the unlink by using the id
+/// first, on another command in the home region.
 pub(crate) fn without_request(suspension: pb::Suspension) -> pb::Suspension {
     pb::Suspension { request_id: Bytes::new(), ..suspension }
 }

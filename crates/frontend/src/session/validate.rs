@@ -49,7 +49,7 @@ struct BatchItem {
 }
 
 impl ServiceContext {
-    /// Fails only for a malformed request. Every other outcome is a verdict.
+    /// Validates a session, by token or by ids. Fails only for a malformed request; every other outcome is a verdict.
     pub(crate) async fn verdict(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
         match request.token.is_empty() {
             true => self.verdict_by_ids(request).await,
@@ -113,8 +113,8 @@ impl ServiceContext {
         Ok(build_reply((shard, read), summary, record, *set_version, min_set_version))
     }
 
-    /// Returns the region that `min` refers to, if the account could be there but was found in another. After a
-    /// migration, a replica of the former home region may be unaware of it.
+    /// Returns the region of the shard in the caller's position `min`, if that shard could hold the account and the
+    /// region is not `found`. A lagging replica in `found` may not know that the account has migrated there.
     fn region_of_position(
         &self,
         account: &AccountId,

@@ -25,7 +25,7 @@ use crate::session::link_requests::LinkRequests;
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
 pub(crate) const HEARTBEAT_MS: u64 = 30_000;
-/// Fallback poll interval, since a notification can be missed during a leader change.
+/// How often the account is read without a change notification, since one can be missed during a leader change.
 const POLL_INTERVAL_MS: u64 = 5_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;

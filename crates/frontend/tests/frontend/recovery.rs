@@ -42,7 +42,7 @@ impl Fixture {
         }
     }
 
-    /// Renews with the device key and, unless it is empty, the `last` token.
+    /// Renews the device's token, presenting its previous token `last` unless that is empty.
     async fn renew(&self, device: &LinkedDevice, last: &str) -> Result<RenewTokenReply, Reason> {
         let renewed =
             self.client.renew_token_with_previous(device, Audience::Edge, last, || 0, self.cluster.request()).await;

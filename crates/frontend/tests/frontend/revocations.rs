@@ -10,7 +10,8 @@ use kindred_core::id::{SessionId, ShardId};
 use kindred_core::limits::REVOCATION_TTL_MS;
 use kindred_wire::shards::ShardError;
 
-/// Reads `shard`'s events up to a heartbeat after at least `count` sessions. Returns those from snapshots and the rest.
+/// Reads `shard`'s events until the first heartbeat after at least `count` ended sessions. Returns the sessions from
+/// snapshots and those from incremental events.
 async fn read_feed(feed: &mut Feed, shard: u32, count: usize) -> (Vec<EndedSession>, Vec<EndedSession>) {
     let (mut snapshots, mut ended) = (Vec::new(), Vec::new());
     loop {

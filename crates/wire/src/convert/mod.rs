@@ -36,21 +36,21 @@ macro_rules! decode_id {
 }
 
 decode_id! {
-    /// Exactly 16 bytes.
+    /// Decodes a session id, which must be 16 bytes.
     session_id -> SessionId;
-    /// Exactly 16 bytes.
+    /// Decodes a ticket id, which must be 16 bytes.
     ticket_id -> TicketId;
-    /// Exactly 16 bytes.
+    /// Decodes a request id, which must be 16 bytes.
     request_id -> RequestId;
-    /// Exactly 32 bytes.
+    /// Decodes a device's public key, which must be 32 bytes.
     device_key -> DeviceKey;
-    /// Exactly 32 bytes.
+    /// Decodes a digest, which must be 32 bytes.
     digest -> Digest;
-    /// Exactly 64 bytes.
+    /// Decodes a signature, which must be 64 bytes.
     signature -> Signature;
 }
 
-/// 1 to 64 bytes.
+/// Decodes an account id, which must be 1 to 64 bytes.
 pub fn account_id(bytes: &[u8], field: &'static str) -> Decoded<AccountId> {
     AccountId::new(bytes).ok_or(Invalid(field))
 }
@@ -156,7 +156,7 @@ pub fn approval(approval: &Approval) -> pairing::Approval {
     }
 }
 
-/// Decodes an approval's match number. An empty string means none.
+/// Decodes the number that the user compares on both screens when pairing by code. An empty string gives `None`.
 pub fn decode_match_number(number: &str) -> Decoded<Option<MatchNumber>> {
     if number.is_empty() { Ok(None) } else { MatchNumber::parse(number).map(Some).ok_or(Invalid("number")) }
 }
@@ -166,7 +166,7 @@ pub fn decode_code(typed: &str) -> Decoded<Code> {
     Code::parse(typed).ok_or(Invalid("code"))
 }
 
-/// Decodes the pairing method. Only CODE takes an account.
+/// Decodes the pairing method, QR or typed code. `account` is required for a code and must be empty for QR.
 pub fn decode_method(method: i32, account: &[u8]) -> Decoded<Method> {
     match pairing::Method::try_from(method) {
         Ok(pairing::Method::Unspecified | pairing::Method::Qr) if account.is_empty() => Ok(Method::Qr),
@@ -293,7 +293,7 @@ pub fn tombstone(tombstone: &Tombstone) -> session::Tombstone {
     }
 }
 
-/// Encodes a stub as a tombstone with `stub` set.
+/// Encodes a stub, the minimal permanent record of an ended session, as a tombstone with `stub` set.
 pub fn stub(stub: &Stub) -> session::Tombstone {
     session::Tombstone {
         session: Some(session::SessionRecord {

@@ -61,22 +61,22 @@ pub struct HomeSearch<'a> {
     shards: &'a dyn Shards,
     account: &'a AccountId,
     home: RegionIndex,
-    /// The directory shard has not been consulted yet.
+    /// True until the directory shard has been asked for the home region.
     is_guess: bool,
-    /// A redirect or the directory shard has shown that the account exists.
+    /// True once a redirect or the directory shard has shown that the account exists.
     known_to_exist: bool,
     redirects_left: u8,
     deadline: Instant,
 }
 
 impl<'a> HomeSearch<'a> {
-    /// Starts at the cached region `home`. Waits up to `migration_wait` for a migrating account.
+    /// Starts a search at the cached region `home`. The search waits up to `migration_wait` for a migrating account.
     pub fn new(shards: &'a dyn Shards, account: &'a AccountId, home: RegionIndex, migration_wait: Duration) -> Self {
         let deadline = Instant::now() + migration_wait;
         Self { shards, account, home, is_guess: true, known_to_exist: false, redirects_left: REDIRECTS_MAX, deadline }
     }
 
-    /// Starts at the home region in `entry` instead.
+    /// Makes the search start at the home region in the directory shard's `entry`.
     #[must_use]
     pub fn with_entry(self, entry: &DirectoryEntry) -> Self {
         Self { home: entry.home, is_guess: false, known_to_exist: exists(entry), ..self }
@@ -87,7 +87,7 @@ impl<'a> HomeSearch<'a> {
         self.home
     }
 
-    /// The account's shard in that region. `None` if the region does not exist.
+    /// The account's shard in the region to try next. `None` if that region does not exist.
     pub fn shard(&self) -> Option<ShardId> {
         self.shards.map().account(self.home, self.account)
     }

@@ -26,7 +26,7 @@ pub type GatewayId = [u8; 16];
 /// A position in a shard's log. Later positions compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogPosition {
-    /// Incremented by a recovery that lost acknowledged writes.
+    /// The cluster's generation number, incremented by each disaster recovery that lost acknowledged writes.
     pub incarnation: u64,
     pub log_index: u64,
 }
@@ -68,10 +68,10 @@ struct Streams {
 
 struct Stream {
     gateway: GatewayId,
-    /// `None` while the stream is open.
+    /// When the stream closed, or `None` while it is open.
     ended_at: Option<Instant>,
     applied: BTreeMap<ShardId, LogPosition>,
-    /// Subscribed to all shards. For a shard created after the stream opened, it counts as not having acknowledged.
+    /// True if the gateway subscribed to all shards. It then counts as not having acknowledged any newer shard.
     all_shards: bool,
 }
 

@@ -14,9 +14,9 @@ pub const PART_BYTES_MAX: usize = 64;
 /// A role and a name within one trust domain.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Separates clusters that share a certificate authority.
+    /// The cluster's trust domain, which separates clusters that share a certificate authority.
     pub trust_domain: Arc<str>,
-    /// Determines which methods the peer may call.
+    /// The peer's role, which determines the methods it may call.
     pub role: Role,
     /// The name within the role. For a node, this is the node name.
     pub name: Arc<str>,
@@ -37,8 +37,8 @@ pub enum NoIdentity {
 }
 
 impl Identity {
-    /// Returns `None` if `trust_domain` or `name` is empty, is longer than [`PART_BYTES_MAX`], or has characters
-    /// outside `A-Z a-z 0-9 . _ -`.
+    /// Creates an identity. Returns `None` if `trust_domain` or `name` is empty, is longer than [`PART_BYTES_MAX`], or
+    /// has characters outside `A-Z a-z 0-9 . _ -`.
     pub fn new(trust_domain: &str, role: Role, name: &str) -> Option<Self> {
         let is_valid = |part: &str| {
             (1..=PART_BYTES_MAX).contains(&part.len())

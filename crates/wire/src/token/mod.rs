@@ -71,15 +71,15 @@ pub enum TokenError {
     Unreadable,
     /// The signature does not verify under the key that `kid` names.
     Signature,
-    /// Issued by another issuer.
+    /// The token's `iss` is not this cluster's issuer.
     Issuer,
-    /// Issued for another audience.
+    /// The token was issued for another audience.
     Audience,
-    /// Signed by a key of a region other than the token's home region.
+    /// The token was signed by a key of a region other than the home region that it names.
     Region,
-    /// Bound to a device key other than the one the caller proved.
+    /// The token is bound to a device key other than the one the caller presented.
     Holder,
-    /// Past its expiry time.
+    /// The token has expired.
     Expired,
     /// `kid` names a key that is not published.
     Key,
@@ -166,7 +166,7 @@ pub struct Claims {
     pub region: String,
     /// The account's `set_version` when the token was signed.
     pub set_version: u64,
-    /// The session's device key generation.
+    /// The version of the session's device key, incremented by each key rotation.
     pub key_generation: u64,
     /// The issue time (`iat`).
     pub issued_s: u64,
@@ -199,7 +199,7 @@ struct Header<'a> {
 /// The JWT payload. Unknown claims are ignored.
 #[derive(Serialize, Deserialize)]
 struct Payload<'a> {
-    /// Must come first: see [`session_part`].
+    /// The session id. Must be the first claim, because [`session_part`] reads it at a fixed offset.
     sid: &'a str,
     #[serde(borrow)]
     iss: Cow<'a, str>,
@@ -216,7 +216,7 @@ struct Payload<'a> {
     exp: u64,
     rnw: u64,
     cnf: Confirmation<'a>,
-    /// Not parsed: Kindred's own verifiers have better sources of revocations.
+    /// The status list reference. Written but never parsed: Kindred's own verifiers do not use status lists.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     status: Option<Status>,
 }
@@ -292,7 +292,7 @@ pub struct VerifiedToken {
 #[deprecated(note = "renamed to `VerifiedToken`")]
 pub type Verified = VerifiedToken;
 
-/// Like [`verify`], but also returns what a token cache needs.
+/// Like [`verify`], but also returns the signing key's id and the position of `sub`, for a token cache.
 pub fn verify_with_details(token: &str, keys: &KeySet) -> Result<VerifiedToken, TokenError> {
     let parts = Segments::parse(token).ok_or(TokenError::Unreadable)?;
     let header: Header<'_> = serde_json::from_slice(&parts.header).map_err(|_| TokenError::Unreadable)?;
@@ -324,11 +324,11 @@ pub fn verified(token: &str, keys: &KeySet) -> Result<VerifiedToken, TokenError>
 /// account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SubjectSpan {
-    /// Offset in the token of the base64 quad that contains the first byte.
+    /// Offset in the token of the four-character base64 group that holds the first byte of `sub`.
     at: u16,
-    /// Decoded bytes before the first byte in that quad.
+    /// How many decoded bytes of that base64 group precede `sub`.
     skipped: u8,
-    /// Length in decoded bytes.
+    /// The length of `sub` in decoded bytes.
     len: u8,
 }
 
@@ -340,7 +340,7 @@ impl SubjectSpan {
     /// alignment.
     const BYTES_MAX: usize = 3 * ACCOUNT_ID_BYTES_MAX + 3;
 
-    /// `subject` must be a subslice of `payload`, the decoded second segment of `token`.
+    /// Locates `subject` in `token`. It must be a subslice of `payload`, the token's decoded second segment.
     fn find(token: &str, payload: &[u8], subject: &str) -> Option<Self> {
         let from = payload.element_offset(subject.as_bytes().first()?)?;
         let at = token.find('.')? + 1 + from / 3 * 4;
@@ -498,7 +498,7 @@ fn encode_segment(fields: &impl Serialize) -> String {
     URL_SAFE_NO_PAD.encode(json)
 }
 
-/// A `client_id` must be printable ASCII (RFC 6749, appendix A.1).
+/// Returns `platform` as the `client_id`, or `unknown` if it is empty or not printable ASCII (RFC 6749, appendix A.1).
 fn client_id(platform: &str) -> &str {
     let is_valid = !platform.is_empty() && platform.bytes().all(|c| (0x20..=0x7E).contains(&c));
     if is_valid { platform } else { CLIENT_UNKNOWN }

@@ -1,5 +1,5 @@
-//! Region keys outside the directory shard: key names, the published set of token keys, and the interface to the
-//! secrets.
+//! The keys with which a region signs tokens and derives ticket secrets: their names, the published set of token keys,
+//! and the interface to their secrets.
 
 use std::collections::BTreeMap;
 
@@ -47,7 +47,7 @@ impl Secret {
         Signer::new(&self.0)
     }
 
-    /// Uses the secret as the key from which tickets are derived.
+    /// Uses the secret as the key from which tickets' QR references, codes and watch secrets are derived.
     pub fn ticket_key(&self) -> TicketKey {
         TicketKey(self.0)
     }
@@ -62,7 +62,7 @@ impl Signer {
         Self(SigningKey::from_bytes(secret))
     }
 
-    /// The public key.
+    /// The key's id, which is its public key.
     pub fn id(&self) -> RegionKeyId {
         RegionKeyId(self.0.verifying_key().to_bytes())
     }
@@ -112,7 +112,7 @@ impl PublicKey {
 pub struct KeySet {
     /// The `iss` claim of tokens.
     pub issuer: String,
-    /// Incremented whenever the set changes.
+    /// The set's version, incremented whenever it changes.
     pub version: u64,
     keys: BTreeMap<String, PublicKey>,
 }
@@ -147,7 +147,7 @@ impl KeySet {
 mod tests {
     use super::*;
 
-    /// RFC 8037, appendices A.2 and A.3.
+    /// Checks the test vector from RFC 8037, appendices A.2 and A.3.
     #[test]
     fn thumbprint_matches_rfc_8037() {
         let x = URL_SAFE_NO_PAD.decode("11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo").unwrap();

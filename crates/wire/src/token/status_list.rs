@@ -98,12 +98,12 @@ impl StatusList {
     }
 }
 
-/// Has no `iss`, so that a verifier that requires one cannot mistake this public document for a session token.
+/// The JWT payload of a status list. It omits `iss`, so that a verifier cannot mistake the list for a session token.
 #[derive(Serialize)]
 struct Payload<'a> {
     sub: &'a str,
     iat: u64,
-    /// A gateway that cannot fetch a newer list may use this one until then.
+    /// The expiry time. Until then, a gateway that cannot fetch a newer list may use this one.
     exp: u64,
     ttl: u32,
     status_list: List,

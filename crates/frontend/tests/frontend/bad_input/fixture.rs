@@ -51,7 +51,7 @@ pub struct Fixture {
     pub bob: LinkedDevice,
     /// A ticket that ann's primary has scanned, and its device.
     pub scanned: (Device, Approve),
-    /// That ticket's QR reference.
+    /// The QR reference of the `scanned` ticket.
     pub reference: Vec<u8>,
     /// A device that has opened a ticket before.
     pub opener: Device,
@@ -192,7 +192,7 @@ impl Fixture {
         changed.map(|(key, _)| format!("{key:?}")).or(added.map(|key| format!("{key:?}, which is new")))
     }
 
-    /// `member` with the wrong key.
+    /// Returns a copy of `member` that signs with the wrong key.
     pub fn impostor(&self, member: &LinkedDevice) -> LinkedDevice {
         LinkedDevice { device: self.stranger.clone(), ..member.clone() }
     }
@@ -242,7 +242,7 @@ pub fn roles(method: &str) -> &'static [Role] {
     rule_for(method).unwrap().1
 }
 
-/// The reason embedded in a reply, and the field in its metadata.
+/// Returns the error reason embedded in a successful reply, and the request field that the error names.
 pub fn embedded_reason(method: &str, reply: &Bytes) -> Option<(Reason, String)> {
     let refusal = |refusal: &Refusal| (refusal.reason(), refusal.metadata.get("field").cloned().unwrap_or_default());
     match method.rsplit_once('/')?.1 {
@@ -304,7 +304,7 @@ fn rpcs() -> BTreeMap<String, String> {
     rpcs
 }
 
-/// The names from [`rpcs`], without test-only ones.
+/// The names of all RPCs except the test-only ones.
 pub fn public_methods() -> BTreeSet<String> {
     rpcs().into_keys().filter(|name| !name.starts_with("kindred.testing.")).collect()
 }

@@ -17,9 +17,10 @@ use tower::ServiceExt as _;
 use super::fixture::{Fixture, bytes_max, repeated_fields, roles};
 use super::table::TABLE;
 
-/// Budget for the call itself. Only the first frame of the message is buffered.
+/// The most that a call may allocate to refuse an oversized message, of which only the first frame is buffered.
 const BYTES_MAX: u64 = 64 * 1_024;
-/// Budget per message byte: the buffer plus the decoded lists ([`kindred_wire::codec`]), each tripled for growth.
+/// The most that a call may allocate per request byte: 1 for the buffer and 16 for decoded lists
+/// ([`kindred_wire::codec`]), each tripled for vector growth.
 const PER_BYTE: u64 = 3 + 3 * 16;
 
 /// A body split into HTTP/2-sized frames.

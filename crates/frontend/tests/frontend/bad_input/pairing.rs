@@ -12,7 +12,7 @@ use prost::Message;
 use super::fixture::{Fixture, with_region};
 use super::table::Case;
 
-/// Longer than any ticket's lifetime.
+/// A duration longer than any ticket's lifetime.
 const PAST_EXPIRY_MS: u64 = 200_000;
 
 pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
@@ -181,7 +181,7 @@ fn cancel(fixture: &Fixture, case: Case) -> pb::CancelTicketRequest {
     pb::CancelTicketRequest { proof: Some(proof), ticket: raw(&ticket_bytes(fixture.ticket().as_bytes(), case)) }
 }
 
-/// An approval with a lifetime of one second, two seconds after the scan.
+/// Encodes an approval that is valid for one second, then advances the clock by two seconds.
 pub fn expired_approval(fixture: &Fixture) -> Vec<u8> {
     let mut request = approve(fixture, Case::Replayed);
     let mut approval = convert::decode_approval(request.approval.take()).unwrap();

@@ -14,7 +14,7 @@ pub enum Case {
     /// An id, key or digest of the wrong length.
     WrongLength,
     WrongKey,
-    /// From an ended session, or for an expired ticket.
+    /// A request from an ended session, or for an expired ticket.
     Expired,
     /// The caller's deadline passes before the shards answer.
     Deadline,
@@ -22,13 +22,13 @@ pub enum Case {
     Replayed,
     /// A proof signed for another method.
     WrongMethod,
-    /// From or about another account.
+    /// A request from or about another account.
     ForeignAccount,
-    /// Sent by each role that is not authorized.
+    /// A request sent by each role that may not call the method.
     WrongRole,
-    /// Names the wrong region.
+    /// A request that names the wrong region.
     WrongRegion,
-    /// Names a region that does not exist.
+    /// A request that names a region that does not exist.
     UnknownRegion,
     /// An undefined enum value.
     UnknownEnum,
@@ -62,7 +62,7 @@ pub enum Expect {
     Field(&'static str),
     /// A reply that embeds this reason, with this field in its metadata.
     Embedded(Reason, &'static str),
-    /// The same reply as the first time.
+    /// A replayed request gets the same reply as the original.
     Same,
     /// A normal reply without a state change. The string says why.
     Accepted(&'static str),
@@ -75,14 +75,14 @@ pub enum Expect {
 type Expectations = &'static [(Case, Expect)];
 
 pub struct Row {
-    /// `package.Service/Method`.
+    /// The RPC's name, as `package.Service/Method`.
     pub method: &'static str,
     shared: &'static [Expectations],
     own: Expectations,
 }
 
 impl Row {
-    /// The first match in `own`, `shared` and [`COMMON`]. Panics if there is none.
+    /// Returns the expectation for `case`: the first match in `own`, `shared` and [`COMMON`]. Panics if there is none.
     pub fn expected(&self, case: Case) -> &'static Expect {
         let mut all = self.own.iter().chain(self.shared.iter().copied().flatten()).chain(COMMON);
         let found = all.find(|(listed, _)| *listed == case);
@@ -119,7 +119,7 @@ const STREAM_START: Expect = NotApplicable("the deadline covers only the start o
 const HINT_READ: Expect = Accepted("home_region is only a hint");
 const HINT_WRITE: Expect = Applied("home_region is only a hint; the command reaches the real home region");
 
-/// Applies to every RPC, unless its row says otherwise.
+/// The expectations that apply to every RPC, unless its row overrides them.
 const COMMON: Expectations = &[
     (C::TooLarge, INVALID),
     (C::Malformed, INVALID),

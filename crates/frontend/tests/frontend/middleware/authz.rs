@@ -73,7 +73,7 @@ fn internal_methods_are_for_nodes_only() {
     }
 }
 
-/// The status for an empty request. OK unless the call is refused immediately.
+/// Sends an empty request to `path` and returns its status, which is OK unless the call is refused immediately.
 async fn status(path: &str, caller: Option<Caller>) -> Status {
     let cluster = Cluster::start().await;
     let shards = Arc::new(MemoryShards::at(Groups::new(), RegionIndex(0)));

@@ -46,7 +46,7 @@ struct Forger {
 }
 
 impl Forger {
-    /// Uses the west region's real signing key.
+    /// Creates a forger for `token` that signs with the west region's real key.
     fn new(cluster: &Cluster, token: &str) -> Self {
         let part = |at| serde_json::from_slice(&URL_SAFE_NO_PAD.decode(token.split('.').nth(at).unwrap()).unwrap());
         let keys = cluster.groups.region_keys();

@@ -268,7 +268,7 @@ impl Groups {
         committed
     }
 
-    /// The account's shard. For an unknown account, the directory shard, which ignores the command.
+    /// Returns the account's shard. For an unknown account, returns the directory shard instead.
     fn home_shard(&self, account: &AccountId) -> ShardId {
         let directory = self.map.directory(account).unwrap();
         let groups = self.groups.lock();
