@@ -57,7 +57,7 @@ impl ServiceContext {
             ScanInput::Reference(id, reference) => (*id, Command::Scan { ticket: *id, scan }, reference.clone()),
             ScanInput::Code(code) => {
                 let ticket = self.code_ticket(signed, &scan, input).await?;
-                // The leader of the ticket's shard checks the code and fills in `tried` and `right`.
+                // The leader of the ticket's shard checks the code and fills in `attempt_digest` and `is_correct`.
                 let command = Command::ScanCode { ticket, scan, attempt_digest: Digest([0; 32]), is_correct: false };
                 (ticket, command, code.letters().to_vec())
             }
