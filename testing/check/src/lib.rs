@@ -45,14 +45,14 @@ pub enum Error {
     Io { path: String, source: std::io::Error },
     #[error("invalid event on history line {line}: {source}")]
     Line {
-        /// One-based.
+        /// The line number, starting at 1.
         line: usize,
         source: serde_json::Error,
     },
     /// An event is inconsistent with the events before it.
     #[error("event {position} (id {id}): {what}")]
     Order {
-        /// Zero-based.
+        /// The event's index in the history, starting at 0.
         position: usize,
         id: u64,
         what: &'static str,

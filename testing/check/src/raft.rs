@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use crate::Violation;
 
-/// A log is malformed or conflicts with another.
+/// The counter for logs that are malformed or conflict with another.
 pub const NAME: &str = "logs_differ";
-/// A committed entry is not on a majority.
+/// The counter for committed entries that are not on a majority.
 pub const QUORUM: &str = "commit_without_quorum";
-/// A membership change removed a voter that the shard needed.
+/// The counter for membership changes that removed a voter that the shard needed.
 pub const VOTERS: &str = "too_few_voters";
 /// The smallest group that survives the loss of one voter.
 const VOTERS_MIN: usize = 3;
@@ -65,7 +65,7 @@ pub fn check(shard: u32, voters: Option<&[u64]>, logs: &[ReplicaLog]) -> Vec<Vio
     found
 }
 
-/// Indexes must be consecutive and terms must not decrease.
+/// Checks that a log's indexes are consecutive and its terms never decrease.
 fn check_sequence(log: &ReplicaLog) -> Option<String> {
     let mut next = (log.first, 0);
     for Entry { index, term, .. } in &log.entries {
@@ -106,7 +106,7 @@ fn check_matching(one: &ReplicaLog, other: &ReplicaLog) -> Option<String> {
     None
 }
 
-/// The highest committed entry must be on a majority of the voters.
+/// Checks that the highest committed entry is on a majority of the voters.
 fn check_quorum(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
     let furthest = logs.iter().max_by_key(|log| log.committed)?;
     let last = furthest.committed;
@@ -125,7 +125,7 @@ fn check_quorum(voters: &[u64], logs: &[ReplicaLog]) -> Option<String> {
     })
 }
 
-/// A shard may have too few voters, as after a recovery, but must never remove one that it needs.
+/// Checks that a membership change does not reduce the voters to fewer than [`VOTERS_MIN`].
 fn check_voter_count(entry: &Entry) -> Option<String> {
     let (before, after) = entry.voters?;
     (after < before.min(VOTERS_MIN)).then(|| format!("entry {} leaves {after} of {before} voters", entry.index))

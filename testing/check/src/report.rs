@@ -25,7 +25,7 @@ pub struct Report {
     pub unknown: u64,
     /// Tickets with at least one approval call.
     pub links_attempted: u64,
-    /// Of those, the tickets for which a reply reported a session.
+    /// Tickets with an approval call for which a reply reported a session.
     pub links_completed: u64,
     pub duplicate_sessions: u64,
     /// Sessions that ended although no command named them.
@@ -46,7 +46,7 @@ pub struct Report {
     /// clean report does not cover them.
     #[serde(default)]
     pub not_judged: Vec<String>,
-    /// In checker order.
+    /// All violations found, in checker order.
     pub violations: Vec<Violation>,
 }
 
@@ -131,7 +131,7 @@ fn inapplicable_checkers(timeline: &Timeline<'_>) -> Vec<String> {
     applicable.into_iter().filter(|(_, is_applicable)| !is_applicable).map(|(name, _)| name.to_owned()).collect()
 }
 
-/// A session that is not validated after the power loss counts as unconfirmed.
+/// Whether validations after the last power loss confirmed every earlier link and unlink. `None` without a power loss.
 fn after_power_loss(timeline: &Timeline<'_>) -> Option<bool> {
     let power_loss = timeline.notes.iter().filter_map(|(_, position, note)| match note {
         Note::Kill { point, .. } if point == "power_loss" => Some(*position),

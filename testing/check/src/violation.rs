@@ -6,14 +6,14 @@ use serde::{Deserialize, Serialize};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Violation {
-    /// The counter under which it is reported.
+    /// The counter under which the violation is reported, such as `siblings_lost`.
     pub checker: String,
-    /// A session, an account or `account@version`.
+    /// What the violation concerns, such as a session, an account or `account@version`.
     pub subject: String,
     pub text: String,
     /// Ids of the conflicting events.
     pub events: Vec<u64>,
-    /// When it became visible, on the recorder's or the simulation's clock.
+    /// When the violation became visible, on the recorder's or the simulation's clock.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at_us: Option<u64>,
 }

@@ -15,7 +15,7 @@ use crate::{record, refusal};
 #[derive(Clone, Copy)]
 pub struct RecordingClient<'a> {
     pub recorder: &'a Recorder,
-    /// Retries that this client makes internally are recorded as one operation.
+    /// The client that sends the calls. Its internal retries are recorded as one operation.
     pub client: &'a Client,
     pub actor: &'a str,
 }

@@ -33,7 +33,7 @@ pub fn scanned(reply: &pairing::ScanTicketReply) -> Answer {
     }
 }
 
-/// Records the session set as it is after the link.
+/// Converts a link receipt, including the session set after the link.
 pub fn receipt(receipt: &Receipt) -> Answer {
     let after = receipt.sessions_after.iter().map(|id| SetMember { id: id.to_string(), seq: None }).collect();
     Answer {

@@ -11,7 +11,7 @@ use crate::{RecordingClient, record};
 #[derive(Clone, Debug)]
 pub struct Token {
     pub jwt: String,
-    /// A unique prefix of the signature.
+    /// The token's label in the history: a unique prefix of its signature.
     name: String,
     pub key: String,
 }

@@ -21,11 +21,11 @@ pub(super) struct Args {
     /// Operations to measure, comma separated.
     #[arg(long, value_enum, value_delimiter = ',', default_values_t = Operation::value_variants().to_vec())]
     pub(super) operations: Vec<Operation>,
-    /// Closed loop: number of concurrent calls. Give several values for a sweep.
+    /// Number of calls to keep in flight. Give several values, comma separated, to measure each.
     #[arg(long, value_delimiter = ',', default_values_t = [64],
           value_parser = clap::value_parser!(u32).range(1..=1024))]
     pub(super) in_flight: Vec<u32>,
-    /// Use an open loop at this many calls per second. Latency is measured from each call's scheduled start.
+    /// Start this many calls per second, without waiting for replies. Latency counts from each scheduled start.
     #[arg(long, value_delimiter = ',', value_name = "PER_SECOND", conflicts_with = "in_flight",
           value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub(super) rate: Vec<u32>,
@@ -44,16 +44,16 @@ pub(super) struct Args {
     /// Mixed workload: percentages of validations, links and session listings.
     #[arg(long, default_value = "90,5,5", value_parser = mix)]
     pub(super) mix: Mix,
-    /// Watch fan-out: watches per account, spread over the nodes.
+    /// Watches per account for the watch operation, spread over the nodes.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub(super) watchers: u32,
-    /// Watch fan-out: accounts changed concurrently.
+    /// Accounts that the watch operation changes concurrently.
     #[arg(long, default_value_t = 4, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) watched: u32,
-    /// Revocation: number of subscribed gateways.
+    /// Number of subscribed gateways for the revocation operation.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub(super) gateways: u32,
-    /// Watch fan-out: changes per account. Revocation: sessions to unlink.
+    /// Changes per account for the watch operation, and sessions to unlink for the revocation operation.
     #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u32).range(10..=10_000))]
     pub(super) changes: u32,
     /// Random seed for arrival times and key selection.
@@ -91,15 +91,15 @@ pub(super) enum BenchCommand {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Operation {
-    /// ApproveTicket until the receipt, with tickets opened in the account's home region.
+    /// Link a device: from ApproveTicket until the receipt, with tickets opened in the account's home region.
     Link,
     /// Like link, through the Rust client, which batches concurrent approvals on ApproveStream.
     LinkStream,
     /// ApproveTicket with tickets opened in another region, so each link involves two shards.
     LinkAbroad,
-    /// The link command submitted directly to the shard's leader, bypassing the public RPC.
+    /// Like link, but submitted directly to the shard's leader, bypassing the public RPC.
     LinkShard,
-    /// Linearizable Validate.
+    /// Validate a session with a linearizable read.
     Validate,
     /// Linearizable ValidateStream with 512 validations per message. Throughput is per validation, latency per message.
     ValidateStream,

@@ -161,7 +161,7 @@ impl Harness {
         self.states.0.len()
     }
 
-    /// False from the moment a node is killed or cut off until it is ready again.
+    /// Whether a node is usable. False from the moment it is killed or cut off until it is ready again.
     pub(crate) fn is_up(&self, node: usize) -> bool {
         self.states.is_up(node)
     }

@@ -20,9 +20,9 @@ pub const EVENTS_MAX: usize = 4_000_000;
 /// runs.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Event {
-    /// Shared by an operation's call and return. A note has its own.
+    /// Pairs an operation's call with its return. A note has an id of its own.
     pub id: u64,
-    /// A client has one operation in flight at a time. It may continue after an unknown outcome.
+    /// The client's name. A client has one operation in flight at a time, but may continue after an unknown outcome.
     pub client: String,
     /// Microseconds on the recorder's monotonic clock.
     pub at_us: u64,
@@ -48,7 +48,7 @@ pub enum Body {
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum Outcome {
     Ok(Box<Answer>),
-    /// Definitely had no effect and never will. Anything that *may* have had one is [`Outcome::Unknown`].
+    /// The operation had no effect and never will. If it *may* have had one, the outcome is [`Outcome::Unknown`].
     Refused(Refusal),
     /// No reply, or OUTCOME_UNKNOWN. The operation may take effect at any time after its call, or never.
     Unknown,
@@ -58,7 +58,7 @@ pub enum Outcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Answer {
-    /// Set if the call did not name the account (`watch_linked`).
+    /// The account, for a call that did not name it (`watch_linked`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub account: Option<String>,
     /// The new session (`register`, `approve`, `watch_linked`).
@@ -72,16 +72,16 @@ pub struct Answer {
     /// The version that a mutation created or a read saw.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub set_version: Option<u64>,
-    /// Set by `open`.
+    /// The ticket that was opened or scanned.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ticket: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub device_key: Option<String>,
-    /// Set by `validate` and `check`.
+    /// The verdict on the session (`validate`, `check`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub verdict: Option<Verdict>,
-    /// Another region holds an unlink because the home region is unreachable. For `unlink`, no session has ended yet.
-    /// For `validate` and `check`, SUSPENDED is due to that unlink and not to a lock.
+    /// Whether another region is holding an unlink until the home region is reachable. For `unlink`, no session has
+    /// ended yet. For `validate` and `check`, SUSPENDED is due to that unlink and not to a lock.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
     /// Why the token was rejected, named as in the public API (`validate`, `check`).
@@ -97,7 +97,7 @@ pub struct Answer {
     /// command created. For `revocations`, those delivered, in log order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tombstones: Vec<Tombstone>,
-    /// Log index of the decision.
+    /// Log index at which the command was committed.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_index: Option<u64>,
     /// The events of a `watch`, in order of delivery.
@@ -144,7 +144,7 @@ impl WatchEvent {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct SetMember {
     pub id: String,
-    /// Absent if the reply lists only ids, as a receipt does.
+    /// The session's sequence number in its account. Absent if the reply lists only ids, as a receipt does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seq: Option<u64>,
 }
@@ -167,9 +167,9 @@ pub enum Verdict {
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Refusal {
-    /// Named as in the public API.
+    /// Why the call was refused, named as in the public API.
     pub reason: String,
-    /// Present with SIGNED_OUT (the caller's session ended) and SESSION_ENDED.
+    /// The ended session's tombstone, if the reason is SIGNED_OUT (the caller's session) or SESSION_ENDED.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstone: Option<Tombstone>,
 }
@@ -177,13 +177,13 @@ pub struct Refusal {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Tombstone {
     pub session: String,
-    /// Named as in the public API, such as `SELF_LOGOUT`.
+    /// Why the session ended, named as in the public API, such as `SELF_LOGOUT`.
     pub reason: String,
     /// Request id of the command that ended the session.
     pub command: String,
-    /// Log index of that command.
+    /// Log index of the command that ended the session.
     pub log_index: u64,
-    /// The version that the command created; 0 if not reported.
+    /// The session set version at which the session ended; 0 if not reported.
     pub set_version: u64,
 }
 
@@ -198,7 +198,7 @@ impl Tombstone {
         Some(self.set_version).filter(|version| *version > 0)
     }
 
-    /// Whether both can record the same end. A stub is compared only on the fields that it has.
+    /// Whether both tombstones can describe the same sign-out. A stub is compared only on the fields that it has.
     pub fn agrees(&self, other: &Self) -> bool {
         if self.is_stub() || other.is_stub() {
             let of = |t: &Self| (t.session.clone(), t.reason.clone(), t.log_index);

@@ -10,10 +10,10 @@ pub enum Note {
         /// The shard that the node led or was selected for.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         shard: Option<u32>,
-        /// The failpoint (such as `ticket.approved` or `link.committed`), the node's role (`follower`, `leader`,
+        /// What the kill targeted: a failpoint (such as `link.committed`), the node's role (`follower`, `leader`,
         /// `frontend`), or `power_loss` for all nodes.
         point: String,
-        /// Log index at that point.
+        /// The log index that the node had reached when it was killed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         log_index: Option<u64>,
     },
@@ -31,7 +31,7 @@ pub enum Note {
     Fault {
         /// The kind, as listed in `docs/testing/simulation.md`: `partition`, `message_loss`, `clock_jump` and so on.
         fault: String,
-        /// Absent if the fault affects all nodes.
+        /// The affected node; absent if the fault affects all nodes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         node: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,7 +42,7 @@ pub enum Note {
     /// A lasting fault was removed.
     Healed {
         fault: String,
-        /// Absent if the fault affected all nodes.
+        /// The affected node; absent if the fault affected all nodes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         node: Option<String>,
         #[serde(default, skip_serializing_if = "Option::is_none")]

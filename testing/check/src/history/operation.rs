@@ -49,7 +49,7 @@ pub enum Operation {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         token: Option<String>,
     },
-    /// A gateway checks a token locally. This returns at once, whatever is down.
+    /// A gateway checks a token locally. The check returns at once, even if all nodes are down.
     Check {
         account: String,
         session: String,
@@ -81,7 +81,7 @@ pub enum Operation {
         keep: String,
         /// The request id, which the tombstones will cite.
         request: String,
-        /// The version whose sessions it names; if absent, the current one.
+        /// The session set version whose sessions are to end; if absent, the current one.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         set_version: Option<u64>,
     },
@@ -112,7 +112,7 @@ pub enum Operation {
         /// The watcher's `set_version`; 0 if it has none.
         from: u64,
     },
-    /// Replaces the primary. Names the old primary, and the companions unless they are kept.
+    /// Replaces the primary. Ends the old primary's session, and the companions' unless they are kept.
     ReplacePrimary {
         account: String,
         /// The new primary's key.
@@ -120,7 +120,7 @@ pub enum Operation {
         keep_companions: bool,
         /// The request id, which the tombstones will cite.
         request: String,
-        /// The sessions that the command names, if the caller knows them.
+        /// The sessions that the command ends, if the caller knows them.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         ends: Option<Vec<String>>,
     },
@@ -140,13 +140,13 @@ pub enum Operation {
         account: String,
         request: String,
     },
-    /// An operator migrates the account to another home region. Names no session.
+    /// An operator migrates the account to another home region. Ends no session.
     MoveHome {
         account: String,
         to: String,
         request: String,
     },
-    /// Deletes the account. Names all its sessions.
+    /// Deletes the account and ends all its sessions.
     Delete {
         account: String,
         request: String,
@@ -168,7 +168,7 @@ impl Operation {
     /// node availability.
     pub const GATEWAY_LOCAL: [&str; 2] = ["check", "revocations"];
 
-    /// The value of the `op` field.
+    /// The operation's name, as in the `op` field of a history line.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Register { .. } => "register",
@@ -229,7 +229,7 @@ impl Operation {
         }
     }
 
-    /// Whether this read is subject to the real-time checks. `why` is not: a stale replica may answer it.
+    /// Whether the operation is a linearizable `list` or `validate`. A `why` is never linearizable.
     pub fn is_linearizable_read(&self) -> bool {
         matches!(
             self,

@@ -57,7 +57,7 @@ impl Recorder {
         Ok(recorder)
     }
 
-    /// Call this *before* sending the request.
+    /// Records the start of an operation. Call this *before* sending the request.
     pub fn call(&self, client: &str, op: Operation) -> PendingCall {
         let name = op.name();
         let mut inner = self.inner.lock();
@@ -66,7 +66,7 @@ impl Recorder {
         PendingCall { id, client: client.to_owned(), op: name }
     }
 
-    /// Call this *after* receiving the reply.
+    /// Records an operation's outcome. Call this *after* receiving the reply.
     pub fn done(&self, pending: PendingCall, outcome: Outcome) {
         let body = Body::Return { op: pending.op.to_owned(), outcome };
         self.inner.lock().push(&self.now_us, pending.id, &pending.client, body);
@@ -115,7 +115,7 @@ impl Inner {
         id
     }
 
-    /// Reads the clock under the lock, so that timestamps follow line order.
+    /// Appends an event. Reads the clock under the lock, so that timestamps follow line order.
     fn push(&mut self, now_us: &(dyn Fn() -> u64 + Send + Sync), id: u64, client: &str, body: Body) {
         if self.events.len() >= EVENTS_MAX {
             self.first_error.get_or_insert(Error::TooLong { max: EVENTS_MAX });

@@ -66,7 +66,7 @@ fn well_formed(applied: &AppliedState) -> Vec<String> {
     problems
 }
 
-/// Existing tombstones stay unchanged or become stubs. New ones match exactly the sessions that ended.
+/// Checks that existing tombstones stay unchanged or become stubs, and that new ones match the sessions that ended.
 fn tombstones(
     known: &BTreeMap<&str, &Tombstone>,
     fresh: &[&Tombstone],
@@ -109,7 +109,7 @@ fn tombstones(
     problems
 }
 
-/// A remaining session keeps its `seq`, and keeps its record unless a command targets it.
+/// Checks that each remaining session keeps its `seq`, and keeps its record unless a command targets it.
 fn siblings(before: &AppliedState, after: &AppliedState) -> Vec<String> {
     let mut problems = Vec::new();
     for old in &before.sessions {
@@ -125,8 +125,8 @@ fn siblings(before: &AppliedState, after: &AppliedState) -> Vec<String> {
     problems
 }
 
-/// The version grows by one per membership change. A replacing link adds and ends a session in one change, so the
-/// increase is between the larger of the two counts and their sum.
+/// Checks that the version grows by one per change of the set. A replacing link adds and ends a session in one change,
+/// so the increase is at least the larger of the link and end counts, and at most their sum.
 fn version(before: &AppliedState, after: &AppliedState, added: &BTreeSet<&str>, fresh: &[&Tombstone]) -> Vec<String> {
     let was_live = ids(before);
     if after.set_version == 0 {

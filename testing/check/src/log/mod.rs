@@ -16,23 +16,23 @@ use crate::history::Tombstone;
 mod invariants;
 mod ownership;
 
-/// One entry breaks a session-set invariant.
+/// The counter for log entries that break a session-set invariant.
 pub const INVARIANTS: &str = "log_law";
-/// An account is in two shards or in none, or changed during a migration.
+/// The counter for accounts that are in two shards or in none, or that changed during a migration.
 pub const HOME: &str = "one_home";
-/// Replicas differ at the same index or version.
+/// The counter for replicas that differ at the same index or version.
 pub const AGREEMENT: &str = "replicas_differ";
-/// Replicas differ, or lag too far, at the end of the run.
+/// The counter for replicas that differ, or lag too far, at the end of the run.
 pub const CONVERGENCE: &str = "not_converged";
 
 /// Log indexes and versions retained per account. A replica that lags further is compared only at the end.
 pub const INDEXES_KEPT: usize = 4_096;
 /// Maximum lag at the end, in entries. Some lag is normal, because a tick may be in flight.
 pub const LAG_MAX: u64 = 64;
-/// Further violations are dropped.
+/// The maximum number of violations kept. Further ones are dropped.
 const VIOLATIONS_MAX: usize = 1_000;
 
-/// A counter and a description.
+/// A violation's counter name and description.
 type Problem = (&'static str, String);
 
 /// The state of one account on one replica after one entry.
@@ -46,16 +46,16 @@ pub struct AppliedState {
     /// Simulated time.
     pub at_us: u64,
     pub account: String,
-    /// 0 if the account is deleted or has migrated away.
+    /// The session set's version; 0 if the account is deleted or has migrated away.
     pub set_version: u64,
-    /// 0 if the account is not in this shard.
+    /// A counter that grows when the account changes its home region; 0 if the account is not in this shard.
     pub home_epoch: u64,
     /// The account has migrated to another shard.
     pub is_moved_out: bool,
     /// The account arrived with its slot and keeps its `home_epoch`. The source shard must no longer change it.
     pub is_slot_import: bool,
     pub sessions: Vec<LiveSession>,
-    /// A stub has an empty command and version 0.
+    /// The account's tombstones, including stubs, which have an empty command and version 0.
     pub tombstones: Vec<Tombstone>,
     /// Digest of all the account's records, for comparing replicas.
     pub digest: String,
@@ -103,7 +103,7 @@ struct StateDigest {
 struct AccountHistory {
     /// The latest state, in full.
     last: AppliedState,
-    /// By log index.
+    /// The account's recent states, by log index.
     states: BTreeMap<u64, StateDigest>,
     /// The live sessions at each version.
     sets: BTreeMap<u64, BTreeMap<String, u64>>,

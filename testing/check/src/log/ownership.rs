@@ -10,14 +10,14 @@ use crate::history::Tombstone;
 pub(super) struct Owner {
     /// The highest `home_epoch` seen, and the shard that owns the account in it.
     home: (u64, u32),
-    /// The latest state in that shard.
+    /// The account's latest state in the shard that owns it.
     last: AppliedState,
-    /// The last version in each former owner.
+    /// The account's last version in each shard that formerly owned it.
     left_at: BTreeMap<u32, u64>,
 }
 
 impl Owner {
-    /// Checks a state that no replica has reported before.
+    /// Checks that a newly reported state leaves the account with exactly one owning shard, and tracks that owner.
     pub(super) fn observe(&mut self, applied: &AppliedState) -> Vec<Problem> {
         let (epoch, shard) = self.home;
         let is_known = self.last.log_index > 0;

@@ -56,7 +56,7 @@ fn live(id: &str, seq: u64) -> LiveSession {
     LiveSession { id: id.into(), seq, digest: format!("record of {id}") }
 }
 
-/// Registration, two links, an unlink.
+/// An account's states after a registration, two links and an unlink.
 fn valid_log() -> Vec<AppliedState> {
     let mut builder = LogBuilder::registered();
     let mut states = vec![builder.state.clone()];

@@ -14,7 +14,7 @@ mod steps;
 
 use steps::{State, Step};
 
-/// Accounts with more operations are not searched.
+/// The most operations that an account may have to be searched.
 pub const OPERATIONS_MAX: usize = 200;
 /// The search gives up after visiting this many states.
 pub const STATES_MAX: usize = 100_000;

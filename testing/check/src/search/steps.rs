@@ -14,7 +14,7 @@ pub(super) struct State<'a> {
     live: BTreeSet<&'a str>,
     /// Live companions whose id no reply reported, created by links with an unknown outcome.
     anonymous: usize,
-    /// The same for primaries.
+    /// Live primaries whose id no reply reported.
     anonymous_primaries: usize,
 }
 
@@ -24,7 +24,7 @@ pub(super) struct Step<'a> {
     /// Earliest reply. `None` if the outcome is unknown, in which case the step may never happen.
     pub(super) done: Option<Position>,
     effect: Effect<'a>,
-    /// The version that it created or saw, according to each reply. A correct history has at most one.
+    /// The version that the step created or saw, according to each reply. A correct history has at most one.
     versions: BTreeSet<u64>,
     /// The set after this step, according to each reply.
     sets: BTreeSet<BTreeSet<&'a str>>,
@@ -55,7 +55,7 @@ enum Effect<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Removal<'a> {
     Sessions(Vec<&'a str>),
-    /// All sessions except this one and the primary.
+    /// Ends all sessions except the given one and the primary.
     AllBut(&'a str),
     Primary,
     All,
@@ -178,7 +178,8 @@ pub(super) fn for_account<'a>(timeline: &Timeline<'a>, account: &str, versions: 
 }
 
 impl<'a> Step<'a> {
-    /// Merges another attempt. A reply is authoritative, but a ticket watch omits the replaced session.
+    /// Merges another attempt into this step. An answered attempt's effect takes precedence, except that a ticket watch
+    /// does not report which session was replaced.
     fn merge(&mut self, op: &Op<'a>, effect: Effect<'a>) {
         let is_exact = op.answer().is_some() || self.done.is_none();
         self.effect = match (self.effect.clone(), effect) {

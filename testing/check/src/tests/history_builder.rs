@@ -2,7 +2,7 @@
 
 use crate::history::{Answer, Body, Event, Level, Note, Operation, Outcome, Refusal, SetMember, Tombstone, Verdict};
 
-/// Uses account `a` unless stated otherwise.
+/// Builds a history event by event, for account `a` unless stated otherwise.
 #[derive(Default)]
 pub(crate) struct HistoryBuilder {
     pub(crate) events: Vec<Event>,

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::history::Operation;
 use crate::timeline::{Op, SessionOrigin};
 
-/// A node resolves "all other sessions" within this time or not at all, so the command does not name sessions requested
-/// later. Without this bound, one lost reply would excuse every later sibling loss. It is far longer than any request
-/// takes, because the recorder can stall too.
+/// How long after its call a command such as `UnlinkOthers` can still end newly requested sessions. Without this bound,
+/// one lost reply would excuse every later sibling loss. It is far longer than any request takes, because the recorder
+/// can stall too.
 const RESOLVED_WITHIN_US: u64 = 60_000_000;
 
-/// The commands that name several sessions, by request id.
+/// The commands that can end several sessions, by request id.
 ///
 /// A reply to one attempt applies to all attempts with that request id, including unanswered ones.
 #[derive(Debug, Default)]
@@ -20,9 +20,9 @@ pub(crate) struct Commands<'a>(BTreeMap<&'a str, CommandScope<'a>>);
 struct CommandScope<'a> {
     /// Time of the latest attempt.
     called_us: u64,
-    /// The version whose sessions it names: the one before the version it created.
+    /// The session set version that the command applied to.
     base_version: Option<u64>,
-    /// The exact sessions that it ended, if a reply lists them.
+    /// The exact sessions that the command ended, if a reply lists them.
     ended: Option<BTreeSet<&'a str>>,
 }
 
@@ -51,7 +51,7 @@ impl<'a> Commands<'a> {
         Self(known)
     }
 
-    /// Whether `op`, which was not refused, names `session`.
+    /// Whether `op` names `session` as one to end. `op` must not have been refused.
     pub(crate) fn names(&self, op: &Op<'_>, session: &str, origin: Option<&SessionOrigin<'_>>) -> bool {
         match op.op {
             Operation::Unlink { session: named, .. } => named == session,

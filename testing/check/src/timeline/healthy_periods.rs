@@ -12,7 +12,7 @@ pub(crate) struct HealthyPeriod {
     pub(crate) from_us: u64,
     /// The fault that ends the period; `Position::MAX` if there is none.
     pub(crate) until: Position,
-    /// Time of that fault, or of the end of the history.
+    /// When the period ends: at the next fault, or at the end of the history.
     pub(crate) until_us: u64,
 }
 

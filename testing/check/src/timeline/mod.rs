@@ -20,7 +20,7 @@ pub type Position = usize;
 
 #[derive(Debug)]
 pub struct Timeline<'a> {
-    /// In call order.
+    /// All operations, in call order.
     pub operations: Vec<Op<'a>>,
     /// Each note with its time in µs and its position.
     pub notes: Vec<(u64, Position, &'a Note)>,
@@ -43,31 +43,31 @@ pub struct Op<'a> {
     pub client: &'a str,
     pub call: Position,
     pub called_us: u64,
-    /// `None` if the history has no return.
+    /// Position of the operation's return; `None` if the history has none.
     pub done: Option<Position>,
     pub done_us: u64,
     pub op: &'a Operation,
-    /// Unknown if there is no return.
+    /// The operation's result; unknown if there is no return.
     pub outcome: &'a Outcome,
-    /// Taken from the call, the reply, or an approval of the same ticket.
+    /// The operation's account, taken from the call, the reply, or an approval of the same ticket.
     pub account: Option<&'a str>,
-    /// An unlink that the home region has yet to decide. Its outcome is unknown.
+    /// Whether this is an unlink that the home region has yet to decide. Its outcome is unknown.
     pub is_held: bool,
 }
 
 #[derive(Clone, Debug)]
 pub struct SessionOrigin<'a> {
     pub account: &'a str,
-    /// The version that its creation produced, if reported.
+    /// The version that the session's creation produced, if reported.
     pub version: Option<u64>,
     pub seq: Option<u64>,
     pub log_index: Option<u64>,
     /// Position of the first reply that reported the session.
     pub acknowledged: Position,
-    /// Earliest call of the operation that created it.
+    /// Earliest call of the operation that created the session.
     pub requested: Position,
     pub requested_us: u64,
-    /// The operation that reported it first.
+    /// Id of the operation that first reported the session.
     pub reported_by: u64,
     pub device_key: &'a str,
     pub is_primary: bool,
@@ -90,7 +90,7 @@ pub struct SetObservation<'a> {
 pub struct SignOut<'a> {
     pub op: &'a Op<'a>,
     pub done: Position,
-    /// `None` for a refusal without a tombstone.
+    /// The ended session; `None` for a refusal without a tombstone.
     pub session: Option<&'a str>,
     pub tombstone: Option<&'a Tombstone>,
 }
@@ -169,7 +169,7 @@ impl<'a> Timeline<'a> {
         self.commands.names(op, session, self.origins.get(session))
     }
 
-    /// Earliest call that names `session`, after which it may have ended. `Position::MAX` if there is none.
+    /// Position of the earliest call that may have ended `session`; `Position::MAX` if there is none.
     pub fn named_from(&self, account: &str, session: &str) -> Position {
         self.of_account(account).find(|op| self.names(op, session)).map_or(Position::MAX, |op| op.call)
     }
@@ -252,7 +252,7 @@ impl<'a> Timeline<'a> {
         })
     }
 
-    /// The history does not show which clock was wrong when.
+    /// Whether a clock fault was injected on any node at any time.
     pub fn has_clock_fault(&self) -> bool {
         self.notes.iter().any(|(.., note)| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_")))
     }
@@ -328,7 +328,7 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// A refused operation had no effect and never will.
+    /// Whether the operation was refused, so that it had no effect and never will.
     pub fn is_refused(&self) -> bool {
         matches!(self.outcome, Outcome::Refused(_))
     }

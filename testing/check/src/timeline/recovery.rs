@@ -13,7 +13,7 @@ use crate::timeline::{Position, Timeline};
 
 #[derive(Debug, Default)]
 pub(crate) struct RecoveryLosses<'a> {
-    /// Per account, in the order of the notes.
+    /// Each account's recoveries, in history order.
     recoveries: BTreeMap<&'a str, Vec<Recovery>>,
     /// For each lost session, the versions from which it may be missing.
     links: BTreeMap<&'a str, Range<u64>>,
@@ -32,7 +32,7 @@ pub(crate) struct Recovery {
 }
 
 impl<'a> RecoveryLosses<'a> {
-    /// Requires `timeline.origins` to be filled in.
+    /// Finds the links that each recovery lost. Requires `timeline.origins` to be filled in.
     pub(crate) fn new(timeline: &Timeline<'a>) -> Self {
         let mut recoveries: BTreeMap<&'a str, Vec<Recovery>> = BTreeMap::new();
         for &(_, at, note) in &timeline.notes {

@@ -11,14 +11,14 @@ pub(crate) struct View {
     pub(crate) op: usize,
     pub(crate) done: Position,
     pub(crate) version: u64,
-    /// Sorted by id.
+    /// The live sessions, sorted by id.
     pub(crate) sessions: Vec<SetMember>,
 }
 
 /// A watch event that does not follow from the earlier ones.
 #[derive(Debug)]
 pub struct Gap {
-    /// Index of the operation that delivered it.
+    /// Index of the operation that delivered the event.
     pub op: usize,
     pub text: String,
 }
@@ -26,7 +26,7 @@ pub struct Gap {
 #[derive(Default)]
 struct Watcher {
     version: u64,
-    /// `None` if the watch started midway or had a gap.
+    /// The session set derived so far; `None` if the watch started midway or had a gap.
     set: Option<BTreeMap<String, SetMember>>,
     is_deleted: bool,
 }

@@ -27,7 +27,7 @@ pub struct TestAccount {
 }
 
 pub(super) struct State {
-    /// Its `auth_epoch` is the highest seen for the account.
+    /// The primary device, with the highest `auth_epoch` seen for the account.
     primary: LinkedDevice,
     companions: Vec<LinkedDevice>,
     companions_created: u64,
@@ -38,7 +38,7 @@ pub(super) struct State {
 }
 
 impl TestAccount {
-    /// Registers an account in the home region with this index. Returns `None` unless that is acknowledged.
+    /// Registers an account in the region with index `home`. Returns `None` if the registration is not acknowledged.
     pub async fn register(driver: &Arc<Driver>, name: &str, home: usize) -> Option<Self> {
         let device = driver.device();
         let account = AccountId::new(name.as_bytes())?;
@@ -112,7 +112,7 @@ impl TestAccount {
         format!("{}/web {}", self.name, state.companions_created)
     }
 
-    /// How many companions were named so far, linked or not.
+    /// How many companions were created so far, linked or not.
     pub fn companions_created(&self) -> u64 {
         self.state().companions_created
     }
@@ -157,7 +157,7 @@ impl TestAccount {
         self.state().tickets.clone().into()
     }
 
-    /// Unlinks `target`. Returns the reply if there was one; it may be a suspension.
+    /// Unlinks `target`. Returns the reply, if any, which may report only a suspension.
     pub async fn unlink(
         &self,
         actor: &Actor,

@@ -71,7 +71,7 @@ impl TestAccount {
         Some(displayed)
     }
 
-    /// Scans a ticket. Returns the scanning device at the `auth_epoch` of the reply.
+    /// Scans a ticket. Returns the scanning device, updated to the `auth_epoch` in the reply.
     pub async fn scan(
         &self,
         actor: &Actor,

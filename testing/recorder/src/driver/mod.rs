@@ -47,7 +47,7 @@ pub trait NodeSelector: Send + Sync {
 
 #[derive(Clone, Copy, Debug)]
 pub struct Timing {
-    /// No attempt starts later than this after the first.
+    /// The time limit for retries: no attempt starts later than this after the first.
     pub deadline: Duration,
     pub attempt: Duration,
     pub backoff: Duration,
@@ -56,7 +56,7 @@ pub struct Timing {
 }
 
 impl Timing {
-    /// For randomized workloads.
+    /// The timing used by randomized workloads.
     pub const DEFAULT: Self = Self {
         deadline: Duration::from_secs(20),
         attempt: Duration::from_secs(2),
@@ -92,7 +92,7 @@ impl Actor {
 /// The result of a request over all its attempts.
 pub enum Reply<T> {
     Ok(T),
-    /// It was rejected and had no effect.
+    /// The request was rejected and had no effect.
     Refused(Error),
     /// The deadline passed without a definite answer.
     Unknown,

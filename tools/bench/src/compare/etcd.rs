@@ -33,7 +33,7 @@ const QUOTA_BYTES: u64 = 8 << 30;
 
 pub(super) struct Etcd {
     pub(super) servers: Vec<Server>,
-    /// Indexed by connection number, then member.
+    /// The gRPC channels, indexed by connection number, then member.
     channels: Vec<Vec<Channel>>,
     /// Index of the member that receives calls.
     leader: usize,

@@ -30,7 +30,7 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The write gap of each kill, and the errors of rejected kills.
+/// The gap in writes after each leader kill, and the errors of kills that gave no valid measurement.
 #[derive(Default)]
 pub(super) struct Gaps {
     pub(super) kindred_ms: Vec<f64>,

@@ -43,7 +43,7 @@ use crate::loadgen::schedule::{Arrivals, Schedule};
 use crate::workloads::validate::{KeyDistribution, Mix};
 use crate::workloads::watch::FanOut;
 
-/// Gives 16 Raft groups: five in each of three regions, plus the directory shard.
+/// Shards per region for the cluster with 16 Raft groups: five in each of three regions, plus the directory shard.
 const MANY_SHARDS_PER_REGION: u32 = 5;
 /// Batch size multiplier with 16 groups, where only one ticket in five is in its account's shard.
 const MANY_GROUPS_BATCH_FACTOR: u32 = 5;
@@ -60,14 +60,14 @@ pub(super) struct Args {
     #[arg(long, value_enum, value_delimiter = ',',
           default_values_t = [PeerSystem::Etcd, PeerSystem::Postgres, PeerSystem::Redis])]
     peers: Vec<PeerSystem>,
-    /// Number of concurrent calls. Give several values for a sweep.
+    /// Number of calls to keep in flight. Give several values, comma separated, to measure each.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 16, 64, 256],
           value_parser = clap::value_parser!(u32).range(1..=1024))]
     in_flight: Vec<u32>,
-    /// Samples per measurement point. The systems alternate.
+    /// How many times to repeat each measurement. The systems take turns.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
-    /// Duration of each measurement. Kindred's link measurements instead make --round links.
+    /// Duration of each measurement. Kindred's link measurements instead run one batch of links; see --round.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=600))]
     seconds: u32,
     /// Number of leader kills for each of Kindred and etcd. 0 skips the failover test.
@@ -76,7 +76,7 @@ pub(super) struct Args {
     /// Writes per leader kill.
     #[arg(long, default_value_t = 4_000, value_parser = clap::value_parser!(u32).range(1000..=20_000))]
     kill_writes: u32,
-    /// Skip the cluster with 16 Raft groups.
+    /// Skip the measurements on a second Kindred cluster with 16 Raft groups.
     #[arg(long)]
     one_group: bool,
     /// Also write the results to this file as Markdown.
@@ -91,11 +91,11 @@ pub(super) struct Args {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum PeerSystem {
-    /// Three members.
+    /// An etcd cluster of three members.
     Etcd,
-    /// A primary and two standbys, ANY 1 synchronous.
+    /// A PostgreSQL primary and two standbys. Each commit waits for one standby.
     Postgres,
-    /// A master and two replicas, appendfsync always, WAIT 1.
+    /// A Redis master and two replicas. Each write is synced to disk and waits for one replica.
     Redis,
 }
 

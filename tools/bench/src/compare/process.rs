@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Polls between the shutdown signal and SIGKILL: two seconds in total.
+/// How often to poll for an exit between the shutdown signal and SIGKILL: two seconds in total.
 const SHUTDOWN_POLLS_MAX: u32 = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

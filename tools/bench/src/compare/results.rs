@@ -83,13 +83,13 @@ pub(super) struct Sample {
     pub(super) server_cores: f64,
     /// Average cores used by the load generator.
     pub(super) generator_cores: f64,
-    /// The reason, if the sample is invalid.
+    /// Why the sample is invalid, if it is.
     pub(super) rejected: Option<String>,
 }
 
 impl Sample {
-    /// `check` is the result of the system's health check after the run. A single failed call also rejects the sample,
-    /// because a system that refuses requests looks fast.
+    /// Summarizes a measurement. The sample is rejected if the system's health `check` or any call failed, because a
+    /// system that refuses requests looks fast.
     pub(super) fn new(measured: &Measurement, check: &anyhow::Result<()>) -> Self {
         let Measurement { stats, cpu } = measured;
         let errors: Vec<_> = stats.errors.iter().map(|(name, count)| format!("{count} × {name}")).collect();
@@ -110,7 +110,7 @@ impl Sample {
     }
 }
 
-/// The medians of a point's samples.
+/// The medians of all samples for one workload, concurrency and system.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) struct Summary {
     pub(super) per_second: f64,

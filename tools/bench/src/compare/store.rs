@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::harness::{Measurement, measure};
 use crate::loadgen::driver::{Pace, RunLength, drive};
 
-/// About the size of a session set with a few companions.
+/// The size of a record: about that of a session set with a few companions.
 pub(super) const RECORD_BYTES: usize = 700;
 pub(super) const ACCOUNTS: usize = 3_000;
 const LOAD_CONCURRENCY: usize = 64;

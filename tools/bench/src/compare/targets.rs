@@ -17,7 +17,7 @@ pub(super) struct LeaderStability {
     pub(super) new_terms: u64,
 }
 
-/// Minimum duration for a period without elections to pass.
+/// How long a run without elections must last to meet the leader stability target.
 const STABILITY_DURATION_MIN: Duration = Duration::from_secs(600);
 
 impl LeaderStability {
@@ -41,7 +41,7 @@ enum Metric {
     P99,
 }
 
-/// A bound on the ratio between two points.
+/// A performance target: a bound on the ratio between two measurements.
 struct Target {
     name: &'static str,
     metric: Metric,

@@ -20,7 +20,7 @@ use super::{Harness, progress};
 const SESSIONS_PER_ACCOUNT: usize = 1 + COMPANION_LIMIT_DEFAULT as usize;
 const PAGE_SIZE: usize = 64;
 const CONCURRENCY: usize = 6;
-/// Import increments the bundle's `auth_epoch`, which is 1.
+/// The `auth_epoch` of an imported account: the bundle has 1, and the import increments it.
 const AUTH_EPOCH: u64 = 2;
 
 pub(crate) struct TestAccount {

@@ -17,7 +17,7 @@ const CONCURRENCY: usize = 32;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TicketOrigin {
     HomeRegion,
-    /// In the other regions, round-robin. The link is then a saga over two shards.
+    /// The ticket is opened outside the account's home region, so the link is a saga over two shards.
     OtherRegion,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Fixtures<'a> {
 }
 
 impl<'a> Fixtures<'a> {
-    /// `clients` has one client per node. They should retry, because setup must succeed.
+    /// Fetches the cluster's id and regions. `clients` has one client per node, and they should retry.
     pub(crate) async fn new(env: &'a Env, clients: Vec<Client>, homes: usize) -> anyhow::Result<Self> {
         anyhow::ensure!(clients.len() > 1, "the benchmark needs at least two regions");
         let first = &clients[0];

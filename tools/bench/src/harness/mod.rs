@@ -47,7 +47,7 @@ pub(super) struct ClusterArgs {
     /// Keep the servers' data and logs in this directory.
     #[arg(long, value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
-    /// Log filter of the nodes.
+    /// Log filter for the nodes, in RUST_LOG syntax.
     #[arg(long, default_value = "warn,openraft=error")]
     pub(super) log: String,
     /// Worker threads per node.
@@ -174,7 +174,7 @@ impl<'a> Harness<'a> {
         terms
     }
 
-    /// Measures `run` on the nodes, then clears `bar`.
+    /// Runs `run` while measuring the nodes' CPU use, then clears `bar`.
     pub(super) async fn measure(
         &self,
         bar: &ProgressBar,

@@ -41,7 +41,7 @@ pub(crate) struct RequestStream<R> {
 }
 
 impl<R: Message + Default + 'static> RequestStream<R> {
-    /// The stream opens with the first request.
+    /// Creates a stream that opens when the first request is sent.
     pub(crate) fn new(channel: &Channel, path: &'static str) -> Self {
         let (requests, receiver) = mpsc::channel(1);
         let channel = channel.clone();

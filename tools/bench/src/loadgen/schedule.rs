@@ -24,7 +24,7 @@ pub(crate) struct Schedule {
 }
 
 impl Schedule {
-    /// `per_second` must be positive.
+    /// Creates a schedule with an average of `per_second` calls per second, which must be positive.
     pub(crate) fn new(arrivals: Arrivals, per_second: f64, seed: u64) -> Self {
         Self { arrivals, per_second, seed }
     }
@@ -60,7 +60,7 @@ pub(crate) struct KeyPicker {
 }
 
 impl KeyPicker {
-    /// Key k of `count` is picked in proportion to 1 / k^exponent. Exponent 0 is uniform.
+    /// Creates a picker that chooses key k of `count` in proportion to 1 / k^exponent. Exponent 0 is uniform.
     pub(crate) fn new(count: usize, exponent: f64, seed: u64) -> anyhow::Result<Self> {
         anyhow::ensure!(count > 0, "there are no keys to choose from");
         let zipf = (exponent > 0.0).then(|| Zipf::new(count as f64, exponent)).transpose();

@@ -18,7 +18,7 @@ pub(crate) const QUANTILES: [(&str, f64); 5] =
 pub(crate) struct CallStats {
     /// Length of the measurement window.
     pub(crate) elapsed: Duration,
-    /// 1, or the batch size for batched calls.
+    /// Operations that one call counts for: 1, or the batch size for batched calls.
     pub(crate) operations_per_call: u64,
     /// Latencies of successful calls.
     latency_us: Histogram<u64>,

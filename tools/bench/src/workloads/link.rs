@@ -24,7 +24,7 @@ use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
 use crate::loadgen::stats::{error_label, status_label};
 
 const APPROVE: &str = "/kindred.pairing.v1.Pairing/ApproveTicket";
-/// Same as the frontend's proposal timeout.
+/// How long the leader has to propose a submitted link; the same as for a frontend's submissions.
 const PROPOSE_TIMEOUT_MS: u64 = 5_000;
 
 pub(crate) struct EncodedApproval {

@@ -22,7 +22,7 @@ const VALIDATE_STREAM: &str = "/kindred.session.v1.Session/ValidateStream";
 pub(crate) const VALIDATIONS_PER_MESSAGE: usize = SESSIONS_PER_QUERY_MAX;
 /// Pre-encoded messages per home region. The workload cycles through them.
 const MESSAGES_PER_REGION: usize = 64;
-/// Each stream has one message in flight at a time.
+/// The maximum number of streams. Each has one message in flight at a time.
 const STREAMS_MAX: usize = 256;
 
 struct Batch {

@@ -15,7 +15,7 @@ use super::world::link_via;
 
 const COMPANIONS_PER_ACCOUNT: u64 = 12;
 const ARM_TIMEOUT: Duration = Duration::from_secs(5);
-/// A link that has not reached the failpoint after this time is assumed to have bypassed it.
+/// How long to wait for a link to reach the failpoint before assuming that it bypassed it.
 const REACH_TIMEOUT: Duration = Duration::from_secs(6);
 
 impl Injector<'_, '_> {

@@ -21,7 +21,7 @@ const CONCURRENCY: usize = 12;
 const VERDICT_TIMEOUT: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Fails if a read gets no answer. The history checkers verify the answers themselves.
+/// Kills and restarts all nodes, then reads back every account and session. Fails if a read gets no answer.
 pub(super) async fn verify_after_power_loss(injector: &mut Injector<'_, '_>) -> anyhow::Result<()> {
     injector.kill_all().await?;
     injector.heal().await?;

@@ -26,7 +26,7 @@ pub(super) const HEAL_TIMEOUT: Duration = Duration::from_secs(90);
 const DOWN_MS: std::ops::Range<u64> = 0..250;
 const LONG_DOWN_MS: std::ops::Range<u64> = 1_500..4_000;
 const LONG_DOWN_PROBABILITY: f64 = 0.06;
-/// Longer than the leader's lease plus an election, which take at most 500 ms each.
+/// How long a node stays frozen: longer than the leader's lease plus an election, at most 500 ms each.
 const FROZEN_MS: std::ops::Range<u64> = 1_200..2_600;
 const FAULT_INTERVAL_MS: std::ops::Range<u64> = 0..350;
 /// The probability that the next fault does not wait for recovery. It may then kill a node that is still starting, or a
@@ -56,7 +56,7 @@ pub(super) struct Tally {
 }
 
 pub(super) enum Injection {
-    /// The number of processes killed, which is 0 for a freeze.
+    /// The fault was injected and killed this many processes (0 for a freeze).
     Hit(u64),
     Missed,
 }
@@ -210,7 +210,7 @@ impl<'w, 'c> Injector<'w, 'c> {
         Ok(Injection::Hit(count as u64))
     }
 
-    /// Usually freezes a leader, which must not serve reads from a lease that expired while it was stopped.
+    /// Freezes a node for a while. Usually picks a leader, which must then not serve reads from its expired lease.
     async fn freeze(&mut self) -> anyhow::Result<Injection> {
         let (_, leader) = self.random_leader().await?;
         let node = if self.rng.random_bool(0.8) { leader } else { self.other_than(leader) };

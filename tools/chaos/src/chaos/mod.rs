@@ -34,7 +34,7 @@ use self::report::{longest_stall_ms, panics};
 use self::world::World;
 use crate::harness::{Run, RunArgs, millis, supervise};
 
-/// Low enough that snapshots and log purges overlap with the faults.
+/// Log entries between snapshots; few enough that snapshots and log purges overlap with the faults.
 const SNAPSHOT_EVERY_ENTRIES: u64 = 500;
 /// How long the workload continues after the last fault.
 const COOLDOWN: Duration = Duration::from_secs(2);

@@ -36,7 +36,7 @@ pub(super) struct Outcome {
     kills: u64,
     freezes: u64,
     faults: Vec<FaultCounts>,
-    /// Summed over all shards.
+    /// Leader changes, summed over all shards.
     leader_changes: u64,
     accounts: u64,
     operations: Vec<OperationCounts>,

@@ -4,7 +4,7 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
-/// A run with fewer kills could miss a kind of fault.
+/// The kills in one full deck of faults. A run with fewer could miss a kind of fault.
 pub(super) const KILLS_PER_DECK: u64 = 24;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -45,7 +45,7 @@ pub(super) enum Failpoint {
 }
 
 impl Failpoint {
-    /// In the order in which a link passes them.
+    /// All failpoints, in the order in which a link passes them.
     pub(super) const ALL: [Self; 8] = [
         Self::Approved,
         Self::Proposed,

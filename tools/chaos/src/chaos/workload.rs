@@ -29,7 +29,7 @@ pub(super) async fn run(world: &World, accounts: usize, seed: u64) {
     tokio::join!(account_tasks, gateways, edge::check_tokens(world, seed));
 }
 
-/// Runs one account after another.
+/// Registers an account and runs random operations on it, then repeats with a new one until the run is over.
 async fn run_accounts(world: &World, slot: usize, seed: u64) {
     let home = slot % world.node_count();
     let mut rng = StdRng::seed_from_u64(seed.wrapping_mul(1_000).wrapping_add(slot as u64));

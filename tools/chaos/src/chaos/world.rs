@@ -77,7 +77,7 @@ impl World {
     }
 }
 
-/// A link through these nodes. Its session is validated as soon as either device has the receipt.
+/// Options for a link through the given nodes that adds the session as soon as either device has the receipt.
 pub(super) fn link_via(companion_at: usize, primary_at: usize, replaces: Option<SessionId>) -> LinkOptions {
     LinkOptions { replaces, adds_early: true, ..LinkOptions::via(companion_at, primary_at) }
 }

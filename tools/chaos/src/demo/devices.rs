@@ -21,7 +21,7 @@ pub(super) struct Phone {
 }
 
 pub(super) struct Companion {
-    /// Such as `alice's laptop`.
+    /// The device's name, such as `alice's laptop`.
     pub(super) name: String,
     device: Device,
     info: DeviceInfo,

@@ -19,7 +19,7 @@ use crate::harness::millis;
 /// The timeout for arming a failpoint, agreeing on a leader or converging.
 pub(super) const CONTROL_TIMEOUT: Duration = Duration::from_secs(15);
 const REACH_TIMEOUT: Duration = Duration::from_secs(20);
-/// A frozen leader keeps its role at least this long: its followers first wait for the lease and an election timeout.
+/// The least time that a frozen leader keeps its role: its followers first wait for the lease and an election timeout.
 const FAILOVER_TIME_MIN: Duration = Duration::from_millis(700);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -254,7 +254,7 @@ async fn timed<T>(received: &Cell<u8>, work: impl Future<Output = anyhow::Result
     Ok((done, Instant::now()))
 }
 
-/// Stops the demo at once if a link went wrong. The reported figures come from the history checkers.
+/// Checks that both devices got the same session and that the link added exactly one session and removed none.
 fn check_receipts(account: &str, approved: &Receipt, received: &Receipt) -> anyhow::Result<()> {
     ensure!(
         approved.session == received.session,

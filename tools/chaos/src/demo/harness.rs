@@ -11,7 +11,7 @@ use crate::harness::Harness;
 
 /// Every request must be answered within this time, over all its attempts.
 pub(super) const REQUEST_DEADLINE: Duration = Duration::from_secs(30);
-/// The delays are short because they add to the failover times that the demo reports.
+/// The demo's retry timing. The delays are short because they add to the failover times that it reports.
 pub(super) const TIMING: Timing = Timing {
     deadline: REQUEST_DEADLINE,
     attempt: Duration::from_secs(3),

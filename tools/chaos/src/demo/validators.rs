@@ -6,7 +6,7 @@ use kindred_check::Level;
 
 use super::harness::DemoHarness;
 
-/// About 50 requests per second over all gateways: enough to hit every failover, with little load.
+/// The delay between a gateway's validations: short enough to hit every failover, with little load.
 const VALIDATE_INTERVAL: Duration = Duration::from_millis(50);
 
 pub(super) async fn run(harness: &DemoHarness) {

@@ -60,7 +60,8 @@ fn held_unlinks_take_effect(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
     }
 }
 
-/// Whether an earlier call may have raised `auth_epoch` or rotated a device key.
+/// Whether the home region may have refused a held unlink, because a call made before `seen` returned may have raised
+/// `auth_epoch` or rotated a device key.
 fn may_be_refused(timeline: &Timeline<'_>, account: &str, seen: &Op<'_>) -> bool {
     let invalidates = |op: &Op<'_>| {
         let is_match = matches!(

@@ -15,7 +15,7 @@ pub use crate::timeline::healthy_periods::SERVE;
 
 pub const NAME: &str = "not_served";
 
-/// Start of the fault-free period, client, operation name and the full operation.
+/// Groups the retries of a request: start of the fault-free period, client, operation name and full operation.
 type RequestKey<'t> = (Position, &'t str, &'t str, String);
 
 #[derive(Default)]
@@ -25,7 +25,7 @@ struct Attempts {
     first: u64,
 }
 
-/// Finds nothing in a history without a `serve` step.
+/// Reports retried requests that got no answer in a fault-free period.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let healthy = healthy_periods(timeline);
     let mut requests: BTreeMap<RequestKey<'_>, Attempts> = BTreeMap::new();

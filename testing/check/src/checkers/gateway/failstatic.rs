@@ -13,7 +13,7 @@ use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "turned_away";
 
-/// The token lifetime and the fail-static window are both one day. One hour is subtracted for clock skew.
+/// How long a gateway must keep accepting a token: the one-day fail-static window, minus an hour for clock skew.
 const FAILSTATIC_US: u64 = 23 * 3_600_000_000;
 /// A gateway must reach a verdict this long after the start of a fault-free period or its own first check.
 const READY_WITHIN_US: u64 = 30_000_000;

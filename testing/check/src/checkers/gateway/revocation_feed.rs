@@ -16,11 +16,11 @@ const DELIVERED_WITHIN_US: u64 = 10_000_000;
 
 #[derive(Default)]
 struct Subscriber<'t> {
-    /// When it received each session's revocation, in µs.
+    /// When the subscriber received each session's revocation, in µs.
     received: BTreeMap<&'t str, u64>,
     /// Log index of the latest revocation, by shard.
     latest: BTreeMap<u32, u64>,
-    /// The intervals in which it waited for events. A call without a reply never ends.
+    /// The intervals in which the subscriber waited for events. A call without a reply never ends.
     waits: Vec<(u64, u64)>,
 }
 
@@ -93,7 +93,7 @@ mod tests {
     use crate::checkers::testing::*;
     use crate::history::{Answer, Body, Outcome};
 
-    /// s2 and s3 have ended, at 104 and 105.
+    /// A history in which `s2` and `s3` have ended, at log indexes 104 and 105.
     fn ended() -> HistoryBuilder {
         let mut history = HistoryBuilder::base();
         history.end("s2", "r2", 4);

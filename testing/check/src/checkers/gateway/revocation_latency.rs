@@ -11,7 +11,7 @@ pub const NAME: &str = "still_let_in";
 
 const REFUSED_WITHIN_US: u64 = 30_000_000;
 
-/// Finds nothing in a history without a `serve` step.
+/// Reports gateways that still accept a session long after it ended, in a fault-free period.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let (healthy, ends) = (healthy_periods(timeline), timeline.ends());
     let mut found = Vec::new();

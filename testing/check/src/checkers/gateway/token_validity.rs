@@ -42,7 +42,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     found
 }
 
-/// Whether something that may have happened before the reply justifies `problem`.
+/// Whether an event that may have preceded the reply justifies rejecting the token with `problem`.
 fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, presented): (&Op<'_>, &Op<'_>), session: &str) -> bool {
     if problem == "TOKEN_KEY" && matches!(presented.op, Operation::Check { .. }) {
         return true;

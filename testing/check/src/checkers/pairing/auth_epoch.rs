@@ -13,7 +13,7 @@ pub const NAME: &str = "door_left_open";
 
 struct EpochChange<'a> {
     account: &'a str,
-    /// First call of any of its attempts.
+    /// Position of the command's first attempt.
     called: Position,
     /// `set_version` after the command.
     version: u64,

@@ -12,8 +12,8 @@ use crate::timeline::Timeline;
 
 pub const NAME: &str = "expired_early";
 
-/// The shortest ticket lifetime is 160 s. The margin covers an Open that is answered late, after a lost reply, and the
-/// few seconds by which shard time can advance when a clock jumps.
+/// The earliest that a ticket may appear to expire. Tickets last at least 160 s; the margin covers a late Open reply
+/// and the few seconds that shard time can gain when a clock jumps.
 pub const TICKET_TTL_MIN_US: u64 = 100_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {

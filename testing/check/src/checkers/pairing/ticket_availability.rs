@@ -13,7 +13,7 @@ use crate::timeline::{Op, Timeline};
 
 pub const NAME: &str = "ticket_forgotten";
 
-/// A ticket's first ref is displayed for 60 s of shard time, which can gain some seconds when clocks jump.
+/// How long a ticket's first QR code must be scannable: half its 60 s display time, to allow for clock jumps.
 pub const FIRST_REF_US: u64 = 30_000_000;
 
 /// The part of a ticket key's name between its region and its thumbprint.

@@ -13,7 +13,7 @@ use crate::timeline::Timeline;
 
 pub const NAME: &str = "tickets_lost";
 
-/// Finds nothing in a history without a `tickets` note.
+/// Compares the stored tickets with what clients saw. Does nothing if the history has no `tickets` note.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let Some(stored) = stored_tickets(timeline) else { return Vec::new() };
     let mut found = Vec::new();

@@ -22,7 +22,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     found
 }
 
-/// Returns the session first reported for each ticket.
+/// Checks that tickets and sessions match one to one. Returns the session first reported for each ticket.
 fn one_session_per_ticket<'t>(
     timeline: &'t Timeline<'_>,
     found: &mut Vec<Violation>,

@@ -148,9 +148,9 @@ fn read_follows_time(account: &str, op: &Op<'_>, ordered: &[(u64, &Mutation)], f
     }
 }
 
-/// Each mutation adds one to the version, so a read cannot be further ahead than the number of mutations called so far.
-/// After a recovery the count restarts at the version the account resumed with: mutations acknowledged earlier add
-/// nothing, and each lost link may add one when it is readmitted.
+/// Checks that a read's version is no higher than the mutations called so far explain, at one version each. After a
+/// recovery the count restarts at the version the account resumed with: mutations acknowledged earlier add nothing, and
+/// each lost link may add one when it is readmitted.
 fn read_is_possible(
     timeline: &Timeline<'_>,
     account: &str,

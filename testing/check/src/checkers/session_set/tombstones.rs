@@ -9,9 +9,9 @@ use crate::Violation;
 use crate::history::{Operation, Tombstone, Verdict};
 use crate::timeline::{Op, Position, Timeline, ids};
 
-/// A sign-out without a valid tombstone.
+/// The counter for sign-outs without a valid tombstone.
 pub const NAME: &str = "signed_out_without_tombstone";
-/// Conflicting tombstones, or a session that is live after its tombstone.
+/// The counter for conflicting tombstones, and for sessions that are live after their tombstone.
 pub const TOMBSTONES: &str = "tombstones";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
@@ -82,7 +82,7 @@ fn reason_matches(op: &Operation, reason: &str) -> bool {
     }
 }
 
-/// Returns each session's first tombstone and where it first appeared.
+/// Checks that all tombstones of a session agree. Returns each session's tombstone and where it first appeared.
 fn one_tombstone_each<'t>(
     timeline: &'t Timeline<'_>,
     found: &mut Vec<Violation>,

@@ -36,7 +36,7 @@ pub(super) enum OutageKind {
 }
 
 impl OutageKind {
-    /// The length is coprime to the number of regions, so that cycling through both covers every combination.
+    /// All kinds. Their number is coprime to that of the regions, so cycling through both covers every combination.
     const ALL: [Self; 4] = [Self::Killed, Self::CutOff, Self::Deaf, Self::Mute];
 
     pub(super) fn label(self) -> &'static str {
@@ -76,7 +76,7 @@ pub(super) struct Outage {
     pub(super) how: OutageKind,
     /// The longest wait for a link, from the start of the outage until shortly after its end.
     pub(super) link_gap_ms: u64,
-    /// The same for an unlink by the primary.
+    /// The longest wait for an unlink, from the start of the outage until shortly after its end.
     pub(super) unlink_gap_ms: u64,
 }
 

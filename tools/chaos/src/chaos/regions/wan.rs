@@ -11,13 +11,13 @@ use anyhow::Context as _;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until};
 
-/// The limit per path. Further packets are dropped.
+/// The most packets that one path holds at a time. Further packets are dropped.
 const IN_FLIGHT_MAX: usize = 20_000;
 const PACKET_BYTES_MAX: usize = 65_535;
 /// The socket's receive buffer, which holds packets while this process is not scheduled.
 const RECV_BUFFER_BYTES: usize = 8 << 20;
 
-/// Forwards packets until it is dropped.
+/// A running WAN emulator, which forwards packets until it is dropped.
 pub(super) struct Wan {
     relays: Vec<Arc<Relay>>,
     _shutdown: oneshot::Sender<()>,

@@ -17,10 +17,10 @@ use crate::chaos::world::{World, link_via};
 
 /// The default companion limit of an account.
 const COMPANIONS_MAX: usize = 4;
-/// The first link may need retries while leadership is still moving to the home regions.
+/// Attempts at an account's first link, which may fail while leadership is still moving to the home regions.
 const FIRST_LINK_ATTEMPTS: usize = 5;
 const LINK_INTERVAL: Duration = Duration::from_millis(400);
-/// Longer than the link interval, so that there is always a companion to unlink.
+/// The delay between unlinks; longer than that between links, so that there is always a companion to unlink.
 const UNLINK_INTERVAL: Duration = Duration::from_millis(1_500);
 const VALIDATE_INTERVAL: Duration = Duration::from_millis(50);
 /// How long the gateway has to fetch the keys of all regions.
@@ -62,7 +62,7 @@ pub(super) struct Workload<'w> {
     lanes: Vec<Lane>,
     /// Sessions that are never unlinked.
     permanent: Vec<KnownSession>,
-    /// Whether each region's node is running. A partitioned node still is.
+    /// Whether each region's node is running. A partitioned node counts as running.
     is_running: Vec<Cell<bool>>,
     waits: RefCell<Vec<Wait>>,
     verdicts: Cell<Verdicts>,
