@@ -333,7 +333,8 @@ async fn request_verdict(stream: &mut BufReader<TcpStream>, token: &str) -> io::
     let length = headers.get("content-length").and_then(|length| length.parse().ok()).unwrap_or_default();
     stream.read_exact(&mut vec![0; length]).await?;
     let verdict = headers.remove("x-kindred-verdict").unwrap_or_default();
-    let actual = if is_accepted == (verdict == "VALID") { verdict } else { format!("{verdict} with another's code") };
+    let actual =
+        if is_accepted == (verdict == "VALID") { verdict } else { format!("{verdict} with the wrong status code") };
     Ok((actual, headers.get("connection").is_some_and(|value| value == "close")))
 }
 

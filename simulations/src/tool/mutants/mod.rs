@@ -67,7 +67,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let repository = repository(args.repository.as_deref())?;
     let registry_dir = repository.join(REGISTRY_DIR);
     let Registry { mut mutants, waiting } = Registry::load(&registry_dir)
-        .map_err(|error| Exit::usage(format!("{error:#}; see {}/README.md", registry_dir.display())))?;
+        .map_err(|error| Exit::usage(format!("{error:#}; see docs/testing/overview.md")))?;
     if !args.only.is_empty() {
         if let Some(unknown) = args.only.iter().find(|name| mutants.iter().all(|mutant| mutant.name != **name)) {
             return Err(Exit::usage(format!("unknown mutant `{unknown}`; see `sim mutants --list`")));

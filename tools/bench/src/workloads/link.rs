@@ -118,7 +118,9 @@ impl Harness<'_> {
             let next = || work.get(cursor.replace(cursor.get() + 1));
             let call = async |_: usize, (shard, payload): &(ShardId, Bytes)| {
                 bar.inc(1);
-                let Some(client) = shard_clients.get(shard) else { return Err("no door".to_owned()) };
+                let Some(client) = shard_clients.get(shard) else {
+                    return Err("no connection to the shard".to_owned());
+                };
                 let committed = client.submit(payload.clone()).await?;
                 expect_linked(&decode_committed(&committed).map_err(|_| "malformed answer".to_owned())?)
             };

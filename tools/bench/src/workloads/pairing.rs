@@ -38,7 +38,7 @@ impl Harness<'_> {
         let call = async |_: usize, owner: &Owner| {
             let paired = tokio::time::timeout(CALL_TIMEOUT, self.pair(&clients[owner.home], owner)).await;
             bar.inc(1);
-            paired.unwrap_or_else(|_| Err("not told in time".to_owned()))
+            paired.unwrap_or_else(|_| Err("notification timed out".to_owned()))
         };
         self.measure(&bar, drive(pace, RunLength::Calls(count as u64), next, call)).await
     }

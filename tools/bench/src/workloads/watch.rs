@@ -122,7 +122,7 @@ impl Harness<'_> {
             started
         };
         let Some(last) = tracker.wait_for(version, watchers).await else {
-            stats.borrow_mut().record_error("not told in time".to_owned());
+            stats.borrow_mut().record_error("notification timed out".to_owned());
             return Ok(());
         };
         stats.borrow_mut().record(last.saturating_duration_since(started), None);
