@@ -139,7 +139,7 @@ fn lists_of_empty_messages_use_bounded_memory() {
 }
 
 #[test]
-#[should_panic(expected = "were taken to decode")]
+#[should_panic(expected = "peak allocation")]
 fn excess_allocation_is_detected() {
     bounded(&[0], || vec![0_u8; 1 << 20]);
 }

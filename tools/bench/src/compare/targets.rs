@@ -38,7 +38,7 @@ impl LeaderStability {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Metric {
     PerSecond,
-    P99,
+    TailLatency,
 }
 
 /// A performance target: a bound on the ratio between two measurements.
@@ -100,7 +100,7 @@ const fn min_rate(name: &'static str, subject: Point, baseline: Point, ratio: f6
 }
 
 const fn max_p99(name: &'static str, subject: Point, baseline: Point, ratio: f64) -> Target {
-    Target { name, metric: Metric::P99, subject, baseline, bound: Bound::AtMost(ratio) }
+    Target { name, metric: Metric::TailLatency, subject, baseline, bound: Bound::AtMost(ratio) }
 }
 
 const TARGETS: [Target; 11] = [
@@ -155,7 +155,7 @@ impl Target {
     fn ratio(&self, results: &Results) -> Result<f64, String> {
         let value_of = |point| {
             let summary = results.summary(point).map_err(|reason| format!("{}: {reason}", point.system.name()))?;
-            Ok::<_, String>(if self.metric == Metric::P99 { summary.p99_ms } else { summary.per_second })
+            Ok::<_, String>(if self.metric == Metric::TailLatency { summary.p99_ms } else { summary.per_second })
         };
         ratio(value_of(self.subject)?, value_of(self.baseline)?).ok_or_else(|| "the baseline is zero".to_owned())
     }
