@@ -7,7 +7,7 @@ RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev &&
 WORKDIR /kindred
 COPY . .
 ENV CARGO_TARGET_DIR=/target
-# The first build compiles RocksDB (16 minutes on two cores); the cache mounts keep it.
+# The first build compiles RocksDB (about 20 minutes on two cores); the cache mounts keep it.
 # With --workspace, Cargo would give the server the simulator's features, such as tokio's test-util.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
     cargo build --release --locked -p kindred --no-default-features \
