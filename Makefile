@@ -56,8 +56,9 @@ env: ## print the environment for running cargo and the built programs directly:
 demo: programs ## link devices on a local three-node cluster while nodes are killed
 	@"$(KINDRED)" demo
 
+# --workspace selects the same dependency features as `make test`, so the two share what they compile.
 kindred: ## build only the kindred binary
-	@cargo build --package kindred --bin kindred
+	@cargo build --workspace --bin kindred
 
 programs: ## build kindred and its demo, chaos and bench tools
 	@cargo build --package kindred
