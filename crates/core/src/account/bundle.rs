@@ -16,7 +16,7 @@ use crate::migration::time_rebase::TimeRebase;
 use crate::model::{Account, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
 use crate::recovery::incarnation::is_complete_sequence;
 use crate::state_machine::invariants::check_account;
-use crate::state_machine::state::{Key, ReadError, Record, View};
+use crate::state_machine::state::{ReadError, Shard, View};
 
 /// A snapshot of one account.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -51,10 +51,7 @@ pub struct ExportPage {
 /// Exports the accounts after `after`: at most [`EXPORT_ACCOUNTS_MAX`] and [`BUNDLE_BYTES_MAX`], but at least one.
 pub(crate) fn export_page(view: &dyn View, after: Option<&AccountId>, now_ms: u64) -> Result<ExportPage, ReadError> {
     let (mut page, mut bytes) = (ExportPage::default(), 0);
-    let idle_ms = match view.get(&Key::Shard)? {
-        Some(Record::Shard(shard)) => shard.idle_ms,
-        _ => 0,
-    };
+    let idle_ms = Shard::of(view)?.idle_ms;
     for account in view.accounts(after, EXPORT_ACCOUNTS_MAX)? {
         let id = account.id.clone();
         match read(view, account, (now_ms, idle_ms))? {
