@@ -97,7 +97,7 @@ fn parse(line: &str) -> Option<Call> {
     })
 }
 
-/// Concatenates all quoted strings (`writev` has several).
+/// The bytes that a traced call wrote: the decoded hex strings of its arguments (`writev` has one per buffer).
 fn strings(arguments: &str) -> Vec<u8> {
     arguments.split('"').skip(1).step_by(2).flat_map(unescape).collect()
 }

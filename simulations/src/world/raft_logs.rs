@@ -17,7 +17,7 @@ use crate::world::fault_injection::VOTERS;
 use crate::world::node::SimNode;
 use crate::world::observer::read_replica_id;
 
-/// How many of each log's latest entries are read. Earlier checks covered the older ones.
+/// How many entries the periodic comparison of Raft logs reads from the end of each log. It ignores older entries.
 const TAIL_ENTRIES: u64 = 64;
 
 pub struct ShardLogs {

@@ -19,7 +19,7 @@ struct Pairing {
 }
 
 impl Pairing {
-    /// Every timer, with batched removals expanded.
+    /// The shard's timers as `(due_ms, timer)`. Timers that share one `Record::Removals` are listed individually.
     fn timers(&self) -> Vec<(u64, Timer)> {
         let one_by_one = |(key, record): (&Key, &Record)| match (key, record) {
             (Key::Timer(due_ms, _), Record::Removals(timers)) => timers.iter().map(|t| (*due_ms, t.clone())).collect(),
