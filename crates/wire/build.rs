@@ -5,13 +5,14 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 10] = [
+const FILES: [&str; 11] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/session.proto",
     "kindred/account/v1/account.proto",
     "kindred/pairing/v1/pairing.proto",
     "kindred/admin/v1/admin.proto",
+    "kindred/admin/v1/cluster.proto",
     "kindred/admin/v1/homes.proto",
     "kindred/admin/v1/nodes.proto",
     "kindred/edge/v1/keys.proto",

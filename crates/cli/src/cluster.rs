@@ -128,6 +128,7 @@ impl Cluster {
                 },
                 listen,
                 cluster: config::Cluster {
+                    id: None,
                     regions: REGIONS.map(String::from).to_vec(),
                     peers: peers.clone(),
                     shards_per_region: options.shards_per_region,

@@ -7,6 +7,7 @@ pub mod certificates;
 pub mod cluster;
 pub mod config;
 pub mod connect;
+pub mod duration;
 pub mod failpoints;
 pub mod import;
 pub mod keys;

@@ -176,6 +176,8 @@ pub const VOTERS_MAX: u8 = 5;
 pub const POLICIES_MAX: usize = 64;
 /// Most shards placed manually.
 pub const PLACED_MAX: usize = 256;
+/// Longest value of a shared setting that an operator changes.
+pub const SETTING_BYTES_MAX: usize = 128;
 
 /// Counter range of one incarnation ([`crate::recovery::incarnation`]), for log indexes and account versions. It lasts
 /// 34 years at 1,000 entries per second.

@@ -18,14 +18,26 @@ mod token;
 mod tools;
 
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
 use kindred_cli::process::runtime;
 use kindred_cli::{certificates, output, region_keys};
+use kindred_core::cluster::version::Build;
 
 #[cfg(not(test))]
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
+
+static VERSION: LazyLock<String> = LazyLock::new(|| {
+    let Build { version, commit, supports } = build();
+    let commit = if commit.is_empty() { "unknown" } else { &commit };
+    format!("{version} (commit {commit}, cluster version {supports})")
+});
+
+fn build() -> Build {
+    Build::current(env!("KINDRED_COMMIT"))
+}
 
 /// A replicated session store for multi-device accounts. Linking a device never ends another session.
 ///
@@ -34,7 +46,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Exit codes: 0 success; 1 failure, or a check found a violation; 2 invalid arguments or configuration; 3 refused, do
 /// not retry; 4 unavailable or outcome unknown, retry the same command.
 #[derive(Parser)]
-#[command(version, max_term_width = 110)]
+#[command(version = VERSION.as_str(), max_term_width = 110)]
 struct Cli {
     #[command(subcommand)]
     command: Command,

@@ -176,6 +176,9 @@ async fn serve(config: Config, keks: &KekFile, transport: Transport) -> anyhow::
         plaintext: transport.plaintext,
         operations,
         tokens: tokens(&config),
+        build: crate::build(),
+        cluster_id: config.cluster.id()?,
+        critical: kindred_wire::tasks::CriticalTasks::default(),
     })
     .await?;
     tracing::info!(

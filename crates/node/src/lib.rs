@@ -26,8 +26,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use kindred_core::cluster::settings::{self, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::version::Build;
 use kindred_core::env::Env;
+use kindred_core::id::ClusterId;
 use kindred_frontend::edge::signing::TokenSigner;
 use kindred_replica::{Replicas, Timings};
 use kindred_store::engine::Engine;
@@ -35,8 +38,10 @@ use kindred_store::log_writer::LogWriter;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
 use kindred_wire::shards::{FailpointHook, NoFailpoints, Shards};
+use kindred_wire::tasks::CriticalTasks;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
@@ -87,6 +92,27 @@ pub struct Options {
     /// The health and metrics port. `None` in simulations.
     pub operations: Option<operations::Options>,
     pub tokens: TokenOptions,
+    /// The binary, as reported to peers and operators.
+    pub build: Build,
+    /// The cluster id to present to devices instead of the one generated at bootstrap.
+    pub cluster_id: Option<ClusterId>,
+    /// Runs the background tasks. The caller must end the process if one of them panics.
+    pub critical: CriticalTasks,
+}
+
+/// The settings that a node compares with its peers, its data directory and the node registry.
+pub fn shared_settings(
+    (map, cluster_id): (&ShardMap, Option<ClusterId>),
+    tokens: &TokenOptions,
+    raft: RaftOptions,
+) -> Settings {
+    Settings::of_map(map)
+        .with(settings::CLUSTER_ID, cluster_id.map(|id| id.to_string()).unwrap_or_default())
+        .with(settings::ISSUER, tokens.issuer.as_deref().unwrap_or_default())
+        .with(settings::STATUS_LISTS, tokens.status_lists)
+        .with("raft.heartbeat_ms", raft.heartbeat_ms)
+        .with("raft.election_min_ms", raft.election_min_ms)
+        .with("raft.election_max_ms", raft.election_max_ms)
 }
 
 #[derive(Default)]
@@ -182,6 +208,10 @@ impl Node {
         let vault = Arc::new(vault::KekVault { keks: options.keks, env: options.env.clone() });
         let RaftOptions { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = options.raft;
         let replicas = Replicas::start(kindred_replica::Options {
+            settings: shared_settings((&options.map, options.cluster_id), &options.tokens, options.raft),
+            build: options.build,
+            public_id: options.cluster_id,
+            critical: options.critical,
             engine: options.engine,
             log_writer: options.log_writer.clone(),
             env: options.env.clone(),
@@ -207,7 +237,7 @@ impl Node {
         let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
         let health = health_reporter();
         let public = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits)
-            .add_service(health.1.max_decoding_message_size(limits.request_bytes_max));
+            .add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let gateways = GrpcServer::new("gateway", public, role, limits, &env);
         let peers = Routes::new(replicas.peer_service());

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures::StreamExt as _;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_node::Limits;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::net::{Stream, Tcp, channel};
@@ -227,6 +228,8 @@ struct Frame {
     payload: Vec<u8>,
     #[prost(int32, tag = "6")]
     failure: i32,
+    #[prost(bytes = "vec", tag = "7")]
+    report: Vec<u8>,
 }
 
 /// A HELLO frame. `cluster` is empty for a node that has not joined one.
@@ -237,7 +240,9 @@ fn hello_frame(name: &str, cluster: &[u8]) -> Frame {
     payload.extend_from_slice(&7_u64.to_be_bytes());
     payload.push(u8::try_from(name.len()).unwrap());
     payload.extend_from_slice(name.as_bytes());
-    Frame { kind: 1, payload, ..Frame::default() }
+    // A NodeReport with only field 3, the supported cluster version.
+    let report = vec![3 << 3, u8::try_from(ClusterVersion::LATEST.0).unwrap()];
+    Frame { kind: 1, payload, report, ..Frame::default() }
 }
 
 /// Sends `frames` to the node port in one message. Collects one reply per frame, or fewer if the node ends the stream.
@@ -297,7 +302,7 @@ async fn malformed_peer_frames_are_refused() {
         for (payload, (shard, replica)) in [(vec![], (0, 0)), (vec![0xFF; 3], (100, 5)), (vec![0xFF; 3], (u32::MAX, 0))]
         {
             let correlation = u64::try_from(frames.len()).unwrap();
-            frames.push(Frame { shard, replica, correlation, kind, payload, failure: 0 });
+            frames.push(Frame { shard, replica, correlation, kind, payload, ..Frame::default() });
         }
     }
     let mut received = exchange_frames(&node, frames.clone()).await.unwrap();

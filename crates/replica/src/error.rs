@@ -2,6 +2,7 @@
 
 use std::io;
 
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::state_machine::state::ReadError;
 use kindred_store::{codec, engine};
 use kindred_wire::shards::ShardError;
@@ -13,6 +14,17 @@ pub enum Error {
     /// A checksum or consistency check failed.
     #[error("corrupt stored record: {0}")]
     Corrupt(String),
+    /// The replica's records are intact, but its log or state is not what the rest of the shard has.
+    #[error("{0}")]
+    Diverged(String),
+    #[error(
+        "this binary is too old for the data directory, which has cluster version {stored}; it supports up to \
+         {supported}. Run the release that the cluster was upgraded to"
+    )]
+    BinaryTooOld { stored: ClusterVersion, supported: ClusterVersion },
+    /// A setting that cannot change differs from the data directory. The text names the key.
+    #[error("{0}; this setting cannot change, so correct the configuration")]
+    SettingChanged(String),
     /// An intact record in an unknown format, possibly from a newer version. It never causes data to be discarded.
     #[error("cannot decode stored record: {0}")]
     Undecodable(String),
@@ -54,9 +66,14 @@ impl From<crate::raft::codec::Malformed> for Error {
 }
 
 impl Error {
+    /// Whether the configuration or the binary does not fit the data directory.
+    pub fn is_mismatch(&self) -> bool {
+        matches!(self, Self::BinaryTooOld { .. } | Self::SettingChanged(_) | Self::ForeignDirectory { .. })
+    }
+
     /// Whether the stored data is corrupt, so that the replica must be rebuilt from its peers.
     pub fn is_corruption(&self) -> bool {
-        matches!(self, Self::Corrupt(_) | Self::Engine(engine::Error::Corrupt(_)))
+        matches!(self, Self::Corrupt(_) | Self::Diverged(_) | Self::Engine(engine::Error::Corrupt(_)))
     }
 }
 

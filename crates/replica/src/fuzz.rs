@@ -7,6 +7,7 @@ use std::fmt::Debug;
 use bytes::{Bytes, BytesMut};
 use kindred_core::cluster::membership::{self, ShardStatus};
 use kindred_core::cluster::registry::{Node, Site};
+use kindred_core::cluster::settings::Settings;
 use kindred_core::id::{ClusterId, RegionIndex};
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
@@ -17,7 +18,7 @@ use openraft::raft::{
 use prost::Message as _;
 
 use crate::cluster::bootstrap::{FormResponse, ReplicaIds};
-use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
+use crate::cluster::identity::{ClusterIdentity, DataFormat, StoredIdentity};
 use crate::cluster::incarnation::{Incarnation, Incarnations};
 use crate::cluster::registry::{AddressBook, Announcement};
 use crate::raft::codec::{
@@ -169,8 +170,15 @@ fn hello_and_bootstrap_messages() {
 #[test]
 fn node_metadata() {
     let cluster_identity = ClusterIdentity { cluster: Some(ClusterId([1; 16])), bootstrapping: true };
-    let stored = |incarnations| StoredIdentity { node_id: 7, name: "eu-0".into(), cluster_identity, incarnations };
+    let stored = |incarnations| StoredIdentity {
+        format: DataFormat::default(),
+        node_id: 7,
+        name: "eu-0".into(),
+        cluster_identity,
+        incarnations,
+    };
     check_round_trip(19, &[stored(Incarnations::default()), stored(incarnations())]);
+    check_round_trip(40, &[DataFormat { settings: Settings::default().with("key", "value"), ..DataFormat::default() }]);
     check_round_trip(
         20,
         &[AppliedMeta { generation: 1, applied: Some(log_id(1, 2)), membership: stored_membership() }],

@@ -4,10 +4,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
+use kindred_core::cluster::settings::Settings;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{ClusterId, hex, unhex};
 use openraft::EntryPayload;
 
-use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
+use crate::cluster::identity::{ClusterIdentity, DataFormat, StoredIdentity};
 use crate::cluster::incarnation::Incarnations;
 use crate::raft::codec::Compact;
 use crate::raft::types::{Data, LogEntry, Member, Membership, StoredMembership, Vote, log_id};
@@ -37,7 +39,12 @@ fn encodings_match_golden_file() {
     check_golden("applied", &AppliedMeta { generation: 2, applied: Some(log_id(3, 41)), membership: stored });
     let (node_id, name, incarnations) = (7, || "eu-0".to_owned(), Incarnations::default());
     let cluster_identity = ClusterIdentity { cluster, bootstrapping: false };
-    check_golden("node", &StoredIdentity { node_id, name: name(), cluster_identity, incarnations });
+    check_golden(
+        "node",
+        &StoredIdentity { format: DataFormat::default(), node_id, name: name(), cluster_identity, incarnations },
+    );
+    let settings = Settings::default().with("key", "value");
+    check_golden("format", &DataFormat { version: ClusterVersion(2), settings });
     check_golden("blank", &LogEntry { log_id: log_id(4, 42), payload: EntryPayload::Blank });
     let entry = EntryPayload::Normal(Data(Bytes::from_static(b"entry")));
     check_golden("normal", &LogEntry { log_id: log_id(4, 43), payload: entry });

@@ -18,6 +18,8 @@
 //! | starting, supervising and routing to replicas | `host` |
 //! | the node-to-node protocol | `transport` |
 //! | bootstrap, the node registry, membership changes | `cluster` |
+//! | the cluster version and shared settings | `cluster::shared_settings`, `cluster::reports` |
+//! | detecting a diverged or restored replica | `state::checksum`, `host::divergence`, `cluster::reports` |
 //! | timers, the outbox, account and slot migration | `leader` |
 //! | disaster recovery after a lost quorum | `recovery`, `cluster::fencing` |
 //!
@@ -43,6 +45,7 @@ mod replica;
 pub mod state;
 mod transport;
 
+pub use cluster::shared_settings::check_data_dir;
 pub use error::Error;
 pub use host::readiness::ShardCounts;
 pub use host::{Options, ReplicaStatus, Replicas};

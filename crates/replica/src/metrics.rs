@@ -7,6 +7,10 @@ pub const ENTRY_COMMANDS: &str = "kindred_replica_entry_commands";
 pub const PROPOSAL_SECONDS: &str = "kindred_replica_proposal_seconds";
 pub const PROPOSALS_SHED: &str = "kindred_replica_proposals_shed_total";
 pub const REPLICAS_REBUILT: &str = "kindred_replica_rebuilt_total";
+pub const CHECKSUM_COMPARISONS: &str = "kindred_replica_checksum_comparisons_total";
+pub const CHECKSUM_MISMATCHES: &str = "kindred_replica_checksum_mismatches_total";
+pub const DISK_FREE_BYTES: &str = "kindred_replica_disk_free_bytes";
+pub const PEER_ROUND_TRIP_SECONDS: &str = "kindred_replica_peer_round_trip_seconds";
 pub const MEMBERSHIP_CHANGES: &str = "kindred_replica_membership_changes_total";
 pub const SHARDS_HOSTED: &str = "kindred_replica_hosted_shards";
 pub const SHARDS_LED: &str = "kindred_replica_led_shards";
@@ -18,7 +22,11 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (ENTRY_COMMANDS, "histogram", "", "Commands per proposed entry"),
     (PROPOSAL_SECONDS, "histogram", "", "Time from proposing an entry to its result"),
     (PROPOSALS_SHED, "counter", "", "Proposals refused because the queue was full"),
-    (REPLICAS_REBUILT, "counter", "", "Replicas rebuilt from their peers after corruption"),
+    (REPLICAS_REBUILT, "counter", "", "Replicas rebuilt from their peers after corruption or divergence"),
+    (CHECKSUM_COMPARISONS, "counter", "", "State checksums compared with a peer's"),
+    (CHECKSUM_MISMATCHES, "counter", "", "State checksums that differed from a peer's"),
+    (DISK_FREE_BYTES, "gauge", "", "Free space on the disk of the data directory"),
+    (PEER_ROUND_TRIP_SECONDS, "histogram", "", "Network round trip to the other nodes"),
     (MEMBERSHIP_CHANGES, "counter", "", "Raft membership changes made by this node as leader"),
     (SHARDS_HOSTED, "gauge", "", "Replicas running on this node"),
     (SHARDS_LED, "gauge", "", "Shards that this node leads"),

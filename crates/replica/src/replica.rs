@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use kindred_core::cluster::membership;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::env::Env;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
@@ -22,11 +23,13 @@ use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout};
 
+use crate::cluster::identity::Identity;
 use crate::cluster::membership::JoinQueue;
 use crate::error::{Error, NO_LEADER, RequestError};
 use crate::host::batch_verifier::BatchVerifier;
+use crate::host::disk_space::DiskSpace;
 use crate::host::region_keys::Keyring;
-use crate::raft::election::ElectionTimer;
+use crate::raft::election::{ALIVE_WITHIN, ElectionTimer};
 use crate::raft::freshness::Freshness;
 use crate::raft::log_store::LogStore;
 use crate::raft::network::{Network, leader_age_ms};
@@ -41,8 +44,6 @@ use crate::transport::frames::{Frame, Kind};
 /// A proposal that has not committed this long after its deadline is reported as having an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
-/// A voter counts as alive if it acknowledged a heartbeat within this time.
-pub(crate) const ALIVE_WITHIN: Duration = Duration::from_secs(1);
 /// Staleness at which a replica has lost contact with its leader. Spans several election timeouts.
 const LEADER_CONTACT_MAX_MS: u64 = 5_000;
 /// Timeout for asking a voter whether it would accept leadership.
@@ -65,7 +66,8 @@ pub struct Replica {
     bulk_throttle: BulkThrottle,
     cluster: ClusterId,
     keyring: Arc<Keyring>,
-    disk_full: Arc<AtomicBool>,
+    identity: Arc<Identity>,
+    disk_space: Arc<DiskSpace>,
     proposals: mpsc::Sender<Proposal>,
     proposer: tokio::task::JoinHandle<()>,
     verifier: BatchVerifier,
@@ -92,8 +94,8 @@ pub struct ReplicaParts {
     pub env: Env,
     pub log: LogStore,
     pub state: Arc<State>,
-    /// Set while free disk space is too low for writes.
-    pub disk_full: Arc<AtomicBool>,
+    pub identity: Arc<Identity>,
+    pub(crate) disk_space: Arc<DiskSpace>,
     pub verifier: BatchVerifier,
 }
 
@@ -120,7 +122,8 @@ impl Replica {
             bulk_throttle: BulkThrottle::default(),
             cluster: parts.cluster,
             keyring: parts.keyring,
-            disk_full: parts.disk_full,
+            identity: parts.identity,
+            disk_space: parts.disk_space,
             state: parts.state,
             proposals,
             proposer: tokio::spawn(proposer.run(queue)),
@@ -167,6 +170,28 @@ impl Replica {
         self.raft.metrics().borrow_watched().running_state.as_ref().err().map(ToString::to_string)
     }
 
+    pub(crate) fn has_proposer_stopped(&self) -> bool {
+        self.proposer.is_finished()
+    }
+
+    /// The members in this replica's latest membership, ordered by node, with nothing known about their health.
+    pub(crate) fn members(&self) -> Vec<membership::Member> {
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        let members = stored.membership().nodes().map(|(id, member)| membership::Member {
+            replica: *id,
+            node: member.name.clone(),
+            region: RegionIndex(member.region),
+            is_voter: stored.voter_ids().any(|voter| voter == *id),
+            is_reachable: false,
+            is_dead: false,
+            lag: 0,
+            lacks_keys: false,
+        });
+        let mut members: Vec<_> = members.collect();
+        members.sort_by(|a, b| a.node.cmp(&b.node));
+        members
+    }
+
     fn not_leader(&self) -> RequestError {
         RequestError::NotLeader(self.leader())
     }
@@ -207,7 +232,7 @@ impl Replica {
             }
         };
         // Internal commands bypass this check, because ticks are what frees space.
-        if self.disk_full.load(Ordering::Relaxed) {
+        if !self.disk_space.admits(&envelope.command) {
             return Err(ShardError::DiskFull.into());
         }
         let committed = self.propose(envelope, deadline).await?;
@@ -267,6 +292,10 @@ impl Replica {
 
     /// Proposes a verified command and waits for the result.
     pub async fn propose(&self, envelope: Envelope, deadline: Instant) -> Result<CommitResult, RequestError> {
+        // Submitters check the cluster version too, but this node may not have recorded it yet (I25).
+        if envelope.command.required_version() > self.identity.cluster_version() {
+            return Err(NO_LEADER.into());
+        }
         let (reply, decided) = oneshot::channel();
         let proposal = Proposal { envelope, deadline, reply };
         if self.proposals.try_send(proposal).is_err() {
@@ -404,6 +433,15 @@ impl Replica {
         self.stepping_down.load(Ordering::Relaxed)
     }
 
+    /// Whether this node is so low on disk space that it avoids leading.
+    pub(crate) fn is_short_of_disk(&self) -> bool {
+        #[cfg(kindred_mutants)]
+        if kindred_core::mutants::is("leader-keeps-a-full-disk") {
+            return false;
+        }
+        self.disk_space.is_low()
+    }
+
     /// Whether this node can decrypt the region keys, which a leader needs to verify proofs.
     pub fn may_lead(&self) -> bool {
         self.keyring.may_lead(self.home)
@@ -420,11 +458,11 @@ impl Replica {
         self.age_ms().is_some_and(|age_ms| age_ms < 2 * TICK_INTERVAL_MS)
     }
 
-    /// Enables or disables campaigning. A replica without the region keys campaigns only if the shard `is_leaderless`,
-    /// since it may be the only one with an up-to-date log. It then catches the others up and transfers leadership
-    /// ([`crate::cluster::membership`]).
+    /// Enables or disables campaigning. A replica that lacks the region keys or disk space campaigns only if the shard
+    /// `is_leaderless`, since it may be the only one with an up-to-date log. It then catches the others up and
+    /// transfers leadership ([`crate::cluster::membership`]).
     pub fn update_candidacy(&self, is_leaderless: bool) {
-        let campaigns = !self.is_stepping_down() && (is_leaderless || self.may_lead());
+        let campaigns = !self.is_stepping_down() && (is_leaderless || (self.may_lead() && !self.is_short_of_disk()));
         self.raft.runtime_config().elect(campaigns);
     }
 

@@ -25,6 +25,7 @@ pub mod reason;
 pub mod routing;
 pub mod shards;
 pub mod status;
+pub mod tasks;
 pub mod tls;
 pub mod token;
 

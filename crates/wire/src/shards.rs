@@ -1,10 +1,14 @@
 //! The interface through which a frontend reaches shards, whether they are local, remote or simulated.
 
+use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use kindred_core::cluster::membership::ShardStatus;
+use kindred_core::cluster::membership::{Member, ShardStatus};
+use kindred_core::cluster::registry::Registry;
+use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::version::{Build, ClusterVersion};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
 use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
@@ -54,11 +58,32 @@ pub struct ReadResult {
     pub applied_index: u64,
 }
 
+/// What a node reports about itself to its peers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct NodeInfo {
+    pub build: Build,
+    /// The cluster version of its data directory.
+    pub cluster_version: ClusterVersion,
+    /// Its values of the shared settings. The first release reports none.
+    pub settings: Settings,
+    pub is_short_of_disk: bool,
+}
+
+/// What one node knows about the cluster without asking a leader. It may be out of date.
+#[derive(Debug, Clone, Default)]
+pub struct LocalView {
+    pub registry: Arc<Registry>,
+    /// This node and the peers that it is connected to, by name.
+    pub nodes: BTreeMap<String, NodeInfo>,
+    /// The members of each shard. Their lag is unknown, and those on connected nodes count as reachable.
+    pub members: BTreeMap<ShardId, Vec<Member>>,
+}
+
 /// Access to every shard of the cluster from one node. A request for a slot that has migrated is forwarded to the new
 /// owner, and waits briefly if the migration is in progress. Afterwards [`Shards::map`] is at least as new as the
 /// answer.
 pub trait Shards: Send + Sync + 'static {
-    /// The cluster id. `None` until this node has joined a cluster; until then no shard answers.
+    /// The cluster id that devices sign. `None` until this node has joined a cluster; until then no shard answers.
     fn cluster(&self) -> Option<ClusterId>;
     fn map(&self) -> Arc<ShardMap>;
     /// This node's region.
@@ -91,6 +116,13 @@ pub trait Shards: Send + Sync + 'static {
     /// The status of a shard's members as its leader sees them. `None` if the leader does not answer.
     fn shard_status(&self, _shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
         Box::pin(std::future::ready(None))
+    }
+    /// The cluster version that this node has reached, which decides the commands that it may submit.
+    fn cluster_version(&self) -> ClusterVersion {
+        ClusterVersion::LATEST
+    }
+    fn local_view(&self) -> LocalView {
+        LocalView::default()
     }
     /// Transfers leadership to the voter on the named node. Returns true once the leader has changed.
     fn transfer_leader(&self, _shard: ShardId, _to: String) -> BoxFuture<'_, bool> {

@@ -252,6 +252,9 @@ impl SimNode {
             plaintext: Some(kindred_node::Plaintext { gateway: setup.client_role }),
             operations: None,
             tokens: kindred_node::TokenOptions::default(),
+            build: kindred_core::cluster::version::Build::current(""),
+            cluster_id: None,
+            critical: kindred_wire::tasks::CriticalTasks::default(),
         }
     }
 

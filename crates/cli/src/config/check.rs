@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Context as _, bail};
 use kindred_core::limits::SHARDS_PER_REGION_MAX;
-use kindred_wire::token::ISSUER_BYTES_MAX;
+use kindred_wire::token::{ISSUER_BYTES_MAX, is_valid_issuer};
 
 use super::{Config, OFF};
 
@@ -87,6 +87,7 @@ impl Config {
 
     fn check_cluster(&self) -> anyhow::Result<()> {
         let cluster = &self.cluster;
+        cluster.id()?;
         if cluster.peers.is_empty() {
             bail!(
                 "cluster.peers is empty; list all nodes of a new cluster, or one running node of an existing cluster"
@@ -169,11 +170,8 @@ pub fn check_name(key: &str, name: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Checks that `issuer` is a bare https origin: verifiers compare it exactly and derive URLs from it (RFC 8414).
 fn check_issuer(issuer: &str) -> anyhow::Result<()> {
-    let host = issuer.strip_prefix("https://").unwrap_or_default();
-    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);
-    if host.is_empty() || issuer.len() > ISSUER_BYTES_MAX || !host.bytes().all(is_allowed) {
+    if !is_valid_issuer(issuer) {
         bail!(
             "tokens.issuer `{issuer}` must be https:// followed by a lowercase host, with no path or trailing slash \
              and at most {ISSUER_BYTES_MAX} characters"

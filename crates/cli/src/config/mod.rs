@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context as _, anyhow};
+use kindred_core::id::{ClusterId, unhex};
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 pub use self::check::check_name;
@@ -95,6 +96,9 @@ fn default_node() -> String {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
+    /// The id that devices know the cluster by. Only for a new cluster that takes over the accounts of another.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub id: Option<String>,
     /// Region names. The order defines the region indexes and must never change.
     pub regions: Vec<String>,
     /// Node-to-node addresses by node name. A new cluster consists of exactly these nodes. A node that is not listed
@@ -105,6 +109,16 @@ pub struct Cluster {
     /// Owner-only file with the key-encryption keys of the regions whose shards this node may lead. `kindred keys new`
     /// creates it (docs/how-to/rotate-keys.md).
     pub key_encryption_key: PathBuf,
+}
+
+impl Cluster {
+    pub fn id(&self) -> anyhow::Result<Option<ClusterId>> {
+        let parse = |text: &String| {
+            let id = unhex(text).and_then(|bytes| ClusterId::from_slice(&bytes));
+            id.with_context(|| format!("cluster.id `{text}` is not a cluster id; use 32 hexadecimal digits"))
+        };
+        self.id.as_ref().map(parse).transpose()
+    }
 }
 
 fn default_shards() -> u32 {

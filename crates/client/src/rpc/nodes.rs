@@ -18,6 +18,26 @@ impl Client {
         .await
     }
 
+    /// Returns the topology, the nodes' versions and the shared settings, even without a quorum.
+    pub async fn cluster_status(&self) -> Result<pb::GetClusterStatusReply, Error> {
+        self.call(pb::GetClusterStatusRequest {}, async |c, r| {
+            AdminClient::new(c).max_decoding_message_size(TOPOLOGY_BYTES_MAX).get_cluster_status(r).await
+        })
+        .await
+    }
+
+    /// Raises the cluster version and returns it. Afterwards no node can return to an older release.
+    pub async fn finalize_upgrade(&self) -> Result<u32, Error> {
+        let message = pb::FinalizeUpgradeRequest {};
+        Ok(self.call(message, async |c, r| AdminClient::new(c).finalize_upgrade(r).await).await?.cluster_version)
+    }
+
+    /// Changes the value of a shared setting that nodes must have when they start.
+    pub async fn set_cluster_setting(&self, key: &str, value: &str) -> Result<(), Error> {
+        let message = pb::SetClusterSettingRequest { key: key.to_owned(), value: value.to_owned() };
+        self.call(message, async |c, r| AdminClient::new(c).set_cluster_setting(r).await).await.map(drop)
+    }
+
     /// Sets a node's desired state. [`Self::topology`] shows the progress.
     pub async fn set_node_state(&self, node: &str, state: pb::NodeState) -> Result<(), Error> {
         let message = pb::SetNodeStateRequest { node: node.to_owned(), state: state.into() };

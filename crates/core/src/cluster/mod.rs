@@ -1,7 +1,10 @@
-//! Cluster metadata: the node registry, the shard map, and replica placement and membership.
+//! Cluster metadata: the node registry, the shard map, replica placement and membership, the cluster version and
+//! the settings that nodes must share.
 
 pub mod membership;
 pub mod placement;
 pub mod registry;
+pub mod settings;
 pub mod shard_map;
 pub mod slots;
+pub mod version;

@@ -3,6 +3,7 @@
 use crate::account::bundle::Bundle;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
+use crate::cluster::version::ClusterVersion;
 use crate::code::MatchNumber;
 use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::KeyStep;
@@ -290,5 +291,35 @@ impl Command {
             Self::Repair(Repair::Readmit(lost)) => Some(&lost.account),
             _ => None,
         }
+    }
+}
+
+impl Command {
+    /// The cluster version that a node must have reached before it proposes this command (I25).
+    pub fn required_version(&self) -> ClusterVersion {
+        match self {
+            Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
+            // This includes `Finalize`, whose proposer checks the members instead.
+            _ => ClusterVersion::INITIAL,
+        }
+    }
+
+    /// Whether the command may use the disk space that is reserved for ending sessions and repairing the cluster.
+    pub fn may_use_disk_reserve(&self) -> bool {
+        matches!(
+            self,
+            Self::Unlink { .. }
+                | Self::UnlinkOthers { .. }
+                | Self::Revoke { .. }
+                | Self::Lock { .. }
+                | Self::ReplacePrimary { .. }
+                | Self::Delete { .. }
+                | Self::MarkDeleted { .. }
+                | Self::Suspend { .. }
+                | Self::Lift { .. }
+                | Self::Move(MoveStep::RevokeStatusIndexes { .. })
+                | Self::RegionKeys(_)
+                | Self::Registry(_)
+        )
     }
 }

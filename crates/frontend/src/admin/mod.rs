@@ -2,6 +2,7 @@
 
 mod account_migration;
 mod topology;
+mod upgrade;
 
 use std::pin::Pin;
 
@@ -152,6 +153,30 @@ impl pb::admin_server::Admin for ServiceContext {
         let operator = require_operator(request.extensions())?;
         self.start_account_migration(&operator, request.into_inner()).await?;
         Ok(Response::new(pb::MoveAccountReply {}))
+    }
+
+    async fn get_cluster_status(
+        &self,
+        _: Request<pb::GetClusterStatusRequest>,
+    ) -> Result<Response<pb::GetClusterStatusReply>, Status> {
+        Ok(Response::new(self.cluster_status().await?))
+    }
+
+    async fn finalize_upgrade(
+        &self,
+        request: Request<pb::FinalizeUpgradeRequest>,
+    ) -> Result<Response<pb::FinalizeUpgradeReply>, Status> {
+        let operator = require_operator(request.extensions())?;
+        Ok(Response::new(pb::FinalizeUpgradeReply { cluster_version: self.finalize(&operator).await?.0 }))
+    }
+
+    async fn set_cluster_setting(
+        &self,
+        request: Request<pb::SetClusterSettingRequest>,
+    ) -> Result<Response<pb::SetClusterSettingReply>, Status> {
+        let operator = require_operator(request.extensions())?;
+        self.set_setting(&operator, request.into_inner()).await?;
+        Ok(Response::new(pb::SetClusterSettingReply {}))
     }
 }
 

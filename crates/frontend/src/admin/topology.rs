@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
-use kindred_core::cluster::membership::{LEADER_LAG_MAX, ShardStatus};
+use kindred_core::cluster::membership::{LEADER_LAG_MAX, Member, ShardStatus};
 use kindred_core::cluster::registry::{DesiredState, NodeState, Policy, Registry, RegistryStep, Survival};
 use kindred_core::cluster::shard_map::{ShardMap, SlotMigration};
 use kindred_core::id::{RegionIndex, RequestId, ShardId};
@@ -26,15 +26,30 @@ const STATUS_CONCURRENCY: usize = 64;
 
 impl ServiceContext {
     pub(crate) async fn topology(&self) -> Result<pb::GetTopologyReply, Failure> {
-        let read = self.query(self.directory_shard()?, Query::Registry, Consistency::Linearizable).await?;
-        let Answer::Registry(registry) = read.answer else { return Err(unexpected()) };
-        let map = self.authoritative_map().await?;
-        let reports = map.hosted().into_iter().map(|(shard, home)| self.shard_report(shard, home));
+        let (registry, map) = (self.registry().await?, self.authoritative_map().await?);
+        Ok(self.describe_topology(&registry, &map, &BTreeMap::new()).await)
+    }
+
+    pub(super) async fn registry(&self) -> Result<Registry, Failure> {
+        match self.query(self.directory_shard()?, Query::Registry, Consistency::Linearizable).await?.answer {
+            Answer::Registry(registry) => Ok(registry),
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Asks every shard's leader for its status. A shard without a leader is listed with its members in `last_known`.
+    pub(super) async fn describe_topology(
+        &self,
+        registry: &Registry,
+        map: &ShardMap,
+        last_known: &BTreeMap<ShardId, Vec<Member>>,
+    ) -> pb::GetTopologyReply {
+        let reports = map.hosted().into_iter().map(|(shard, home)| self.shard_report(shard, home, last_known));
         let reports: Vec<_> = futures::stream::iter(reports).buffered(STATUS_CONCURRENCY).collect().await;
-        Ok(pb::GetTopologyReply {
-            nodes: self.nodes_to_proto(&registry, &reports),
-            shards: reports.iter().map(|status| self.shard_to_proto(&registry, &map, status)).collect(),
-            regions: self.regions_to_proto(&registry),
+        pb::GetTopologyReply {
+            nodes: self.nodes_to_proto(registry, &reports),
+            shards: reports.iter().map(|status| self.shard_to_proto(registry, map, status)).collect(),
+            regions: self.regions_to_proto(registry),
             version: registry.version,
             map_epoch: map.epoch,
             transfer: map.transfer.map(|transfer| pb::SlotTransfer {
@@ -44,11 +59,17 @@ impl ServiceContext {
                 moved: transfer.slots.without(&map.remaining_slots()).count(),
                 is_founding: map.bootstrapping().is_some(),
             }),
-        })
+        }
     }
 
-    async fn shard_report(&self, shard: ShardId, home: Option<RegionIndex>) -> ShardReport {
-        (shard, home, self.shards().shard_status(shard).await)
+    async fn shard_report(
+        &self,
+        shard: ShardId,
+        home: Option<RegionIndex>,
+        last_known: &BTreeMap<ShardId, Vec<Member>>,
+    ) -> ShardReport {
+        let leaderless = || Some(ShardStatus { members: last_known.get(&shard)?.clone(), ..ShardStatus::default() });
+        (shard, home, self.shards().shard_status(shard).await.or_else(leaderless))
     }
 
     pub(crate) async fn set_state(&self, operator: &str, request: pb::SetNodeStateRequest) -> Result<(), Failure> {
@@ -129,7 +150,7 @@ impl ServiceContext {
     }
 
     /// The directory shard's map, which is authoritative.
-    async fn authoritative_map(&self) -> Result<Arc<ShardMap>, Failure> {
+    pub(super) async fn authoritative_map(&self) -> Result<Arc<ShardMap>, Failure> {
         Ok(self.map_at(self.directory_shard()?).await?.map_or_else(|| self.shards().map(), Arc::from))
     }
 

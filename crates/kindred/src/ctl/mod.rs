@@ -8,8 +8,11 @@ mod idle;
 pub(crate) mod import;
 mod keys;
 mod nodes;
+mod settings;
 mod shards;
 mod timeline;
+mod tolerance;
+mod upgrade;
 
 use kindred_cli::connect::ClusterArgs;
 use kindred_cli::output::Output;
@@ -50,6 +53,12 @@ enum Command {
     /// Show or set each region's replica placement policy.
     #[command(subcommand)]
     Region(shards::RegionCommand),
+    /// Show or change the settings that all nodes must share.
+    #[command(subcommand)]
+    Setting(settings::Command),
+    /// Show the progress of an upgrade, or finalize it.
+    #[command(subcommand)]
+    Upgrade(upgrade::Command),
     /// Same as `kindred recover`: works offline on the data directory of a stopped node.
     Recover(crate::recover::RecoveryArgs),
 }
@@ -68,6 +77,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Node(command) => nodes::run(&client, command, args.output).await,
         Command::Shard(command) => shards::run(&client, command, args.output).await,
         Command::Region(command) => shards::run_region(&client, command, args.output).await,
+        Command::Setting(command) => settings::run(&client, command, args.output).await,
+        Command::Upgrade(command) => upgrade::run(&client, command, args.output).await,
         // Handled above.
         Command::Recover(_) => Ok(()),
     }

@@ -5,14 +5,17 @@ use std::time::Duration;
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
 use kindred_client::Client;
-use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, NodeState, ShardStanding};
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_wire::pb::admin::v1::{
+    GetClusterStatusReply, GetTopologyReply, NodeDetails, NodeStanding, NodeState, ShardStanding,
+};
 use serde_json::{Value, json};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List all nodes with their location, state and shard counts.
+    /// List all nodes with their location, state, shard counts and version.
     List,
     /// Move leadership and votes off a node, so that stopping it affects no shard.
     ///
@@ -62,7 +65,7 @@ impl WaitArgs {
 
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let (args, state, operation) = match command {
-        Command::List => return list(&topology(client).await?, output),
+        Command::List => return list(&ClusterStatus::get(client).await?, output),
         Command::Drain(args) => (args, NodeState::Draining, "drain"),
         Command::Undrain(args) => (args, NodeState::Active, "undrain"),
         Command::Decommission(args) => (args, NodeState::Leaving, "decommission"),
@@ -84,6 +87,42 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
 
 pub(super) async fn topology(client: &Client) -> anyhow::Result<GetTopologyReply> {
     client.topology().await.rpc_context("get cluster topology")
+}
+
+/// The cluster's status for listings, which is available even without a quorum.
+pub(super) struct ClusterStatus {
+    pub(super) topology: GetTopologyReply,
+    pub(super) details: GetClusterStatusReply,
+}
+
+impl ClusterStatus {
+    pub(super) async fn get(client: &Client) -> anyhow::Result<Self> {
+        let mut details = match client.cluster_status().await {
+            Err(error) if error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented) => {
+                GetClusterStatusReply {
+                    topology: Some(topology(client).await?),
+                    cluster_version: ClusterVersion::INITIAL.0,
+                    target_version: ClusterVersion::LATEST.0,
+                    blockers: vec!["the node that answered runs the first release; upgrade it".to_owned()],
+                    ..GetClusterStatusReply::default()
+                }
+            }
+            reply => reply.rpc_context("get cluster status")?,
+        };
+        if details.is_stale {
+            eprintln!("The directory shard has no quorum. This is the last state known to the node that answered.");
+        }
+        Ok(Self { topology: details.topology.take().unwrap_or_default(), details })
+    }
+
+    /// What the node reports about itself; `None` if it is not connected to the node that answered.
+    pub(super) fn node(&self, name: &str) -> Option<&NodeDetails> {
+        self.details.nodes.iter().find(|node| node.name == name)
+    }
+}
+
+pub(super) fn or_dash(text: &str) -> String {
+    if text.is_empty() { "-" } else { text }.to_owned()
 }
 
 fn find<'a>(topology: &'a GetTopologyReply, node: &str) -> Option<&'a NodeStanding> {
@@ -151,24 +190,45 @@ fn node_json(node: &NodeStanding) -> Value {
     })
 }
 
-fn list(topology: &GetTopologyReply, output: Output) -> anyhow::Result<()> {
+fn list(status: &ClusterStatus, output: Output) -> anyhow::Result<()> {
+    let nodes = status.topology.nodes.iter().map(|node| (node, status.node(&node.name)));
     if output == Output::Json {
-        let nodes: Vec<_> = topology.nodes.iter().map(node_json).collect();
-        return output::json(&json!({ "nodes": nodes }));
+        let nodes = nodes.map(|(node, details)| {
+            let mut value = node_json(node);
+            value["version"] = json!(details.map(|details| &details.version));
+            value["commit"] = json!(details.map(|details| &details.commit).filter(|commit| !commit.is_empty()));
+            value["short_of_disk"] = json!(details.map(|details| details.is_short_of_disk));
+            value
+        });
+        return output::json(&json!({ "nodes": nodes.collect::<Vec<_>>(), "stale": status.details.is_stale }));
     }
-    let mut rows = table(&["node", "region", "zone", "address", "state", "replicas", "voting", "leading", "reachable"]);
-    for node in &topology.nodes {
-        let zone = if node.zone.is_empty() { "-" } else { &node.zone };
+    let mut rows = table(&[
+        "node",
+        "region",
+        "zone",
+        "address",
+        "state",
+        "replicas",
+        "voting",
+        "leading",
+        "reachable",
+        "version",
+        "commit",
+    ]);
+    for (node, details) in nodes {
+        let details = details.cloned().unwrap_or_default();
         rows.add_row([
             node.name.clone(),
             node.region.clone(),
-            zone.to_owned(),
+            or_dash(&node.zone),
             node.address.clone(),
-            state(node).to_owned(),
+            format!("{}{}", state(node), if details.is_short_of_disk { ", short of disk" } else { "" }),
             node.replicas.to_string(),
             node.votes.to_string(),
             node.leads.to_string(),
             if node.is_heard { "yes" } else { "no" }.to_owned(),
+            or_dash(&details.version),
+            or_dash(&details.commit),
         ]);
     }
     println!("{rows}");

@@ -11,11 +11,12 @@ use kindred_wire::pb::admin::v1::{
 };
 use serde_json::{Value, json};
 
-use super::nodes::{WaitArgs, has_leader, topology};
+use super::nodes::{ClusterStatus, WaitArgs, has_leader, or_dash, topology};
+use super::tolerance::Tolerance;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List all shards with their leader, voters, learners and pending changes.
+    /// List all shards with their leader, members, quorum, lag, fault tolerance and pending changes.
     List,
     /// Choose a shard's voters manually, overriding the region's policy.
     Move {
@@ -61,7 +62,7 @@ pub(super) enum Command {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RegionCommand {
-    /// List all regions with their placement policy.
+    /// List all regions with their placement policy and the failures that their shards can survive now.
     List,
     /// Change a region's placement policy.
     Set {
@@ -88,7 +89,7 @@ pub(super) enum FailureDomain {
 
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let (shard, topology) = match command {
-        Command::List => return list(&topology(client).await?, |_| true, output),
+        Command::List => return list(&ClusterStatus::get(client).await?.topology, |_| true, output),
         Command::Split { shard, wait_args } => return move_slots(client, (shard, None), wait_args, output).await,
         Command::Merge { shard, into, wait_args } => {
             return move_slots(client, (shard, Some(into)), wait_args, output).await;
@@ -131,10 +132,10 @@ fn progress(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) 
 }
 
 pub(super) async fn run_region(client: &Client, command: RegionCommand, output: Output) -> anyhow::Result<()> {
-    let before = topology(client).await?;
     let RegionCommand::Set { region, survives, voters, wait_args } = command else {
-        return list_regions(&before.regions, output);
+        return list_regions(&ClusterStatus::get(client).await?.topology, |_| true, output);
     };
+    let before = topology(client).await?;
     let Some(known) = before.regions.iter().find(|known| known.region == region) else {
         let message = format!("unknown region `{region}`; see `kindred ctl region list`");
         return Err(Exit::usage(message));
@@ -149,8 +150,7 @@ pub(super) async fn run_region(client: &Client, command: RegionCommand, output: 
     // Also wait for the directory shard, which has as many voters as the largest shard.
     let is_selected = |shard: &ShardStanding| shard.region == region || shard.region.is_empty();
     let after = wait_args.wait(client, |topology| remaining_work(topology, is_selected)).await?;
-    let now: Vec<_> = after.regions.into_iter().filter(|known| known.region == region).collect();
-    list_regions(&now, output)
+    list_regions(&after, |known| known.region == region, output)
 }
 
 /// Describes what remains until the selected shards match their placement; `None` when done.
@@ -187,17 +187,30 @@ fn join_names(names: &BTreeSet<&str>) -> String {
     if names.is_empty() { "-".to_owned() } else { names.iter().copied().collect::<Vec<_>>().join(", ") }
 }
 
-/// Lists the voters, marking those that cannot lead because they lack the region's keys.
+/// Lists the voters, marking those that cannot lead because they are unreachable or lack the region's keys.
 fn voters(shard: &ShardStanding) -> String {
-    let formatted = shard.members.iter().filter(|member| member.votes).map(|member| match member.lacks_keys {
-        true => format!("{} (no keys)", member.node),
-        false => member.node.clone(),
+    let formatted = shard.members.iter().filter(|member| member.votes).map(|member| match member {
+        MemberStanding { is_heard: false, node, .. } => format!("{node} (unreachable)"),
+        MemberStanding { lacks_keys: true, node, .. } => format!("{node} (no keys)"),
+        MemberStanding { node, .. } => node.clone(),
     });
     let formatted: BTreeSet<_> = formatted.collect();
     join_names(&formatted.iter().map(String::as_str).collect())
 }
 
-fn shard_json(shard: &ShardStanding) -> Value {
+/// Whether the shard has a quorum, and how many of its voters are reachable.
+fn quorum(shard: &ShardStanding) -> String {
+    let voters = || shard.members.iter().filter(|member| member.votes);
+    let (reachable, all) = (voters().filter(|member| member.is_heard).count(), voters().count());
+    format!("{} ({reachable}/{all})", if has_leader(shard) { "yes" } else { "no" })
+}
+
+/// How many log entries the slowest replica is behind. Only a leader knows.
+fn lag(shard: &ShardStanding) -> Option<u64> {
+    shard.members.iter().map(|member| member.behind).max().filter(|_| has_leader(shard))
+}
+
+fn shard_json(shard: &ShardStanding, tolerance: Tolerance) -> Value {
     let member = |member: &MemberStanding| {
         json!({
             "node": member.node, "votes": member.votes, "heard": member.is_heard, "behind": member.behind,
@@ -213,6 +226,9 @@ fn shard_json(shard: &ShardStanding) -> Value {
         "slots": shard.slots,
         "placed": shard.placed,
         "moves": pending_change(shard),
+        "quorum": tolerance.quorum,
+        "lag": lag(shard),
+        "tolerance": tolerance,
     })
 }
 
@@ -226,18 +242,33 @@ fn list(
         let transfer = topology.transfer.map(|SlotTransfer { from, to, slots, moved, is_founding }| {
             json!({ "from": from, "to": to, "slots": slots, "moved": moved, "founding": is_founding })
         });
-        let shards: Vec<_> = shards.map(shard_json).collect();
+        let shards: Vec<_> = shards.map(|shard| shard_json(shard, Tolerance::of(shard, topology))).collect();
         return output::json(&json!({ "shards": shards, "map_epoch": topology.map_epoch, "transfer": transfer }));
     }
-    let mut rows = table(&["shard", "region", "slots", "leader", "voters", "learners", "placement", "pending"]);
+    let mut rows = table(&[
+        "shard",
+        "region",
+        "slots",
+        "leader",
+        "voters",
+        "learners",
+        "quorum",
+        "lag",
+        "survives loss of",
+        "placement",
+        "pending",
+    ]);
     for shard in shards {
         rows.add_row([
             shard.shard.to_string(),
             if shard.region.is_empty() { "directory".to_owned() } else { shard.region.clone() },
             if shard.region.is_empty() { "-".to_owned() } else { shard.slots.to_string() },
-            if has_leader(shard) { shard.leader.clone() } else { "-".to_owned() },
+            or_dash(&shard.leader),
             voters(shard),
             join_names(&members(shard, false)),
+            quorum(shard),
+            lag(shard).map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
+            Tolerance::of(shard, topology).to_string(),
             if shard.placed.is_empty() { "policy" } else { "manual" }.to_owned(),
             pending_change(shard).unwrap_or_else(|| "-".to_owned()),
         ]);
@@ -249,15 +280,26 @@ fn list(
     Ok(())
 }
 
-fn list_regions(regions: &[RegionStanding], output: Output) -> anyhow::Result<()> {
-    let survives = |region: &RegionStanding| if region.survives() == Survival::Zone { "zone" } else { "region" };
+fn list_regions(
+    topology: &GetTopologyReply,
+    is_selected: impl Fn(&RegionStanding) -> bool,
+    output: Output,
+) -> anyhow::Result<()> {
+    let regions = topology.regions.iter().filter(|region| is_selected(region)).map(|region| {
+        let shards = topology.shards.iter().filter(|shard| shard.region == region.region);
+        let tolerance = shards.map(|shard| Tolerance::of(shard, topology)).reduce(Tolerance::and);
+        (region, if region.survives() == Survival::Zone { "zone" } else { "region" }, tolerance)
+    });
     if output == Output::Json {
-        let to_json = |r: &RegionStanding| json!({ "region": r.region, "survives": survives(r), "voters": r.voters });
-        return output::json(&json!({ "regions": json_list(regions, to_json) }));
+        let regions = regions.map(|(region, goal, tolerance)| {
+            json!({ "region": region.region, "survives": goal, "voters": region.voters, "tolerance": tolerance })
+        });
+        return output::json(&json!({ "regions": regions.collect::<Vec<_>>() }));
     }
-    let mut rows = table(&["region", "survives loss of", "voters per shard"]);
-    for region in regions {
-        rows.add_row([region.region.clone(), survives(region).to_owned(), region.voters.to_string()]);
+    let mut rows = table(&["region", "policy: spread over", "policy: voters", "now survives loss of"]);
+    for (region, goal, tolerance) in regions {
+        let tolerance = tolerance.map(|tolerance| tolerance.to_string()).unwrap_or_default();
+        rows.add_row([region.region.clone(), format!("{goal}s"), region.voters.to_string(), or_dash(&tolerance)]);
     }
     println!("{rows}");
     Ok(())
@@ -269,7 +311,8 @@ mod tests {
 
     #[test]
     fn placement_completes_when_version_and_voters_match() {
-        let member = |node: &str| MemberStanding { node: node.into(), votes: true, ..Default::default() };
+        let member =
+            |node: &str| MemberStanding { node: node.into(), votes: true, is_heard: true, ..Default::default() };
         let shard = ShardStanding {
             shard: 100,
             leader: "a".into(),

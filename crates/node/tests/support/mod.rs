@@ -159,6 +159,9 @@ impl TestNode {
             plaintext,
             operations: None,
             tokens: kindred_node::TokenOptions::default(),
+            build: kindred_core::cluster::version::Build::current(""),
+            cluster_id: None,
+            critical: kindred_wire::tasks::CriticalTasks::default(),
         };
         let node = Node::start(options).await.unwrap();
         let gateway = node.gateway_address().to_owned();

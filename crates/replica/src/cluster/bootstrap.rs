@@ -21,13 +21,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::settings::FIXED;
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_wire::shards::Shards as _;
 use openraft::errors::{InitializeError, RaftError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
-use crate::cluster::identity::ClusterIdentity;
+use crate::cluster::identity::{ClusterIdentity, DataFormat};
 use crate::cluster::membership::is_member;
 use crate::error::Error;
 use crate::host::Replicas;
@@ -95,7 +96,8 @@ pub async fn run(replicas: Arc<Replicas>) {
                 BootstrapBlocked::WindowClosed if changed => {
                     tracing::error!(%error, "cannot bootstrap or join a cluster")
                 }
-                _ => tracing::debug!(%error, "waiting for a cluster"),
+                _ if changed => tracing::info!(reason = %error, "waiting to bootstrap or join a cluster"),
+                _ => {}
             }
             sleep(RETRY_INTERVAL).await;
         }
@@ -116,6 +118,9 @@ async fn probe_silent_peers(replicas: &Replicas) {
 enum BootstrapBlocked {
     #[error("node {0}: {1}")]
     Peer(String, CallError),
+    /// The text names the peers that are not connected, and why.
+    #[error("{0}")]
+    Disconnected(String),
     #[error("node {0} sent a malformed response")]
     Malformed(String),
     #[error("some empty peers are not listed in cluster.peers")]
@@ -138,7 +143,10 @@ enum BootstrapBlocked {
 
 async fn call_peer(peer: &Arc<PeerConnection>, kind: Kind, payload: Bytes) -> Result<Bytes, BootstrapBlocked> {
     let response = peer.call(Frame::to_node(kind, payload), RPC_TIMEOUT).await;
-    response.map_err(|error| BootstrapBlocked::Peer(peer.name().to_owned(), error))
+    response.map_err(|error| match peer.disconnected_reason() {
+        Some(reason) => BootstrapBlocked::Disconnected(reason),
+        None => BootstrapBlocked::Peer(peer.name().to_owned(), error),
+    })
 }
 
 /// Joins a peer's cluster, or starts a new one if all peers are empty and this is the bootstrap node.
@@ -166,7 +174,8 @@ async fn find_cluster(replicas: &Arc<Replicas>) -> Result<(), BootstrapBlocked> 
         empty += 1;
     }
     if let Some(error) = failed {
-        return Err(error);
+        let reasons: Vec<_> = replicas.peer_pool.all().iter().filter_map(|peer| peer.disconnected_reason()).collect();
+        return Err(if reasons.is_empty() { error } else { BootstrapBlocked::Disconnected(reasons.join("; ")) });
     }
     let (name, peers) = (&replicas.identity().name, &replicas.seed_peers);
     match peers.keys().next() {
@@ -224,6 +233,7 @@ async fn initialize_cluster(replicas: &Arc<Replicas>, cluster: ClusterId) -> Res
         add(formed.ids, formed.member);
     }
     add(open_all(replicas).await?, replicas.member());
+    start_finalized(replicas).await?;
     for (shard, members) in members {
         let replica = replicas.open(ShardId(shard)).await?;
         match replica.raft.initialize(members).await {
@@ -233,6 +243,21 @@ async fn initialize_cluster(replicas: &Arc<Replicas>, cluster: ClusterId) -> Res
     }
     let formed = ClusterIdentity { cluster: Some(cluster), bootstrapping: false };
     Ok(replicas.identity().set_cluster(&replicas.log_writer, formed).await?)
+}
+
+/// Gives a new cluster the highest version that all its nodes support. [`crate::cluster::shared_settings`] copies it
+/// from this data directory to the node registry, and from there to the other nodes.
+async fn start_finalized(replicas: &Replicas) -> Result<(), BootstrapBlocked> {
+    let own = replicas.reports.info();
+    let mut version = own.build.supports;
+    for peer in replicas.peer_pool.all() {
+        let lost = || BootstrapBlocked::Peer(peer.name().to_owned(), CallError::ConnectionLost);
+        version = version.min(peer.info().ok_or_else(lost)?.build.supports);
+    }
+    #[cfg(kindred_mutants)]
+    let version = if kindred_core::mutants::is("bootstrap-ignores-versions") { own.build.supports } else { version };
+    let format = DataFormat { version, settings: own.settings.only(&FIXED) };
+    Ok(replicas.identity().raise_format(&replicas.log_writer, format).await?)
 }
 
 async fn open_all(replicas: &Arc<Replicas>) -> Result<ReplicaIds, Error> {

@@ -2,6 +2,9 @@
 //!
 //! **Invariant:** a wiped data directory gets a new node id; ids are never reused.
 
+use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::settings::Settings;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::id::ClusterId;
 use kindred_store::engine::{Batch, Column, Engine, Write};
@@ -11,7 +14,7 @@ use tokio::sync::{Mutex, watch};
 
 use crate::cluster::incarnation::{Incarnation, Incarnations};
 use crate::error::Error;
-use crate::raft::codec::{Compact, compact_struct};
+use crate::raft::codec::{Compact, Malformed, compact_struct, read_list, write_list};
 use crate::transport::frames::{FORMAT, Hello};
 
 pub struct Identity {
@@ -20,6 +23,7 @@ pub struct Identity {
     pub name: String,
     cluster_identity: watch::Sender<ClusterIdentity>,
     incarnations: watch::Sender<Incarnations>,
+    format: parking_lot::Mutex<DataFormat>,
     /// Why the cluster rejects this node, if it does.
     rejection: watch::Sender<Option<String>>,
     /// Serializes identity changes. Held until the change is durable.
@@ -35,7 +39,17 @@ pub struct ClusterIdentity {
     pub bootstrapping: bool,
 }
 
+/// The cluster version and the fixed settings that a data directory has recorded.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) struct DataFormat {
+    pub(crate) version: ClusterVersion,
+    pub(crate) settings: Settings,
+}
+
+/// The identity record. At cluster version 1 it has the first release's layout, without `format`. At later versions
+/// `format` comes first, so that any binary can tell that it is too old.
 pub(crate) struct StoredIdentity {
+    pub(crate) format: DataFormat,
     pub(crate) node_id: u64,
     pub(crate) name: String,
     pub(crate) cluster_identity: ClusterIdentity,
@@ -43,7 +57,42 @@ pub(crate) struct StoredIdentity {
 }
 
 compact_struct!(ClusterIdentity: cluster, bootstrapping);
-compact_struct!(StoredIdentity: node_id, name, cluster_identity, incarnations);
+compact_struct!(ClusterVersion: 0);
+compact_struct!(DataFormat: version, settings);
+
+/// Encodes the fields that all cluster versions have.
+impl Compact for StoredIdentity {
+    fn write_to(&self, out: &mut BytesMut) {
+        self.node_id.write_to(out);
+        self.name.write_to(out);
+        self.cluster_identity.write_to(out);
+        self.incarnations.write_to(out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        Ok(Self {
+            format: DataFormat::default(),
+            node_id: Compact::read_from(input)?,
+            name: Compact::read_from(input)?,
+            cluster_identity: Compact::read_from(input)?,
+            incarnations: Compact::read_from(input)?,
+        })
+    }
+}
+
+/// A key and its value, which can exceed the 255 bytes of a compact string.
+struct Setting(String, Bytes);
+
+compact_struct!(Setting: 0, 1);
+
+impl Compact for Settings {
+    fn write_to(&self, out: &mut BytesMut) {
+        write_list(self.0.iter().map(|(key, value)| Setting(key.clone(), value.clone().into())), out);
+    }
+    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
+        let text = |Setting(key, value)| Ok((key, String::from_utf8(value.into()).map_err(|_| Malformed("text"))?));
+        read_list::<Setting, Vec<_>>(input)?.into_iter().map(text).collect::<Result<_, _>>().map(Self)
+    }
+}
 
 impl Identity {
     /// Loads the stored identity, or creates one in an empty data directory.
@@ -53,19 +102,18 @@ impl Identity {
             None => {
                 let cluster_identity = ClusterIdentity { cluster: None, bootstrapping: false };
                 let (node_id, incarnations) = (random_id(env), Incarnations::default());
-                let stored = StoredIdentity { node_id, name: name.to_owned(), cluster_identity, incarnations };
+                let (format, name) = (DataFormat::default(), name.to_owned());
+                let stored = StoredIdentity { format, node_id, name, cluster_identity, incarnations };
                 stored.save(writer, Batch::new()).await?;
                 stored
             }
         };
-        if stored.name != name {
-            return Err(Error::ForeignDirectory { directory: stored.name, name: name.to_owned() });
-        }
         Ok(Self {
             node_id: stored.node_id,
             name: stored.name,
             cluster_identity: watch::Sender::new(stored.cluster_identity),
             incarnations: watch::Sender::new(stored.incarnations),
+            format: parking_lot::Mutex::new(stored.format),
             rejection: watch::Sender::default(),
             write_lock: Mutex::default(),
         })
@@ -81,6 +129,23 @@ impl Identity {
 
     pub fn cluster(&self) -> Option<ClusterId> {
         self.cluster_identity().cluster
+    }
+
+    /// The cluster version of the data directory. It follows the node registry with a short delay.
+    pub fn cluster_version(&self) -> ClusterVersion {
+        self.format.lock().version
+    }
+
+    /// Persists a higher cluster version, after which older binaries refuse the data directory.
+    pub(crate) async fn raise_format(&self, writer: &LogWriter, format: DataFormat) -> Result<(), Error> {
+        let _guard = self.write_lock.lock().await;
+        if format.version > self.cluster_version() {
+            let current = self.to_stored(self.cluster_identity(), self.incarnations());
+            StoredIdentity { format: format.clone(), ..current }.save(writer, Batch::new()).await?;
+            tracing::info!(cluster_version = format.version.0, "recorded the cluster version in the data directory");
+            *self.format.lock() = format;
+        }
+        Ok(())
     }
 
     pub fn rejection(&self) -> Option<String> {
@@ -134,7 +199,8 @@ impl Identity {
     }
 
     fn to_stored(&self, cluster_identity: ClusterIdentity, incarnations: Incarnations) -> StoredIdentity {
-        StoredIdentity { node_id: self.node_id, name: self.name.clone(), cluster_identity, incarnations }
+        let format = self.format.lock().clone();
+        StoredIdentity { format, node_id: self.node_id, name: self.name.clone(), cluster_identity, incarnations }
     }
 
     pub fn incarnations(&self) -> Incarnations {
@@ -192,11 +258,25 @@ impl StoredIdentity {
     /// Reads the stored identity. Returns `None` if the data directory is empty.
     pub(crate) fn read(engine: &dyn Engine) -> Result<Option<Self>, Error> {
         let Some(record) = engine.get(Column::Meta, &keys::node_identity())? else { return Ok(None) };
-        Ok(Some(Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?))
+        if record.first() != Some(&codec::VERSIONED_IDENTITY_FORMAT) {
+            return Ok(Some(Self::decode(codec::unwrap_record(codec::Kind::NodeIdentity, &record)?)?));
+        }
+        let mut input = codec::unwrap_record_as(codec::VERSIONED_IDENTITY_FORMAT, codec::Kind::NodeIdentity, &record)?;
+        let (stored, supported) = (ClusterVersion::read_from(&mut input.clone())?, ClusterVersion::LATEST);
+        if stored > supported {
+            return Err(Error::BinaryTooOld { stored, supported });
+        }
+        Ok(Some(Self { format: DataFormat::read_from(&mut input)?, ..Self::decode(input)? }))
     }
 
     pub(crate) fn to_write(&self) -> Write {
-        Write::Put(Column::Meta, keys::node_identity(), codec::wrap_record(codec::Kind::NodeIdentity, &self.encode()))
+        let record = if self.format.version == ClusterVersion::INITIAL {
+            codec::wrap_record(codec::Kind::NodeIdentity, &self.encode())
+        } else {
+            let payload = [self.format.encode(), self.encode()].concat();
+            codec::wrap_record_as(codec::VERSIONED_IDENTITY_FORMAT, codec::Kind::NodeIdentity, &payload)
+        };
+        Write::Put(Column::Meta, keys::node_identity(), record)
     }
 
     async fn save(&self, writer: &LogWriter, mut batch: Batch) -> Result<(), Error> {

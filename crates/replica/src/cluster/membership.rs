@@ -29,9 +29,10 @@ use crate::cluster::registry::{finish_decommissions, load_local};
 use crate::error::RequestError;
 use crate::host::Replicas;
 use crate::raft::codec::{Compact, compact_struct};
+use crate::raft::election::ALIVE_WITHIN;
 use crate::raft::network::leader_age_ms;
 use crate::raft::types::{LogId, Member};
-use crate::replica::{ALIVE_WITHIN, Replica};
+use crate::replica::Replica;
 use crate::transport::client::{CallError, PeerPool};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
@@ -120,6 +121,10 @@ pub(crate) fn is_member(replica: &Replica, id: u64, name: &str) -> bool {
     own.next().is_some_and(|(first, _)| *first == id) && own.next().is_none()
 }
 
+fn leads_with_quorum(replica: &Replica) -> bool {
+    replica.is_leader() && leader_age_ms(&replica.raft).is_some_and(|ms| u128::from(ms) < ALIVE_WITHIN.as_millis())
+}
+
 /// Drives the shard's membership changes whenever this replica is the leader.
 pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
     let mut monitor = Monitor::default();
@@ -167,7 +172,7 @@ impl Monitor {
             return false;
         }
         // A deposed leader that has not noticed yet would see every other member as unreachable.
-        let has_quorum = leader_age_ms(&replica.raft).is_some_and(|ms| u128::from(ms) < ALIVE_WITHIN.as_millis());
+        let has_quorum = leads_with_quorum(replica);
         let mut observed = self.observe(replica, replicas.replace_after);
         if !has_quorum || !observed.is_committed {
             return false;
@@ -195,7 +200,12 @@ impl Monitor {
             has_keys: replica.may_lead(),
             join_requests: &pending,
         };
-        *replica.join_queue.status.lock() = Some(view.status());
+        let status = view.status();
+        *replica.join_queue.status.lock() = Some(status.clone());
+        if replica.is_short_of_disk() && replica.transfer_leadership_to(&replicas.peer_pool, &successors(&status)).await
+        {
+            return false;
+        }
         match view.plan() {
             Plan::Do(step) => execute_step(replica, replicas, step, observed.log_id).await,
             Plan::Settled | Plan::Blocked(_) => {
@@ -277,6 +287,13 @@ impl Monitor {
     }
 }
 
+/// The replica ids of the other voters, with those that the planner prefers as leader first.
+fn successors(status: &ShardStatus) -> Vec<u64> {
+    let mut voters: Vec<_> = status.members.iter().filter(|m| m.is_voter && m.node != status.leader).collect();
+    voters.sort_by_key(|member| (!status.may_lead.contains(&member.node), member.lag));
+    voters.into_iter().map(|member| member.replica).collect()
+}
+
 async fn execute_step(replica: &Replica, replicas: &Replicas, step: Step, at: Option<LogId>) -> bool {
     let changes = match step {
         Step::AddLearner { node, replica: id } => {
@@ -306,7 +323,7 @@ async fn change_membership(
     let changed = timeout(CHANGE_TIMEOUT, replica.raft.change_membership_if(changes, retain, observed)).await;
     let reason = match changed {
         Ok(Ok(_)) => {
-            tracing::info!(shard = replica.shard().0, step, "membership changed");
+            tracing::debug!(shard = replica.shard().0, step, "membership change committed");
             metrics::counter!(crate::metrics::MEMBERSHIP_CHANGES).increment(1);
             return true;
         }
@@ -364,10 +381,11 @@ impl Replicas {
         Err(Failure::Unavailable.into())
     }
 
-    /// Handles a STANDING request on the leader: returns the shard's membership status.
+    /// Handles a STANDING request on the leader: returns the shard's membership status. A leader that has lost its
+    /// quorum does not answer.
     pub(crate) fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
         let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
-        let status = replica.join_queue.status.lock().clone().filter(|_| replica.is_leader());
+        let status = replica.join_queue.status.lock().clone().filter(|_| leads_with_quorum(&replica));
         status.map(|status| status.encode()).ok_or_else(|| Failure::Unavailable.into())
     }
 

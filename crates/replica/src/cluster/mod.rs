@@ -6,3 +6,5 @@ pub(crate) mod identity;
 pub(crate) mod incarnation;
 pub(crate) mod membership;
 pub(crate) mod registry;
+pub(crate) mod reports;
+pub mod shared_settings;

@@ -1,6 +1,7 @@
 //! Verifies the signatures of a node's concurrent callers in batches, at a third of the cost of single verification.
 
 use kindred_core::crypto::signatures::{SignedMessage, verify_all};
+use kindred_wire::tasks::CriticalTasks;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 
@@ -19,9 +20,9 @@ struct PendingVerification {
 }
 
 impl BatchVerifier {
-    pub fn start() -> (Self, JoinHandle<()>) {
+    pub fn start(tasks: &CriticalTasks) -> (Self, JoinHandle<()>) {
         let (sender, queue) = mpsc::channel(QUEUED_MAX);
-        (Self(sender), tokio::spawn(run(queue)))
+        (Self(sender), tasks.spawn("signature verifier", run(queue)))
     }
 
     pub async fn verify(&self, signatures: &[SignedMessage]) -> Vec<bool> {
@@ -71,7 +72,7 @@ mod tests {
 
     #[tokio::test]
     async fn each_caller_gets_its_own_results() {
-        let (verifier, _task) = BatchVerifier::start();
+        let (verifier, _task) = BatchVerifier::start(&CriticalTasks::default());
         let results = (0..100_u8).map(|n| {
             let verifier = verifier.clone();
             async move {

@@ -1,26 +1,32 @@
 //! Hosts all replicas of a node: starts, supervises and rebuilds them, and routes requests to any shard.
 
 pub(crate) mod batch_verifier;
+pub(crate) mod disk_space;
+mod divergence;
+mod events;
 pub(crate) mod readiness;
 pub(crate) mod region_keys;
 mod routing;
 pub(crate) mod shard_sync;
+mod supervisor;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kindred_core::cluster::registry::Registry;
+use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::version::Build;
 use kindred_core::env::Env;
-use kindred_core::id::{RegionIndex, ShardId};
+use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::Net;
 use kindred_wire::routing::subscribers::Subscribers;
-use kindred_wire::shards::{BoxFuture, FailpointHook};
+use kindred_wire::shards::{BoxFuture, FailpointHook, Shards as _};
+use kindred_wire::tasks::CriticalTasks;
 use kindred_wire::token::signing::Vault;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::{Mutex, RwLock};
@@ -29,13 +35,16 @@ use tokio::task::JoinHandle;
 
 use crate::cluster::bootstrap::{self, BootstrapWindow};
 use crate::cluster::identity::{Identity, random_id};
+use crate::cluster::reports::Reports;
+use crate::cluster::shared_settings::{self, SettingsCheck};
 use crate::cluster::{fencing, membership, registry};
 use crate::error::Error;
 use crate::failpoints::LinkFailpoints;
 use crate::host::batch_verifier::BatchVerifier;
+use crate::host::disk_space::DiskSpace;
 use crate::host::region_keys::Keyring;
+use crate::host::supervisor::Fault;
 use crate::leader::{self, slot_migration};
-use crate::raft::codec::Compact as _;
 use crate::raft::election::{self, Timings};
 use crate::raft::log_store::LogStore;
 use crate::raft::meta::{put_meta, read_meta};
@@ -45,20 +54,15 @@ use crate::replica::{Replica, ReplicaParts};
 use crate::state::cache::RecordCache;
 use crate::state::health::Health;
 use crate::state::shard_map::SharedShardMap;
-use crate::state::{State, StorageContext};
+use crate::state::{State, StorageContext, checksum};
 use crate::transport::client::PeerPool;
+use crate::transport::frames::MESSAGE_BYTES_MAX;
 use crate::transport::frames::proto::peer_server::PeerServer;
-use crate::transport::frames::{Frame, Kind, MESSAGE_BYTES_MAX};
 use crate::transport::server::PeerService;
 
-const RPC_TIMEOUT: Duration = Duration::from_secs(3);
 /// Log entries kept behind a snapshot for slightly lagging followers.
 const LOG_RETAINED_ENTRIES: u64 = 1_024;
-/// Writes are refused below this much free space, which leaves room for votes and leadership transfers.
-const FREE_BYTES_MIN: u64 = 256 << 20;
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the supervisor checks replica health and free space.
-const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
 
 pub struct Options {
     pub engine: Arc<dyn Engine>,
@@ -86,6 +90,13 @@ pub struct Options {
     pub failpoints: Arc<dyn FailpointHook>,
     /// Generates and decrypts the secret keys of the regions whose shards this node may lead.
     pub vault: Arc<dyn Vault>,
+    pub build: Build,
+    /// The cluster id to present to devices instead of the one generated at bootstrap.
+    pub public_id: Option<ClusterId>,
+    /// This node's values of the settings that nodes compare.
+    pub settings: Settings,
+    /// Runs the node-wide background tasks.
+    pub critical: CriticalTasks,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -122,12 +133,16 @@ pub struct Replicas {
     hosted: RwLock<BTreeMap<ShardId, HostedReplica>>,
     /// Serializes opening, so that a shard never gets two replica ids on this node.
     open_lock: tokio::sync::Mutex<()>,
-    disk_full: Arc<AtomicBool>,
+    disk_space: Arc<DiskSpace>,
+    pub(crate) reports: Arc<Reports>,
+    pub(crate) settings_check: SettingsCheck,
+    public_id: Option<ClusterId>,
+    critical: CriticalTasks,
     verifier: BatchVerifier,
     records: Arc<RecordCache>,
     failpoints: LinkFailpoints,
-    /// Shards whose replica is down. The value is true if its data is corrupt.
-    failed_shards: Mutex<BTreeMap<ShardId, bool>>,
+    /// Shards whose replica is down.
+    failed_shards: Mutex<BTreeMap<ShardId, Fault>>,
     pub(crate) gateways: Arc<Subscribers>,
     /// Becomes true at shutdown, to end long-lived streams.
     pub(crate) stopping: watch::Sender<bool>,
@@ -138,7 +153,8 @@ pub struct Replicas {
 
 struct HostedReplica {
     replica: Arc<Replica>,
-    leader_tasks: JoinHandle<()>,
+    /// The replica's background tasks. They end only by a panic.
+    tasks: JoinHandle<()>,
 }
 
 impl Replicas {
@@ -152,11 +168,14 @@ impl Replicas {
     async fn assemble(options: Options) -> Result<Arc<Self>, Error> {
         crate::metrics::describe();
         let raft_config = raft_config(options.timings, options.snapshot_every)?;
-        let identity = Arc::new(
-            Identity::load((options.engine.as_ref(), &options.log_writer), &options.name, &options.env).await?,
-        );
-        let (verifier, verifier_task) = BatchVerifier::start();
-        let peer_pool = Arc::new(PeerPool::start(&identity, &options.net, &options.seed_peers));
+        let (engine, supports) = (options.engine.as_ref(), options.build.supports);
+        shared_settings::check_data_dir(engine, &options.name, (&options.settings, &options.map), supports)?;
+        let identity = Arc::new(Identity::load((engine, &options.log_writer), &options.name, &options.env).await?);
+        let (verifier, verifier_task) = BatchVerifier::start(&options.critical);
+        let disk_space = Arc::<DiskSpace>::default();
+        let reports = Arc::new(Reports::new(identity.clone(), options.build, options.settings, disk_space.clone()));
+        let peer_pool = Arc::new(PeerPool::new(&reports, &options.net, &options.critical, options.timings));
+        options.seed_peers.iter().for_each(|(name, address)| peer_pool.upsert(name, std::slice::from_ref(address)));
         let shard_map = SharedShardMap::new(options.map);
         let keyring = Keyring::new(options.vault, shard_map.latest());
         let replicas = Arc::new(Self {
@@ -170,14 +189,18 @@ impl Replicas {
             zone: options.zone,
             replace_after: options.replace_after,
             registry: RwLock::default(),
-            keyring: keyring.clone(),
+            keyring,
             shard_map,
             raft_config,
             identity,
             peer_pool,
             hosted: RwLock::default(),
             open_lock: tokio::sync::Mutex::default(),
-            disk_full: Arc::default(),
+            disk_space,
+            reports,
+            settings_check: SettingsCheck::default(),
+            public_id: options.public_id,
+            critical: options.critical,
             verifier,
             records: Arc::default(),
             failpoints: LinkFailpoints::new(options.failpoints),
@@ -190,18 +213,24 @@ impl Replicas {
         if !replicas.identity.incarnations().is_fenced() {
             replicas.open_stored().await?;
         }
-        replicas.spawn(fencing::run(replicas.clone()));
-        replicas.spawn(registry::run(replicas.clone()));
-        replicas.spawn(bootstrap::run(replicas.clone()));
-        let host = replicas.clone();
-        replicas.spawn(election::run(options.timings, move |quiet_ticks| {
+        replicas.start_tasks(options.timings);
+        Ok(replicas)
+    }
+
+    fn start_tasks(self: &Arc<Self>, timings: Timings) {
+        self.spawn("fencing", fencing::run(self.clone()));
+        self.spawn("node registry", registry::run(self.clone()));
+        self.spawn("bootstrap", bootstrap::run(self.clone()));
+        let host = self.clone();
+        let tick_all = move |quiet_ticks| {
             for replica in host.all() {
                 replica.election_timer.tick(&replica.raft, replica.is_leader(), quiet_ticks);
             }
-        }));
-        replicas.spawn(supervise(replicas.clone()));
-        replicas.spawn(region_keys::run(replicas.clone(), keyring));
-        Ok(replicas)
+        };
+        self.spawn("heartbeats", election::run(timings, tick_all));
+        self.spawn("replica supervisor", supervisor::run(self.clone()));
+        self.spawn("region keys", region_keys::run(self.clone(), self.keyring.clone()));
+        self.spawn("shared settings", shared_settings::run(self.clone()));
     }
 
     /// Opens stored replicas in shard order. Each may hold a newer shard map that lists more of them.
@@ -215,14 +244,14 @@ impl Replicas {
             if self.stored_id(shard)?.is_some()
                 && let Err(error) = self.open(shard).await
             {
-                self.record_failure(shard, &error);
+                self.record_error(shard, &error);
             }
         }
         Ok(())
     }
 
-    fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        self.tasks.lock().push(tokio::spawn(task));
+    fn spawn(&self, name: &'static str, task: impl Future<Output = ()> + Send + 'static) {
+        self.tasks.lock().push(self.critical.spawn(name, task));
     }
 
     /// The gRPC service to mount on the node listener.
@@ -284,7 +313,7 @@ impl Replicas {
         if self.identity.incarnations().is_fenced() {
             return Err(Error::Fenced);
         }
-        let Some(cluster) = self.identity.cluster() else {
+        let Some(cluster) = self.cluster() else {
             return Err(Error::Raft("this node has no cluster yet".into()));
         };
         let (_, home) =
@@ -311,15 +340,18 @@ impl Replicas {
             shard_map: self.shard_map.clone(),
         };
         let state = Arc::new(State::open(context(), shard, region)?);
+        let log = LogStore::open(context(), shard)?;
+        self.reports.add_replica(id, &log, &state)?;
         let parts = ReplicaParts {
             id,
             home,
             cluster,
             keyring: self.keyring.clone(),
             env: self.env.clone(),
-            log: LogStore::open(context(), shard)?,
+            log,
             state,
-            disk_full: self.disk_full.clone(),
+            identity: self.identity.clone(),
+            disk_space: self.disk_space.clone(),
             verifier: self.verifier.clone(),
         };
         let network = Network { peers: self.peer_pool.clone(), shard: shard.0, raft: Arc::default() };
@@ -327,33 +359,19 @@ impl Replicas {
         // openraft reads the log at startup and reports corruption only as text.
         let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };
         let replica = Arc::new(started.map_err(classify)?);
-        let leader_tasks = leader::run(replica.clone(), self.clone());
-        let members = membership::run(replica.clone(), self.clone());
-        let transfers = slot_migration::run(replica.clone(), self.clone());
-        let leader_tasks = tokio::spawn(async move {
-            tokio::join!(leader_tasks, members, transfers);
-        });
-        let hosted = HostedReplica { replica: replica.clone(), leader_tasks };
-        self.hosted.write().insert(shard, hosted);
+        let tasks = tokio::spawn(run_replica_tasks(replica.clone(), self.clone()));
+        self.hosted.write().insert(shard, HostedReplica { replica: replica.clone(), tasks });
         tracing::info!(shard = shard.0, replica = id, "replica started");
         Ok(replica)
-    }
-
-    pub(crate) fn is_failed(&self, shard: ShardId) -> bool {
-        self.failed_shards.lock().contains_key(&shard)
-    }
-
-    fn record_failure(&self, shard: ShardId, error: &Error) {
-        tracing::error!(shard = shard.0, %error, "replica failed");
-        self.failed_shards.lock().insert(shard, error.is_corruption());
     }
 
     /// Stops a replica. Any of its tasks that still run can no longer write.
     async fn close(&self, shard: ShardId) {
         let hosted = self.hosted.write().remove(&shard);
+        self.reports.remove_replica(shard);
         if let Some(hosted) = hosted {
             hosted.replica.state.retire();
-            hosted.leader_tasks.abort();
+            hosted.tasks.abort();
             hosted.replica.stop().await;
         }
     }
@@ -402,19 +420,30 @@ impl Replicas {
             task.abort();
         }
         let hosted = std::mem::take(&mut *self.hosted.write());
-        for hosted in hosted.values() {
-            hosted.leader_tasks.abort();
+        for (shard, hosted) in &hosted {
+            self.reports.remove_replica(*shard);
+            hosted.tasks.abort();
             hosted.replica.stop().await;
         }
         self.peer_pool.stop();
     }
 }
 
+async fn run_replica_tasks(replica: Arc<Replica>, replicas: Arc<Replicas>) {
+    tokio::join!(
+        leader::run(replica.clone(), replicas.clone()),
+        membership::run(replica.clone(), replicas.clone()),
+        slot_migration::run(replica.clone(), replicas),
+        checksum::run(replica.state.clone()),
+    );
+}
+
 /// Builds the openraft configuration. docs/design/replication.md explains each deviation from the defaults.
 fn raft_config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>, Error> {
     let config = openraft::Config {
         cluster_name: "kindred".into(),
-        heartbeat_interval: timings.heartbeat_ms,
+        // The node sends heartbeats itself. openraft uses this value as their timeout.
+        heartbeat_interval: timings.heartbeat_timeout_ms(),
         election_timeout_min: timings.election_min_ms,
         election_timeout_max: timings.election_max_ms,
         enable_pre_vote: Some(true),
@@ -444,56 +473,4 @@ fn status(replica: &Replica) -> ReplicaStatus {
         voters: membership.voter_ids().filter_map(|id| Some(membership.get_node(&id)?.name.clone())).collect(),
         entries_applied: replica.state.entries_applied(),
     }
-}
-
-/// Monitors free space, and reopens or rebuilds replicas that stopped or are corrupt.
-async fn supervise(replicas: Arc<Replicas>) {
-    loop {
-        tokio::time::sleep(SUPERVISE_INTERVAL).await;
-        let full = matches!(replicas.engine.free_bytes(), Ok(Some(bytes)) if bytes < FREE_BYTES_MIN);
-        if replicas.disk_full.swap(full, Ordering::Relaxed) != full {
-            tracing::warn!(full, "free disk space crossed the threshold below which writes are refused");
-        }
-        for replica in replicas.all() {
-            let corrupt = replica.state.health().is_corrupt();
-            let stopped = replica.fatal_error();
-            if corrupt || stopped.is_some() {
-                let shard = replica.shard();
-                tracing::error!(shard = shard.0, corrupt, stopped, "closing failed replica");
-                drop(replica);
-                replicas.failed_shards.lock().insert(shard, corrupt);
-                replicas.close(shard).await;
-            }
-        }
-        let failed = replicas.failed_shards.lock().clone();
-        for (shard, corrupt) in failed {
-            match reopen_or_rebuild(&replicas, shard, corrupt).await {
-                Ok(()) | Err(Error::ShardRemoved) => {
-                    replicas.failed_shards.lock().remove(&shard);
-                }
-                Err(error) => replicas.record_failure(shard, &error),
-            }
-        }
-    }
-}
-
-/// Reopens a replica. A corrupt one is discarded first, but only if the leader confirms a quorum without it.
-async fn reopen_or_rebuild(replicas: &Arc<Replicas>, shard: ShardId, corrupt: bool) -> Result<(), Error> {
-    if !corrupt || replicas.shard_map.latest().hosted().iter().all(|(id, _)| *id != shard) {
-        replicas.open(shard).await?;
-        return Ok(());
-    }
-    if let Some(id) = replicas.stored_id(shard)? {
-        let frame = || Frame::request(shard.0, 0, Kind::MayLeave, id.encode());
-        let peers = replicas.peer_pool.all();
-        let responses = peers.iter().map(|peer| peer.call(frame(), RPC_TIMEOUT));
-        if !futures::future::join_all(responses).await.iter().any(Result::is_ok) {
-            return Err(Error::Corrupt("keeping the replica: no leader confirmed a quorum without it".into()));
-        }
-    }
-    replicas.discard(shard).await?;
-    tracing::warn!(shard = shard.0, "discarded corrupt replica; rebuilding it from its peers under a new id");
-    metrics::counter!(crate::metrics::REPLICAS_REBUILT).increment(1);
-    replicas.open(shard).await?;
-    Ok(())
 }

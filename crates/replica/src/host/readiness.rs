@@ -1,5 +1,6 @@
 //! Readiness and startup checks.
 
+use kindred_core::id::ShardId;
 use kindred_wire::shards::Shards as _;
 
 use crate::host::Replicas;
@@ -18,26 +19,45 @@ impl Replicas {
         let mut reasons = self.unstarted_reasons();
         reasons.extend(self.identity().rejection());
         if reasons.is_empty() {
-            let name = &self.identity().name;
-            let is_decommissioning = !self.registry().may_have_replicas(name);
-            reasons.extend(self.map().shards().into_iter().filter_map(|(shard, _)| {
-                let reason = match self.replica(shard) {
-                    None => "no replica is running on this node",
-                    Some(replica) if replica.leader().is_none() => "no leader is known",
-                    Some(replica) if !replica.has_recent_leader_contact() => {
-                        "no recent contact with a leader that has a quorum"
-                    }
-                    Some(_) if is_decommissioning => "this node is being decommissioned",
-                    Some(replica) if !crate::cluster::membership::is_member(&replica, replica.id, name) => {
-                        "this node is not a committed member yet"
-                    }
-                    Some(replica) if !replica.has_keys() => "this node lacks the region's keys",
-                    Some(_) => return None,
-                };
-                Some(format!("shard {shard}: {reason}"))
-            }));
+            reasons.extend(self.settings_check.unready_reason());
+            reasons.extend(self.keyring.undecryptable_reason());
+            reasons.extend(self.unready_shards().into_iter().map(|(shard, reason)| format!("shard {shard}: {reason}")));
+            if !reasons.is_empty() {
+                reasons.extend(self.peer_pool.all().iter().filter_map(|peer| peer.disconnected_reason()));
+            }
         }
         reasons
+    }
+
+    fn unready_shards(&self) -> Vec<(ShardId, String)> {
+        let name = &self.identity().name;
+        let is_decommissioning = !self.registry().may_have_replicas(name);
+        let unready = self.map().shards().into_iter().filter_map(|(shard, _)| {
+            let reason = match self.replica(shard) {
+                None => return Some((shard, self.missing_replica_reason(shard))),
+                Some(replica) if replica.leader().is_none() => "no leader is known",
+                Some(replica) if !replica.has_recent_leader_contact() => {
+                    "no recent contact with a leader that has a quorum"
+                }
+                Some(_) if is_decommissioning => "this node is being decommissioned",
+                Some(replica) if !crate::cluster::membership::is_member(&replica, replica.id, name) => {
+                    "this node is not a committed member yet"
+                }
+                Some(replica) if !replica.has_keys() => "this node lacks the region's keys",
+                Some(_) => return None,
+            };
+            Some((shard, reason.to_owned()))
+        });
+        unready.collect()
+    }
+
+    fn missing_replica_reason(&self, shard: ShardId) -> String {
+        let missing = "no replica is running on this node";
+        match self.failed_shards.lock().get(&shard) {
+            None => missing.to_owned(),
+            Some(fault) if !fault.needs_rebuild => format!("{missing}: {}", fault.cause),
+            Some(fault) => format!("{missing}: {}; it is rebuilt once the other nodes have a quorum", fault.cause),
+        }
     }
 
     /// Lists why startup is incomplete; empty once the node is in a cluster and runs a replica of every shard.
@@ -49,7 +69,7 @@ impl Replicas {
             return vec!["the cluster was recovered without this data directory".to_owned()];
         }
         let missing = self.map().shards().into_iter().filter(|(shard, _)| self.replica(*shard).is_none());
-        missing.map(|(shard, _)| format!("shard {shard}: no replica is running on this node")).collect()
+        missing.map(|(shard, _)| format!("shard {shard}: {}", self.missing_replica_reason(shard))).collect()
     }
 
     pub fn is_ready(&self) -> bool {
@@ -61,7 +81,7 @@ impl Replicas {
         ShardCounts {
             hosted: all.len(),
             led: all.iter().filter(|replica| replica.is_leader()).count(),
-            unready: self.unready_reasons().len(),
+            unready: self.unready_shards().len(),
         }
     }
 }

@@ -67,6 +67,15 @@ impl Keyring {
         decrypts && self.region(region).is_some_and(|entry| self.vault.has_region(&entry.name))
     }
 
+    /// Names a region for which this node has a different key-encryption key than the cluster, if there is one.
+    pub(crate) fn undecryptable_reason(&self) -> Option<String> {
+        let is_wrong = |region, name: &str| self.vault.has_region(name) && !self.may_lead(Some(region));
+        let (_, RegionShards { name, .. }) = self.regions().find(|(region, entry)| is_wrong(*region, &entry.name))?;
+        Some(format!(
+            "cluster.key_encryption_key cannot decrypt the keys of region {name}; use the other nodes' key file"
+        ))
+    }
+
     /// Signs with one of the region's token keys. `None` if this node cannot decrypt it.
     pub(crate) fn sign(
         &self,

@@ -1,11 +1,13 @@
 //! Implements [`Shards`]: handles a request locally if this node is the leader, otherwise forwards it once.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId, Slot};
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::command::Submission;
@@ -16,7 +18,7 @@ use kindred_store::codec::{
     encode_query_result, encode_submission,
 };
 use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
-use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
+use kindred_wire::shards::{BoxFuture, Consistency, LocalView, ReadResult, ShardError, Shards};
 use tokio::time::{Instant, sleep};
 
 use crate::error::{NO_LEADER, RequestError};
@@ -238,7 +240,7 @@ impl From<RequestError> for PeerError {
 
 impl Shards for Replicas {
     fn cluster(&self) -> Option<ClusterId> {
-        self.identity.cluster()
+        self.identity.cluster().map(|generated| self.public_id.unwrap_or(generated))
     }
 
     fn map(&self) -> Arc<ShardMap> {
@@ -294,6 +296,21 @@ impl Shards for Replicas {
 
     fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
         Box::pin(self.fetch_shard_status(shard))
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        self.identity.cluster_version()
+    }
+
+    fn local_view(&self) -> LocalView {
+        let peers = self.peer_pool.all().into_iter().filter_map(|peer| Some((peer.name().to_owned(), peer.info()?)));
+        let nodes: BTreeMap<_, _> = peers.chain([(self.identity.name.clone(), self.reports.info())]).collect();
+        let members = self.all().into_iter().map(|replica| {
+            let mut members = replica.members();
+            members.iter_mut().for_each(|member| member.is_reachable = nodes.contains_key(&member.node));
+            (replica.shard(), members)
+        });
+        LocalView { registry: self.registry(), members: members.collect(), nodes }
     }
 
     fn transfer_leader(&self, shard: ShardId, to: String) -> BoxFuture<'_, bool> {

@@ -6,11 +6,12 @@ use std::sync::Arc;
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, Stage};
 use kindred_core::id::ShardId;
 use kindred_core::recovery::incarnation;
-use kindred_store::engine::{Batch, Column, Write};
+use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
 use tokio::task::JoinSet;
 
-use super::{Replicas, SUPERVISE_INTERVAL};
+use super::Replicas;
+use super::supervisor::SUPERVISE_INTERVAL;
 use crate::error::Error;
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{LogId, Member, Membership, StoredMembership, Vote, log_id};
@@ -25,7 +26,8 @@ impl Replicas {
             let map = maps.borrow_and_update().clone();
             let wanted: BTreeSet<_> = map.hosted().into_iter().map(|(shard, _)| shard).collect();
             for shard in wanted.difference(&joining) {
-                joins.spawn(crate::cluster::bootstrap::maintain_membership(self.clone(), *shard));
+                let join = crate::cluster::bootstrap::maintain_membership(self.clone(), *shard);
+                joins.spawn(self.critical.guard("shard membership", join));
             }
             while joins.try_join_next().is_some() {}
             let synced = async {
@@ -52,11 +54,9 @@ impl Replicas {
         }
     }
 
-    /// The shards that have data on this node.
     async fn stored_shards(&self) -> Result<BTreeSet<ShardId>, Error> {
         let _guard = self.open_lock.lock().await;
-        let pairs = self.engine.scan(Column::Meta, &[], &keys::meta_range(keys::NODE).0, usize::MAX)?;
-        Ok(pairs.iter().filter_map(|(key, _)| key.first_chunk()).map(|id| ShardId(u32::from_be_bytes(*id))).collect())
+        stored_shards(self.engine.as_ref())
     }
 
     async fn remove(&self, shard: ShardId) -> Result<(), Error> {
@@ -84,6 +84,12 @@ impl Replicas {
         }
         self.open(shard).await.map(drop)
     }
+}
+
+/// The shards that have data on this node.
+pub(crate) fn stored_shards(engine: &dyn Engine) -> Result<BTreeSet<ShardId>, Error> {
+    let pairs = engine.scan(Column::Meta, &[], &keys::meta_range(keys::NODE).0, usize::MAX)?;
+    Ok(pairs.iter().filter_map(|(key, _)| key.first_chunk()).map(|id| ShardId(u32::from_be_bytes(*id))).collect())
 }
 
 /// Writes that make a replica a shard's only voter, with this state generation and a log starting after `last`.

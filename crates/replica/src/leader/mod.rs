@@ -56,8 +56,12 @@ pub async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
     tasks.spawn(account_migration::run(replica.clone(), shards.clone()));
     tasks.spawn(run_outbox(replica.clone(), shards.clone()));
     tasks.spawn(suspensions::run(replica, shards));
-    // The tasks never return; dropping the set aborts them.
-    while tasks.join_next().await.is_some() {}
+    // Dropping the set aborts the tasks. A panic is passed on, so that the supervisor reopens the replica.
+    while let Some(ended) = tasks.join_next().await {
+        if let Err(Ok(panic)) = ended.map_err(tokio::task::JoinError::try_into_panic) {
+            std::panic::resume_unwind(panic);
+        }
+    }
 }
 
 /// Proposes ticks, expires tickets and resumes sagas. Also updates candidacy, on followers too.

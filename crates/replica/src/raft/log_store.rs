@@ -53,6 +53,8 @@ struct State {
     tail_bytes: usize,
     /// Highest index on disk. Entries above it must not be evicted.
     durable: u64,
+    /// Like `durable`, but not raised by a purge, which does not wait for the disk.
+    synced: u64,
     last: Option<LogId>,
     purged: Option<LogId>,
     vote: Option<Vote>,
@@ -101,6 +103,7 @@ impl LogStore {
         let last = last_log_id(engine.as_ref(), shard)?;
         let state = State {
             durable: last.map_or(0, |id| id.index),
+            synced: last.map_or(0, |id| id.index),
             last: last.max(purged),
             purged,
             vote: read_meta(engine.as_ref(), shard, MetaKey::Vote)?,
@@ -108,6 +111,16 @@ impl LogStore {
             ..State::default()
         };
         Ok(Self(Arc::new(Inner { shard, engine, writer, health, failpoints, state: Mutex::new(state) })))
+    }
+
+    /// The highest index that is both committed and on this node's disk. No crash can lower it.
+    pub(crate) fn durable_commit_index(&self) -> u64 {
+        let state = self.lock();
+        state.synced.min(state.committed.map_or(0, |id| id.index))
+    }
+
+    pub(crate) fn last_index(&self) -> u64 {
+        self.lock().last.map_or(0, |id| id.index)
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -300,6 +313,7 @@ impl RaftLogStorage<Types> for LogStore {
                 // Entries truncated in the meantime must not count as durable.
                 let end = state.last.map_or(0, |id| id.index);
                 state.durable = state.durable.max(last.min(end));
+                state.synced = state.synced.max(last.min(end));
                 state.evict();
             }
             callback.io_completed(result.map_err(to_io_error));
@@ -319,6 +333,7 @@ impl RaftLogStorage<Types> for LogStore {
             }
             state.last = state.last.min(last);
             state.durable = state.durable.min(from.saturating_sub(1));
+            state.synced = state.synced.min(state.durable);
         }
         let shard = self.0.shard;
         self.write(vec![Write::DeleteRange(Column::Log, keys::log(shard, from), keys::log_end(shard))]).await

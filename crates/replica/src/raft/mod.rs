@@ -9,6 +9,6 @@ pub(crate) mod network;
 pub(crate) mod proposer;
 pub mod runtime;
 pub(crate) mod snapshot;
-mod snapshot_data;
+pub(crate) mod snapshot_data;
 pub mod state_machine;
 pub mod types;

@@ -112,6 +112,7 @@ impl Disk {
     fn set_identity(&self, cluster_identity: ClusterIdentity, incarnations: Incarnations) {
         let name = NODES[self.1 as usize];
         let stored = StoredIdentity {
+            format: Default::default(),
             node_id: u64::from(name.as_bytes()[0]),
             name: name.into(),
             cluster_identity,

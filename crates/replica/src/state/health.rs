@@ -1,5 +1,6 @@
 //! Corruption and retirement flags shared by a replica's log store and state.
 
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use crate::error::Error;
@@ -7,7 +8,8 @@ use crate::error::Error;
 /// Whether a replica's data is corrupt, and whether its writes are blocked. Neither flag is ever cleared.
 #[derive(Debug, Default)]
 pub struct Health {
-    corrupt: AtomicBool,
+    /// The first sign of corruption.
+    corruption: OnceLock<String>,
     retired: AtomicBool,
 }
 
@@ -15,12 +17,17 @@ impl Health {
     /// Marks the replica for a rebuild from its peers if `error` is corruption.
     pub fn record_error(&self, error: &Error) {
         if error.is_corruption() {
-            self.corrupt.store(true, Ordering::SeqCst);
+            self.corruption.get_or_init(|| error.to_string());
         }
     }
 
     pub fn is_corrupt(&self) -> bool {
-        self.corrupt.load(Ordering::SeqCst)
+        self.corruption().is_some()
+    }
+
+    /// Why the replica must be rebuilt, if it must.
+    pub fn corruption(&self) -> Option<&str> {
+        self.corruption.get().map(String::as_str)
     }
 
     /// Blocks all further writes under this replica's id.

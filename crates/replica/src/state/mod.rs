@@ -1,6 +1,7 @@
 //! A replica's applied state: consistent reads, commits, snapshot staging and change notifications.
 
 pub mod cache;
+pub(crate) mod checksum;
 pub mod health;
 pub(crate) mod shard_map;
 pub(crate) mod slot_scan;
@@ -31,6 +32,7 @@ use crate::raft::codec::{Compact, compact_struct};
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{LogId, StoredMembership};
 use crate::state::cache::{CachedView, Namespace, RecordCache};
+use crate::state::checksum::Checksums;
 use crate::state::health::Health;
 use crate::state::shard_map::SharedShardMap;
 use crate::state::slot_scan::WriteTap;
@@ -54,6 +56,7 @@ pub struct State {
     failpoints: LinkFailpoints,
     shard_map: SharedShardMap,
     write_tap: WriteTap,
+    pub(crate) checksums: Checksums,
     /// The next generation for staging a snapshot. Never reused within a process.
     next_generation: Mutex<u32>,
     #[cfg(kindred_mutants)]
@@ -136,6 +139,7 @@ impl State {
             failpoints,
             shard_map,
             write_tap: WriteTap::default(),
+            checksums: Checksums::default(),
             next_generation: Mutex::new(generation + 1),
             #[cfg(kindred_mutants)]
             before_latest: Mutex::default(),
@@ -217,11 +221,13 @@ impl State {
         self.records.apply_changes(live.namespace, change.changes);
         live.membership = record.membership;
         live.applied = Some(change.log_id);
+        let times_ms = (live.time_ms, change.time_ms.unwrap_or(live.time_ms));
         if let Some(time_ms) = change.time_ms {
             live.time_ms = time_ms;
             live.seen_at_ms = self.env.clock.monotonic_ms();
         }
         drop(live);
+        self.checksums.on_applied(times_ms, self);
         self.entries_applied.fetch_add(1, Ordering::Relaxed);
         self.watchers.notify(&change.touched);
         if change.effects {

@@ -8,24 +8,35 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use bytes::Bytes;
+use kindred_core::cluster::settings::FIXED;
+use kindred_core::id::ShardId;
 use kindred_wire::calls::calls_to_node;
 use kindred_wire::net::Net;
+use kindred_wire::shards::NodeInfo;
+use kindred_wire::tasks::CriticalTasks;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use crate::cluster::identity::Identity;
+use crate::cluster::reports::{LogPositions, PeerReport, Reports};
 use crate::raft::codec::Compact as _;
+use crate::raft::election::Timings;
+use crate::transport::frames::proto::ReplicaReport;
 use crate::transport::frames::proto::peer_client::PeerClient;
 use crate::transport::frames::{
     FRAMES_QUEUED_MAX, Failure, Frame, Frames, Hello, Kind, MESSAGE_BYTES_MAX, PeerError, batch_frames,
 };
+use crate::transport::round_trip::RoundTrip;
 
 /// Delay before a transport error is returned, so that callers that retry immediately do not spin.
 pub const ERROR_DELAY: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_millis(250);
+/// Pings are skipped while responses arrive, but not for longer than this. They carry the cluster id, without which
+/// the peer refuses everything else, and their responses carry the peer's report.
+const PING_INTERVAL_MAX: Duration = Duration::from_secs(1);
 /// A stream that is silent for this long is closed, because it may never recover after a partition.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(2);
 const RECONNECT_BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -59,6 +70,8 @@ pub struct PeerConnection {
     /// The peer's addresses, tried in order.
     addresses: Mutex<Vec<String>>,
     identity: Arc<Identity>,
+    reports: Arc<Reports>,
+    timings: Timings,
     state: Mutex<State>,
     correlation: AtomicU64,
 }
@@ -68,6 +81,11 @@ struct State {
     queue: Option<mpsc::Sender<Frame>>,
     pending: BTreeMap<u64, oneshot::Sender<CallResult>>,
     peer: Option<Hello>,
+    /// The peer's latest report, while connected.
+    report: Option<PeerReport>,
+    /// How far the peer's logs have reached. Kept across connections.
+    positions: LogPositions,
+    /// Why the latest connection failed or ended, until the next one succeeds.
     last_error: Option<String>,
     last_received: Option<Instant>,
     /// Time of the latest successful append response, by shard.
@@ -107,6 +125,28 @@ impl PeerConnection {
     /// The peer's hello, while connected.
     pub fn peer(&self) -> Option<Hello> {
         self.lock().peer.clone()
+    }
+
+    /// What the peer reports about itself, while connected.
+    pub(crate) fn info(&self) -> Option<NodeInfo> {
+        self.lock().report.as_ref().map(|report| report.info.clone())
+    }
+
+    pub(crate) fn replica_report(&self, shard: ShardId) -> Option<ReplicaReport> {
+        let state = self.lock();
+        let replicas = &state.report.as_ref()?.replicas;
+        replicas.binary_search_by_key(&shard.0, |report| report.shard).ok().map(|at| replicas[at])
+    }
+
+    /// How far the peer's logs have ever been reported to reach.
+    pub(crate) fn positions(&self) -> Vec<ReplicaReport> {
+        self.lock().positions.to_vec()
+    }
+
+    /// Names the peer and the reason, if the latest attempt to connect failed.
+    pub(crate) fn disconnected_reason(&self) -> Option<String> {
+        let cause = self.lock().last_error.clone()?;
+        Some(format!("no connection to node {} at {}: {cause}", self.name, self.address(0)))
     }
 
     pub async fn send(self: &Arc<Self>, mut frame: Frame) -> Result<PendingCall, CallError> {
@@ -160,6 +200,7 @@ impl PeerConnection {
             let mut state = self.lock();
             state.queue = None;
             state.peer = None;
+            state.report = None;
             std::mem::take(&mut state.pending)
         };
         for (_, response) in pending {
@@ -176,6 +217,13 @@ impl PeerConnection {
                 && matches!(crate::raft::codec::decode_append_result(frame.payload.clone()), Ok(Ok(_)))
             {
                 state.append_acked.insert(frame.shard, Instant::now());
+            }
+            if matches!(frame.kind(), Kind::Hello | Kind::Ping)
+                && frame.failure() == Failure::None
+                && let Some(report) = PeerReport::decode(&frame.report)
+            {
+                state.positions.observe(&report.replicas);
+                state.report = Some(report);
             }
             if let Some(response) = state.pending.remove(&frame.correlation) {
                 let _ = response.send(Ok(frame));
@@ -198,7 +246,17 @@ impl PeerConnection {
         let mut backoff = ERROR_DELAY;
         let mut attempt = 0;
         loop {
-            let was_connected = self.run_connection(net.clone(), &self.address(attempt)).await;
+            let address = self.address(attempt);
+            let ended = self.run_connection(net.clone(), &address).await;
+            let was_connected = ended.is_ok();
+            let (Ok(cause) | Err(cause)) = ended;
+            // A failure that repeats is logged once.
+            if self.lock().last_error.replace(cause.clone()).as_ref() != Some(&cause) {
+                match was_connected {
+                    true => tracing::warn!(peer = self.name, cause, "lost the connection to a peer"),
+                    false => tracing::warn!(peer = self.name, address, cause, "cannot connect to peer"),
+                }
+            }
             attempt = if was_connected { attempt } else { attempt.wrapping_add(1) };
             self.on_disconnected();
             backoff = if was_connected { ERROR_DELAY } else { (backoff * 2).min(RECONNECT_BACKOFF_MAX) };
@@ -207,7 +265,8 @@ impl PeerConnection {
     }
 
     fn hello_frame(&self, kind: Kind) -> Frame {
-        Frame::to_node(kind, self.identity.hello().encode())
+        let report = if kind == Kind::Hello { self.reports.encode(self.positions()) } else { Bytes::new() };
+        Frame { report, ..Frame::to_node(kind, self.identity.hello().encode()) }
     }
 
     fn is_silent(&self) -> bool {
@@ -224,101 +283,112 @@ impl PeerConnection {
         Hello::decode(response.result().ok()?).ok().filter(|hello| hello.name == self.name)
     }
 
-    /// Dials and runs one connection until it ends. Returns true if the handshake succeeded.
-    async fn run_connection(&self, net: Arc<dyn Net>, address: &str) -> bool {
-        let Ok(calls) = calls_to_node(net, address, &self.name) else { return false };
+    /// Dials and runs one connection. Returns why it ended, or as an error, why the handshake failed.
+    async fn run_connection(&self, net: Arc<dyn Net>, address: &str) -> Result<String, String> {
+        let calls = calls_to_node(net, address, &self.name).map_err(|error| error.to_string())?;
         let mut client = PeerClient::new(calls)
             .max_decoding_message_size(MESSAGE_BYTES_MAX)
             .max_encoding_message_size(MESSAGE_BYTES_MAX);
         let (queue, outgoing) = mpsc::channel(FRAMES_QUEUED_MAX);
-        let hello = self.hello_frame(Kind::Hello);
-        if queue.try_send(hello).is_err() {
-            return false;
+        queue.try_send(self.hello_frame(Kind::Hello)).map_err(|error| error.to_string())?;
+        let timed_out = |_| format!("no response within {} s", CONNECT_TIMEOUT.as_secs());
+        let response = timeout(CONNECT_TIMEOUT, client.exchange(batch_frames(outgoing))).await.map_err(timed_out)?;
+        let mut incoming = response.map_err(describe_status)?.into_inner();
+        let first = timeout(CONNECT_TIMEOUT, incoming.message()).await.map_err(timed_out)?;
+        let first = first.map_err(describe_status)?.ok_or("the peer closed the connection")?;
+        let (peer, NodeInfo { build, settings, .. }) = self.check_hello(&first)?;
+        tracing::info!(peer = self.name, version = build.version, commit = build.commit, "connected to a peer");
+        for difference in self.reports.settings().differences(&settings).filter(|found| !FIXED.contains(&found.key)) {
+            let difference = difference.describe("on this node", &format!("on node {}", self.name));
+            tracing::warn!(difference, "a setting that should be the same on all nodes differs");
         }
-        let response = match timeout(CONNECT_TIMEOUT, client.exchange(batch_frames(outgoing))).await {
-            Ok(Ok(response)) => response,
-            Ok(Err(status)) => return self.report_error(&status),
-            Err(_) => return false,
-        };
-        let mut incoming = response.into_inner();
-        let Ok(Ok(Some(first))) = timeout(CONNECT_TIMEOUT, incoming.message()).await else { return false };
-        let Some(peer) = self.check_hello(&first) else { return false };
-        tracing::debug!(peer = self.name, "connected");
         self.on_connected(queue.clone(), peer);
         self.dispatch(first);
+        Ok(self.exchange(&queue, incoming).await)
+    }
+
+    /// Receives responses and sends pings. Returns why the connection ended.
+    async fn exchange(&self, queue: &mpsc::Sender<Frame>, mut incoming: tonic::Streaming<Frames>) -> String {
         let (mut last_received, mut last_ping) = (Instant::now(), Instant::now());
         let mut cluster_changes = self.identity.watch_cluster();
-        let mut ping = tokio::time::interval(PING_INTERVAL);
+        let mut ticks = tokio::time::interval(PING_INTERVAL);
+        let mut round_trip = RoundTrip::new(self.timings);
         loop {
             tokio::select! {
                 biased;
-                message = incoming.message() => match message {
-                    Ok(Some(frames)) => {
-                        last_received = Instant::now();
-                        self.dispatch(frames);
-                    }
-                    Ok(None) | Err(_) => return true,
-                },
-                // Announce a new cluster id immediately: the peer refuses our requests until it knows.
-                _ = cluster_changes.changed() => {
-                    let _ = queue.try_send(self.hello_frame(Kind::Ping));
-                }
-                _ = ping.tick() => {
-                    if last_received.elapsed() > IDLE_TIMEOUT {
-                        tracing::debug!(peer = self.name, "silent");
-                        return true;
-                    }
-                    // Skip the ping while responses arrive, but still send one occasionally. If the ping with our
-                    // cluster id was lost, the peer refuses everything else.
-                    if last_received.elapsed() < PING_INTERVAL && last_ping.elapsed() < IDLE_TIMEOUT {
+                message = incoming.message() => {
+                    let frames = match message {
+                        Ok(Some(frames)) => frames,
+                        Ok(None) => return "the peer closed the connection".to_owned(),
+                        Err(status) => return describe_status(status),
+                    };
+                    last_received = Instant::now();
+                    let pongs = frames.frames.iter().filter(|frame| frame.kind() == Kind::Ping && frame.correlation == 0);
+                    pongs.for_each(|_| round_trip.on_response(&self.name));
+                    self.dispatch(frames);
+                    // A busy stream never reaches the branches below, and the reports need pings too.
+                    if last_ping.elapsed() < PING_INTERVAL_MAX {
                         continue;
                     }
-                    last_ping = Instant::now();
-                    // A full queue needs no ping.
-                    let _ = queue.try_send(self.hello_frame(Kind::Ping));
+                }
+                // Announce a new cluster id immediately: the peer refuses our requests until it knows.
+                _ = cluster_changes.changed() => {}
+                _ = ticks.tick() => {
+                    if last_received.elapsed() > IDLE_TIMEOUT {
+                        return format!("no response for {} s", IDLE_TIMEOUT.as_secs());
+                    }
+                    if last_received.elapsed() < PING_INTERVAL {
+                        continue;
+                    }
                 }
             }
-        }
-    }
-
-    /// Logs a connection error when it differs from the previous one. Always returns false.
-    fn report_error(&self, status: &tonic::Status) -> bool {
-        let cause = std::error::Error::source(status).map_or_else(|| status.message().to_owned(), root_cause);
-        let before = self.lock().last_error.replace(cause.clone());
-        if before.as_ref() != Some(&cause) {
-            tracing::warn!(peer = self.name, cause, "cannot connect to peer");
-        }
-        false
-    }
-
-    /// Returns the peer's hello if it is compatible with this node.
-    fn check_hello(&self, first: &Frames) -> Option<Hello> {
-        let frame = first.frames.first()?;
-        if frame.failure() == Failure::ShutOut {
-            self.identity.set_rejection(Some(rejection_reason(&frame.payload)));
-            return None;
-        }
-        if frame.kind() != Kind::Hello || frame.failure() != Failure::None {
-            // The cluster may have been recovered without this node.
-            if let Ok(hello) = Hello::decode(frame.payload.clone()) {
-                self.identity.observe_incarnation(&hello);
+            if let Some(reason) = self.info().and_then(|info| self.reports.too_old_reason(&self.name, &info)) {
+                return reason;
             }
-            tracing::warn!(peer = self.name, failure = frame.failure().as_str_name(), "peer refused the handshake");
-            return None;
+            last_ping = Instant::now();
+            // A full queue needs no ping.
+            if queue.try_send(self.hello_frame(Kind::Ping)).is_ok() {
+                round_trip.on_ping();
+            }
         }
-        let hello = Hello::decode(frame.payload.clone()).ok()?;
-        self.identity.observe_incarnation(&hello);
-        if !self.identity.is_compatible(&hello) || hello.name != self.name {
-            tracing::warn!(
-                peer = self.name,
-                says = hello.name,
-                format = hello.format,
-                "peer has a different cluster, name or protocol version"
-            );
-            return None;
-        }
-        Some(hello)
     }
+
+    /// Returns the peer's hello and its report, or why this node cannot work with it.
+    fn check_hello(&self, first: &Frames) -> Result<(Hello, NodeInfo), String> {
+        let malformed = "the peer sent a malformed handshake";
+        let frame = first.frames.first().ok_or(malformed)?;
+        if frame.failure() == Failure::ShutOut {
+            let reason = rejection_reason(&frame.payload);
+            self.identity.set_rejection(Some(reason.clone()));
+            return Err(reason);
+        }
+        let (hello, report) =
+            (Hello::decode(frame.payload.clone()), PeerReport::decode(&frame.report).ok_or(malformed)?);
+        // Even a refusal may show that the cluster was recovered without this node.
+        hello.iter().for_each(|hello| self.identity.observe_incarnation(hello));
+        let is_refused = frame.kind() != Kind::Hello || frame.failure() != Failure::None;
+        // A refusal without a report says nothing about the peer's version.
+        let conflict = self.reports.conflict_reason(&self.name, &report.info);
+        match hello {
+            _ if let Some(reason) = conflict.filter(|_| !is_refused || !frame.report.is_empty()) => Err(reason),
+            _ if is_refused => Err("the peer refused the handshake: it belongs to another cluster or incarnation, \
+                                    or the cluster rejects it"
+                .to_owned()),
+            Err(_) => Err(malformed.to_owned()),
+            Ok(hello) if hello.name != self.name => Err(format!("the node at this address is named {}", hello.name)),
+            Ok(hello) if !self.identity.is_compatible(&hello) => {
+                Err("the peer has a different cluster, incarnation or protocol version".to_owned())
+            }
+            Ok(hello) => {
+                self.reports.check_positions(&report);
+                Ok((hello, report.info))
+            }
+        }
+    }
+}
+
+fn describe_status(status: tonic::Status) -> String {
+    std::error::Error::source(&status).map_or_else(|| status.message().to_owned(), root_cause)
 }
 
 /// Decodes the reason in a SHUT_OUT response.
@@ -337,22 +407,22 @@ type PoolEntry = (Arc<PeerConnection>, JoinHandle<()>);
 
 /// Connections to all configured and registered peers.
 pub struct PeerPool {
-    identity: Arc<Identity>,
+    reports: Arc<Reports>,
     net: Arc<dyn Net>,
+    tasks: CriticalTasks,
+    timings: Timings,
     connections: RwLock<BTreeMap<String, PoolEntry>>,
 }
 
 impl PeerPool {
-    /// Connects to every listed peer except this node.
-    pub fn start(identity: &Arc<Identity>, net: &Arc<dyn Net>, peers: &BTreeMap<String, String>) -> Self {
-        let connections = Self { identity: identity.clone(), net: net.clone(), connections: RwLock::default() };
-        peers.iter().for_each(|(name, address)| connections.upsert(name, std::slice::from_ref(address)));
-        connections
+    pub fn new(reports: &Arc<Reports>, net: &Arc<dyn Net>, tasks: &CriticalTasks, timings: Timings) -> Self {
+        let (reports, net, tasks) = (reports.clone(), net.clone(), tasks.clone());
+        Self { reports, net, tasks, timings, connections: RwLock::default() }
     }
 
     /// Connects to a new peer, or sets the addresses that a known peer's next connection will use.
     pub fn upsert(&self, name: &str, addresses: &[String]) {
-        if name == self.identity.name {
+        if name == self.reports.identity.name {
             return;
         }
         let mut connections = self.connections.write();
@@ -363,11 +433,13 @@ impl PeerPool {
         let connection = Arc::new(PeerConnection {
             name: name.to_owned(),
             addresses: Mutex::new(addresses.to_vec()),
-            identity: self.identity.clone(),
+            identity: self.reports.identity.clone(),
+            reports: self.reports.clone(),
+            timings: self.timings,
             state: Mutex::default(),
             correlation: AtomicU64::new(0),
         });
-        let task = tokio::spawn(connection.clone().run(self.net.clone()));
+        let task = self.tasks.spawn("peer connection", connection.clone().run(self.net.clone()));
         connections.insert(name.to_owned(), (connection, task));
     }
 

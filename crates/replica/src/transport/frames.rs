@@ -28,7 +28,7 @@ pub const MESSAGE_BYTES_MAX: usize = 64 << 20;
 impl Frame {
     /// A request addressed to a replica of `shard`.
     pub fn request(shard: u32, replica: u64, kind: Kind, payload: Bytes) -> Self {
-        Self { shard, replica, correlation: 0, kind: kind.into(), payload, failure: Failure::None.into() }
+        Self { shard, replica, kind: kind.into(), payload, ..Self::default() }
     }
 
     /// A request addressed to the node itself.
@@ -44,9 +44,9 @@ impl Frame {
         Self { payload, failure: failure.into(), ..Self::header(self) }
     }
 
-    /// The frame without its payload.
+    /// The frame without its payload and report.
     pub fn header(&self) -> Self {
-        Self { payload: Bytes::new(), failure: Failure::None.into(), ..*self }
+        Self { payload: Bytes::new(), report: Bytes::new(), failure: Failure::None.into(), ..*self }
     }
 
     pub fn result(self) -> Result<Bytes, PeerError> {
@@ -93,8 +93,8 @@ impl Compact for ClusterId {
     }
 }
 
-/// Version of the peer protocol, including the entries and snapshots it carries. Nodes with different versions refuse
-/// to connect, because one could not apply the other's entries.
+/// Version of the handshake. Nodes with different values refuse to connect, so releases leave it unchanged and add
+/// frames and commands under a new cluster version instead.
 pub const FORMAT: u16 = 1;
 
 /// A node's identity, sent in the handshake and in pings.

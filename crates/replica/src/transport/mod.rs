@@ -2,4 +2,5 @@
 
 pub(crate) mod client;
 pub(crate) mod frames;
+mod round_trip;
 pub(crate) mod server;

@@ -11,6 +11,7 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _};
 use kindred_core::id::ShardId;
 use kindred_wire::caller::{Caller, Role};
+use kindred_wire::shards::NodeInfo;
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
 };
@@ -19,6 +20,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::cluster::reports::{PeerReport, log_went_backwards};
 use crate::host::Replicas;
 use crate::raft::codec::{AppendResult, Compact, encode_append_result, encode_transfer_result};
 use crate::raft::network::decode_append;
@@ -72,7 +74,7 @@ struct PeerStream {
 
 impl PeerStream {
     async fn run(mut self, mut incoming: Streaming<Frames>) {
-        let mut peer_hello: Option<Hello> = None;
+        let mut peer: Option<(Hello, NodeInfo)> = None;
         let mut stopping = self.replicas.stopping.subscribe();
         loop {
             let message = tokio::select! {
@@ -82,9 +84,9 @@ impl PeerStream {
             };
             let Ok(Some(frames)) = message else { return };
             for frame in frames.frames {
-                let Some(caller) = peer_hello.clone() else {
-                    peer_hello = self.handshake(&frame).await;
-                    if peer_hello.is_none() {
+                let Some((caller, info)) = &mut peer else {
+                    peer = self.handshake(&frame).await;
+                    if peer.is_none() {
                         return;
                     }
                     continue;
@@ -94,14 +96,14 @@ impl PeerStream {
                     && hello.name == caller.name
                     && self.replicas.identity().is_compatible(&hello)
                 {
-                    if self.replicas.registry().ban_reason(&hello.name, hello.node_id).is_some() {
+                    if self.ban_reason(&hello, info).is_some() {
                         return;
                     }
                     // The peer may have joined a cluster since it connected.
-                    peer_hello = Some(hello);
+                    *caller = hello;
                 }
-                if self.is_allowed(&caller, &frame) {
-                    self.dispatch(&caller, frame).await;
+                if self.is_allowed(caller, &frame) {
+                    self.dispatch(caller, frame).await;
                 } else {
                     self.refuse(&frame, Failure::Refused).await;
                 }
@@ -109,11 +111,12 @@ impl PeerStream {
         }
     }
 
-    /// Handles the first frame, which must be a hello. Refuses a node from another cluster or whose name differs from
-    /// its certificate. A node that was removed or superseded gets SHUT_OUT with the reason. Any other node certificate
-    /// is accepted.
-    async fn handshake(&self, frame: &Frame) -> Option<Hello> {
-        let identity = self.replicas.identity();
+    /// Handles the first frame, which must be a hello. Refuses a node from another cluster, with other fixed settings,
+    /// or whose name differs from its certificate. A node that was removed or superseded, or whose binary is too old,
+    /// gets SHUT_OUT with the reason. Any other node certificate is accepted.
+    async fn handshake(&self, frame: &Frame) -> Option<(Hello, NodeInfo)> {
+        let (identity, reports) = (self.replicas.identity(), &self.replicas.reports);
+        let report = PeerReport::decode(&frame.report)?;
         let hello = Hello::decode(frame.payload.clone()).ok();
         let hello = hello.filter(|hello| frame.kind() == Kind::Hello && self.authenticated.may_act_as(&hello.name));
         hello.iter().for_each(|hello| identity.observe_incarnation(hello));
@@ -121,11 +124,10 @@ impl PeerStream {
         let same_cluster =
             hello.as_ref().is_some_and(|hello| hello.cluster.is_some() && hello.cluster == identity.cluster());
         // If the cluster rejects this node, its name may belong to another process, which is the one the caller wants.
-        let is_accepted = identity.rejection().is_none();
+        let is_accepted =
+            identity.rejection().is_none() && reports.settings().conflict(&report.info.settings).is_none();
         let accepted = hello.filter(|hello| is_accepted && identity.is_compatible(hello));
-        let barred =
-            accepted.as_ref().and_then(|hello| self.replicas.registry().ban_reason(&hello.name, hello.node_id));
-        if let Some(barred) = barred {
+        if let Some(barred) = accepted.as_ref().and_then(|hello| self.ban_reason(hello, &report.info)) {
             let _ = self.responses.send(frame.response(Err(PeerError::shut_out(&barred)))).await;
             return None;
         }
@@ -143,8 +145,18 @@ impl PeerStream {
                 detail: if same_cluster { own_hello } else { Bytes::new() },
             }),
         };
-        self.responses.send(frame.response(response)).await.ok()?;
-        accepted
+        accepted.iter().for_each(|_| reports.check_positions(&report));
+        let peer = accepted.as_ref().and_then(|hello| self.replicas.peer_pool.get(&hello.name));
+        // A refused node gets the report too, to tell which setting differs.
+        let own_report = reports.encode(peer.map(|peer| peer.positions()).unwrap_or_default());
+        self.responses.send(Frame { report: own_report, ..frame.response(response) }).await.ok()?;
+        accepted.map(|hello| (hello, report.info))
+    }
+
+    /// Why the cluster rejects the caller, if it does.
+    fn ban_reason(&self, caller: &Hello, info: &NodeInfo) -> Option<String> {
+        let banned = self.replicas.registry().ban_reason(&caller.name, caller.node_id).map(|ban| ban.to_string());
+        banned.or_else(|| self.replicas.reports.too_old_reason(&caller.name, info))
     }
 
     /// Whether the caller may send this frame. A node without a cluster may send only HELLO, PING and FORM.
@@ -163,8 +175,9 @@ impl PeerStream {
         match frame.kind() {
             Kind::Append => self.append(frame).await,
             Kind::Ping | Kind::Hello => {
-                let hello = self.replicas.identity().hello().encode();
-                let _ = self.responses.send(frame.response(Ok(hello))).await;
+                let response = frame.response(Ok(self.replicas.identity().hello().encode()));
+                let _ =
+                    self.responses.send(Frame { report: self.replicas.reports.encode(Vec::new()), ..response }).await;
             }
             _ => {
                 let Ok(permit) = self.in_flight.clone().try_acquire_owned() else {
@@ -293,8 +306,10 @@ fn to_append_result(
     }
 }
 
+/// The replica that the frame addresses. One that awaits a rebuild no longer votes or acknowledges anything.
 fn replica_for(replicas: &Replicas, frame: &Frame) -> Option<Arc<Replica>> {
-    replicas.replica(ShardId(frame.shard)).filter(|replica| frame.replica == replica.id)
+    let is_usable = |replica: &Arc<Replica>| frame.replica == replica.id && !replica.state.health().is_corrupt();
+    replicas.replica(ShardId(frame.shard)).filter(is_usable)
 }
 
 /// Handles a request that needs no ordering.
@@ -320,6 +335,13 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
             let contact = LeaderContact::now(&replica, &request, leader_age_ms);
             let ends = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
             let appended = to_append_result(replica.raft.append_entries(request).await.map_err(stopped)?, ends);
+            // A heartbeat follows the last entry that this replica has acknowledged to the same leader.
+            if let Err(StreamAppendError::Conflict(missing)) = &appended
+                && let Err(error) = log_went_backwards(missing.index)
+            {
+                replica.state.health().record_error(&error);
+                return Err(Failure::Unavailable.into());
+            }
             contact.record(&replica, &appended);
             Ok(encode_append_result(&appended))
         }
@@ -337,6 +359,7 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
         Kind::PreVote => Ok(replica.raft.pre_vote(VoteRequest::decode(payload)?).await.map_err(stopped)?.encode()),
         Kind::WouldLead if !replica.may_lead() => Err(Failure::NoKeys.into()),
         Kind::WouldLead if replica.is_stepping_down() => Err(Failure::Unavailable.into()),
+        Kind::WouldLead if replica.is_short_of_disk() => Err(Failure::DiskFull.into()),
         Kind::WouldLead => Ok(Bytes::new()),
         Kind::TransferLeader if replica.is_stepping_down() => Err(Failure::Unavailable.into()),
         Kind::TransferLeader => {

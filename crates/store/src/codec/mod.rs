@@ -33,6 +33,9 @@ use crate::proto::storage::v1 as pb;
 
 /// The record format that this version writes. Later versions must read all earlier formats.
 pub const FORMAT: u8 = 1;
+/// The format of a node identity that starts with its cluster version. The first release rejects it, and therefore
+/// refuses a data directory whose upgrade has been finalized.
+pub const VERSIONED_IDENTITY_FORMAT: u8 = 2;
 
 const HEADER_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 4;
@@ -98,15 +101,23 @@ impl From<Malformed> for engine::Error {
 }
 
 pub fn wrap_record(kind: Kind, payload: &[u8]) -> Bytes {
-    let mut out = begin_record(kind, payload.len());
+    wrap_record_as(FORMAT, kind, payload)
+}
+
+pub fn wrap_record_as(format: u8, kind: Kind, payload: &[u8]) -> Bytes {
+    let mut out = begin_record(format, kind, payload.len());
     out.extend_from_slice(payload);
     finish_record(out)
 }
 
 /// Verifies a record and returns its payload without copying.
 pub fn unwrap_record(kind: Kind, record: &Bytes) -> Result<Bytes, Malformed> {
+    unwrap_record_as(FORMAT, kind, record)
+}
+
+pub fn unwrap_record_as(format: u8, kind: Kind, record: &Bytes) -> Result<Bytes, Malformed> {
     verify_checksum(record)?;
-    if record[0] != FORMAT {
+    if record[0] != format {
         return Err(Malformed("format version of a record"));
     }
     if record[1] != kind as u8 {
@@ -253,9 +264,9 @@ pub fn decode_query_result(bytes: &Bytes) -> Result<QueryResult, Malformed> {
     decode_message::<shard_pb::Observed>(bytes, "query result")?.try_into()
 }
 
-fn begin_record(kind: Kind, payload: usize) -> BytesMut {
+fn begin_record(format: u8, kind: Kind, payload: usize) -> BytesMut {
     let mut out = BytesMut::with_capacity(HEADER_BYTES + payload + CHECKSUM_BYTES);
-    out.put_u8(FORMAT);
+    out.put_u8(format);
     out.put_u8(kind as u8);
     out
 }
@@ -268,7 +279,7 @@ fn finish_record(mut out: BytesMut) -> Bytes {
 
 /// Encodes a message as a checksummed record, without an intermediate copy.
 fn wrap_message(kind: Kind, message: &impl Message) -> Bytes {
-    let mut out = begin_record(kind, message.encoded_len());
+    let mut out = begin_record(FORMAT, kind, message.encoded_len());
     message.encode_raw(&mut out);
     finish_record(out)
 }

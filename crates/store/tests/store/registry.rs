@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use kindred_core::cluster::registry::{
     DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
 };
+use kindred_core::cluster::settings::{ISSUER, REGIONS, Settings};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::command::Command;
@@ -34,6 +36,7 @@ pub fn registry() -> Registry {
         nodes: nodes.collect(),
         policies: BTreeMap::from(policies),
         placed: BTreeMap::from([(ShardId(100), vec!["eu-1".into(), "eu-2".into()])]),
+        ..Registry::default()
     }
 }
 
@@ -78,4 +81,21 @@ fn matches_golden_file() {
     golden.add("record", &codec::encode_record(&Record::Registry(registry())));
     golden.add_all("entry", steps().into_iter().map(Command::Registry).map(entry_of), codec::encode_entry);
     golden.check(GOLDEN);
+}
+
+#[test]
+fn cluster_version_2_matches_golden_file() {
+    let (version, settings) = (ClusterVersion(2), Settings::default().with(REGIONS, "eu, us").with(ISSUER, ""));
+    let record = Record::Registry(Registry { cluster_version: version, settings: settings.clone(), ..registry() });
+    let steps = [
+        RegistryStep::Finalize { version, settings },
+        RegistryStep::SetSetting { key: ISSUER.into(), value: "https://a".into() },
+    ];
+    let entries = steps.map(Command::Registry).map(entry_of);
+    check_record(&Key::Registry, record.clone());
+    entries.iter().cloned().for_each(check_entry);
+    let mut golden = Golden::default();
+    golden.add("record", &codec::encode_record(&record));
+    golden.add_all("entry", entries, codec::encode_entry);
+    golden.check(include_str!("golden_cluster_version.txt"));
 }

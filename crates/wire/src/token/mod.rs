@@ -21,6 +21,14 @@ use crate::token::status_list::StatusReference;
 pub const TOKEN_BYTES_MAX: usize = 2_048;
 /// Maximum issuer length.
 pub const ISSUER_BYTES_MAX: usize = 128;
+
+/// Whether `issuer` is a bare https origin: verifiers compare it exactly and derive URLs from it (RFC 8414).
+pub fn is_valid_issuer(issuer: &str) -> bool {
+    let host = issuer.strip_prefix("https://").unwrap_or_default();
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b".-:[]".contains(&byte);
+    !host.is_empty() && issuer.len() <= ISSUER_BYTES_MAX && host.bytes().all(is_allowed)
+}
+
 /// Allowed clock skew between signer and verifier, in seconds.
 pub const LEEWAY_S: u64 = 60;
 

@@ -1,3 +1,4 @@
 mod errors;
 mod python_client;
+mod standard_tools;
 mod watch_account;

@@ -1,4 +1,7 @@
 mod accounts;
+mod dev;
+mod import;
+mod messages;
 mod quickstart;
 mod tutorial;
 mod typed_code;

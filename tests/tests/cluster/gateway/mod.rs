@@ -1,3 +1,4 @@
+mod envoy;
 mod revocations;
 mod sidecar;
 mod tokens;

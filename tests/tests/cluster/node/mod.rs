@@ -1,5 +1,6 @@
 mod configuration;
 mod deployment;
+mod health;
 #[cfg(not(kindred_mutants))]
 mod mutants;
 mod probes;

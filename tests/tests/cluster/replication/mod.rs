@@ -1,3 +1,5 @@
+mod compatibility;
 mod data_loss;
+mod divergence;
 mod durability;
 mod recovery;

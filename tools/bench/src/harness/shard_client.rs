@@ -8,10 +8,12 @@ use std::time::Duration;
 use anyhow::{Context as _, bail, ensure};
 use bytes::{Bytes, BytesMut};
 use kindred_cli::config::{Config, Overrides};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_replica::raft::codec::Compact as _;
 use kindred_wire::net::channel;
 use parking_lot::Mutex;
+use prost::Message as _;
 use tokio::sync::{mpsc, oneshot};
 use tonic::Streaming;
 
@@ -24,7 +26,7 @@ mod proto {
 }
 
 use proto::peer_client::PeerClient;
-use proto::{Failure, Frame, Frames, Kind};
+use proto::{Failure, Frame, Frames, Kind, NodeReport};
 
 const QUEUED_MAX: usize = 4_096;
 const BATCH_MAX: usize = 256;
@@ -58,7 +60,9 @@ impl ShardClient {
         hello.extend_from_slice(harness.fixtures.cluster.as_bytes());
         0_u64.write_to(&mut hello);
         name.clone().write_to(&mut hello);
-        queue.send(frame(0, 0, Kind::Hello, hello.freeze())).await.context("greet")?;
+        let report = NodeReport { supported_version: ClusterVersion::LATEST.0, ..NodeReport::default() };
+        let hello = Frame { report: report.encode_to_vec().into(), ..frame(0, 0, Kind::Hello, hello.freeze()) };
+        queue.send(hello).await.context("greet")?;
         let mut client =
             PeerClient::new(channel(net, &config.listen.node)?).max_decoding_message_size(MESSAGE_BYTES_MAX);
         let mut replies = client.exchange(batch_frames(frames)).await.context("connect to the leader")?.into_inner();
@@ -92,7 +96,7 @@ impl ShardClient {
 }
 
 fn frame(shard: u32, correlation: u64, kind: Kind, payload: Bytes) -> Frame {
-    Frame { shard, replica: 0, correlation, kind: kind.into(), payload, failure: Failure::None.into() }
+    Frame { shard, correlation, kind: kind.into(), payload, ..Frame::default() }
 }
 
 fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Frames> + Send + 'static {

@@ -99,7 +99,7 @@ pub enum Plan {
 }
 
 /// A shard's membership status, as reported by its leader.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ShardStatus {
     /// The version of the node registry that this status is based on.
     pub version: u64,

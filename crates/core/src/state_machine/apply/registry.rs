@@ -11,6 +11,7 @@ impl Tx<'_> {
     pub(super) fn registry(&mut self, principal: &Principal, step: &RegistryStep) -> StepResult {
         let is_allowed = match step {
             RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } => *principal == Principal::Cluster,
+            RegistryStep::Finalize { .. } => matches!(principal, Principal::Cluster | Principal::Operator(_)),
             _ => matches!(principal, Principal::Operator(_)),
         };
         if !is_allowed {

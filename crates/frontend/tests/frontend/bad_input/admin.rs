@@ -22,6 +22,12 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
         "RetireRegionKey" => pb::RetireRegionKeyRequest { name: key(fixture, case) }.encode_to_vec(),
         "SweepSessions" => sweep(fixture, case).encode_to_vec(),
         "GetTopology" => pb::GetTopologyRequest {}.encode_to_vec(),
+        "GetClusterStatus" => pb::GetClusterStatusRequest {}.encode_to_vec(),
+        "FinalizeUpgrade" => pb::FinalizeUpgradeRequest {}.encode_to_vec(),
+        "SetClusterSetting" => {
+            let value = format!("https://{}", "a".repeat(if case == Case::Oversized { 121 } else { 120 }));
+            pb::SetClusterSettingRequest { key: "tokens.issuer".into(), value }.encode_to_vec()
+        }
         "MoveAccount" => move_account(fixture, case).encode_to_vec(),
         "MoveShard" => {
             let voters = vec![NODES[1].into(); if case == Case::Oversized { 6 } else { 1 }];

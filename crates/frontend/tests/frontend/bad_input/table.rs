@@ -218,6 +218,8 @@ pub const TABLE: &[Row] = &[
             (C::UnknownRegion, Accepted("a cursor past the last shard ends the export")),
         ],
     },
+    Row { method: "kindred.admin.v1.Admin/FinalizeUpgrade", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
+    Row { method: "kindred.admin.v1.Admin/GetClusterStatus", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
     Row { method: "kindred.admin.v1.Admin/GetTopology", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
     Row {
         method: "kindred.admin.v1.Admin/ImportAccounts",
@@ -280,6 +282,15 @@ pub const TABLE: &[Row] = &[
             (C::Oversized, Field("name")),
             (C::WrongLength, KEY_NAMES),
             (C::Replayed, Accepted("the key is no longer active; the keys are listed again")),
+        ],
+    },
+    Row {
+        method: "kindred.admin.v1.Admin/SetClusterSetting",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[
+            (C::Empty, Field("key")),
+            (C::Oversized, Field("value")),
+            (C::WrongLength, NotApplicable("settings have no fixed length")),
         ],
     },
     Row {

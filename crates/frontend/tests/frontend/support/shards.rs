@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use kindred_core::cluster::membership::{self, ShardStatus};
 use kindred_core::cluster::registry::{Node, RegistryStep, Site};
+use kindred_core::cluster::settings::{ISSUER, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::TicketKey;
 use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
 use kindred_core::crypto::ticket_keys::TicketKeys;
@@ -94,6 +96,9 @@ impl Groups {
             let step = RegistryStep::Announce { name: name.into(), node };
             self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
         }
+        let settings = Settings::of_map(&self.map).with(ISSUER, "");
+        let step = RegistryStep::Finalize { version: ClusterVersion::LATEST, settings };
+        self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
     }
 
     pub fn region_keys(&self) -> RegionKeys {

@@ -3,6 +3,8 @@
 use kindred_core::cluster::registry::{
     DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
 };
+use kindred_core::cluster::settings::Settings;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 
 use crate::codec::Malformed;
@@ -23,6 +25,8 @@ impl From<&Registry> for pb::Registry {
             nodes: nodes.collect(),
             policies: policies.collect(),
             placed: placed.collect(),
+            format: (registry.cluster_version > ClusterVersion::INITIAL)
+                .then(|| format_to_proto(registry.cluster_version, &registry.settings)),
         }
     }
 }
@@ -35,8 +39,11 @@ impl TryFrom<pb::Registry> for Registry {
             Ok((name, NodeRecord { node, state: state_from_proto(record.state)?, former: record.former }))
         };
         let policy = |policy: pb::RegionPolicy| Ok((region(policy.region)?, policy_from_proto(&policy)?));
+        let (cluster_version, settings) = registry.format.map(format_from_proto).transpose()?.unwrap_or_default();
         Ok(Self {
             version: registry.version,
+            cluster_version,
+            settings,
             nodes: registry.nodes.into_iter().map(registered).collect::<Result<_, Malformed>>()?,
             policies: registry.policies.into_iter().map(policy).collect::<Result<_, Malformed>>()?,
             placed: registry.placed.into_iter().map(|placed| (ShardId(placed.shard), placed.voters)).collect(),
@@ -57,6 +64,8 @@ impl From<&RegistryStep> for pb::RegistryStep {
             }
             RegistryStep::Policy { region, policy } => Step::Policy(policy_to_proto(region.0, policy)),
             RegistryStep::Place { shard, voters } => Step::Place(placement_to_proto(*shard, voters)),
+            RegistryStep::Finalize { version, settings } => Step::Finalize(format_to_proto(*version, settings)),
+            RegistryStep::SetSetting { key, value } => Step::SetSetting(setting_to_proto((key, value))),
         };
         Self { step: Some(step) }
     }
@@ -77,8 +86,29 @@ impl TryFrom<pb::RegistryStep> for RegistryStep {
                 Self::Policy { region: region(policy.region)?, policy: policy_from_proto(&policy)? }
             }
             Step::Place(placed) => Self::Place { shard: ShardId(placed.shard), voters: placed.voters },
+            Step::Finalize(format) => {
+                let (version, settings) = format_from_proto(format)?;
+                Self::Finalize { version, settings }
+            }
+            Step::SetSetting(pb::Setting { key, value }) => Self::SetSetting { key, value },
         })
     }
+}
+
+fn setting_to_proto((key, value): (&String, &String)) -> pb::Setting {
+    pb::Setting { key: key.clone(), value: value.clone() }
+}
+
+fn format_to_proto(version: ClusterVersion, settings: &Settings) -> pb::ClusterFormat {
+    pb::ClusterFormat { cluster_version: version.0, settings: settings.0.iter().map(setting_to_proto).collect() }
+}
+
+fn format_from_proto(format: pb::ClusterFormat) -> Result<(ClusterVersion, Settings), Malformed> {
+    let version = ClusterVersion(format.cluster_version);
+    if version <= ClusterVersion::INITIAL {
+        return Err(Malformed("cluster version"));
+    }
+    Ok((version, Settings(format.settings.into_iter().map(|setting| (setting.key, setting.value)).collect())))
 }
 
 fn node_to_proto(name: &str, node: &Node) -> pb::ClusterNode {

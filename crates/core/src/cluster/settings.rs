@@ -1,0 +1,95 @@
+//! Configuration settings that the nodes of a cluster must share, as text by configuration key.
+
+use std::collections::BTreeMap;
+
+use crate::cluster::shard_map::ShardMap;
+
+pub const CLUSTER_ID: &str = "cluster.id";
+pub const REGIONS: &str = "cluster.regions";
+pub const SHARDS_PER_REGION: &str = "cluster.shards_per_region";
+pub const ISSUER: &str = "tokens.issuer";
+pub const STATUS_LISTS: &str = "tokens.status_lists";
+
+/// Settings that determine where data is stored and what devices sign. They never change.
+pub const FIXED: [&str; 3] = [CLUSTER_ID, REGIONS, SHARDS_PER_REGION];
+/// Settings that an operator may change, first in the node registry and then on each node.
+pub const CHANGEABLE: [&str; 2] = [ISSUER, STATUS_LISTS];
+
+/// Values by configuration key. An optional setting that is not set has an empty value.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Settings(pub BTreeMap<String, String>);
+
+/// A setting that has two values.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Difference<'a> {
+    pub key: &'a str,
+    pub own: &'a str,
+    pub other: &'a str,
+}
+
+impl Settings {
+    /// The settings from which an initial shard map is derived.
+    pub fn of_map(map: &ShardMap) -> Self {
+        let regions: Vec<_> = map.regions.iter().map(|region| region.name.as_str()).collect();
+        Self::default().with(REGIONS, regions.join(", ")).with(SHARDS_PER_REGION, map.initial_per_region)
+    }
+
+    pub fn with(mut self, key: &str, value: impl ToString) -> Self {
+        self.0.insert(key.to_owned(), value.to_string());
+        self
+    }
+
+    pub fn only(&self, keys: &[&str]) -> Self {
+        let selected = self.0.iter().filter(|(key, _)| keys.contains(&key.as_str()));
+        Self(selected.map(|(key, value)| (key.clone(), value.clone())).collect())
+    }
+
+    /// The settings that the node registry records.
+    pub fn recorded(&self) -> Self {
+        self.only(&[&FIXED[..], &CHANGEABLE[..]].concat())
+    }
+
+    /// The settings on which the two disagree. A key that only one has belongs to another release and is ignored.
+    pub fn differences<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = Difference<'a>> {
+        let shared = self.0.iter().filter_map(|(key, own)| Some(Difference { key, own, other: other.0.get(key)? }));
+        shared.filter(|difference| difference.own != difference.other)
+    }
+
+    /// The first of the [`FIXED`] settings on which the two disagree.
+    pub fn conflict<'a>(&'a self, other: &'a Self) -> Option<Difference<'a>> {
+        self.differences(other).find(|difference| FIXED.contains(&difference.key))
+    }
+}
+
+impl Difference<'_> {
+    /// Names the key and both values, each followed by where it is found, such as "on node a".
+    pub fn describe(&self, own_place: &str, other_place: &str) -> String {
+        let quote = |value: &str| if value.is_empty() { "unset".to_owned() } else { format!("`{value}`") };
+        format!("{} is {} {own_place} but {} {other_place}", self.key, quote(self.own), quote(self.other))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn settings(regions: [&str; 2], issuer: &str) -> Settings {
+        Settings::of_map(&ShardMap::initial(&regions.map(str::to_owned), 1)).with(ISSUER, issuer)
+    }
+
+    #[test]
+    fn region_order_is_a_conflict() {
+        let (own, other) = (settings(["us", "eu"], ""), settings(["eu", "us"], ""));
+        let message = own.conflict(&other).unwrap().describe("here", "on node a");
+        assert_eq!(message, "cluster.regions is `us, eu` here but `eu, us` on node a");
+    }
+
+    #[test]
+    fn changeable_setting_differs_without_a_conflict() {
+        let (own, other) = (settings(["eu", "us"], ""), settings(["eu", "us"], "https://a").with("later.key", 1));
+        let messages: Vec<_> = own.differences(&other).map(|found| found.describe("here", "there")).collect();
+        assert_eq!(messages, ["tokens.issuer is unset here but `https://a` there"]);
+        assert_eq!(own.conflict(&other), None);
+        assert_eq!(other.recorded(), settings(["eu", "us"], "https://a"));
+    }
+}

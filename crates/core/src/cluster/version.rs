@@ -1,0 +1,53 @@
+//! The cluster version, which decides the log commands, stored records and peer frames that nodes may write.
+//!
+//! A release that adds one of these adds a version and writes the new form only once the cluster has reached it. An
+//! operator raises the version after upgrading every node (docs/design/compatibility.md).
+//!
+//! **Invariant:** the cluster version never falls, and rises only if every member supports the new one (I25).
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct ClusterVersion(pub u32);
+
+impl ClusterVersion {
+    /// The formats of the first release, which does not store a cluster version.
+    pub const INITIAL: Self = Self(1);
+    /// Records the cluster version and the shared settings in the node registry and in each data directory.
+    pub const RECORDED_SETTINGS: Self = Self(2);
+    /// The highest version that this build supports.
+    pub const LATEST: Self = Self::RECORDED_SETTINGS;
+}
+
+impl Default for ClusterVersion {
+    fn default() -> Self {
+        Self::INITIAL
+    }
+}
+
+impl std::fmt::Display for ClusterVersion {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// Identifies the binary that a node runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Build {
+    /// The release number.
+    pub version: String,
+    /// The Git commit, or empty if it is unknown.
+    pub commit: String,
+    /// The highest cluster version that the binary supports.
+    pub supports: ClusterVersion,
+}
+
+impl Build {
+    /// This source tree, built from `commit`.
+    pub fn current(commit: &str) -> Self {
+        Self { version: env!("CARGO_PKG_VERSION").into(), commit: commit.into(), supports: ClusterVersion::LATEST }
+    }
+
+    /// The first release, which is the only one that does not report its build.
+    pub fn first_release() -> Self {
+        Self { version: "0.1.0".into(), commit: String::new(), supports: ClusterVersion::INITIAL }
+    }
+}

@@ -1,0 +1,148 @@
+//! Operator RPCs for the cluster's status, its version and the settings that its nodes share.
+
+use std::collections::BTreeSet;
+
+use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
+use kindred_core::cluster::settings::{self, Settings};
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::state_machine::command::Command;
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::shards::{LocalView, NodeInfo};
+use kindred_wire::status::Failure;
+use kindred_wire::token::{ISSUER_BYTES_MAX, is_valid_issuer};
+
+use crate::context::{ServiceContext, invalid};
+
+impl ServiceContext {
+    pub(super) async fn cluster_status(&self) -> Result<pb::GetClusterStatusReply, Failure> {
+        let current = futures::future::try_join(self.registry(), self.authoritative_map()).await.ok();
+        let (view, is_stale) = (self.shards().local_view(), current.is_none());
+        let (registry, map) = current.unwrap_or_else(|| (Registry::clone(&view.registry), self.shards().map()));
+        let is_pending = registry.cluster_version < ClusterVersion::LATEST;
+        Ok(pb::GetClusterStatusReply {
+            topology: Some(self.describe_topology(&registry, &map, &view.members).await),
+            is_stale,
+            cluster_version: registry.cluster_version.0,
+            target_version: ClusterVersion::LATEST.0,
+            blockers: if is_pending { check_members(&registry, &view).err().unwrap_or_default() } else { Vec::new() },
+            nodes: view.nodes.iter().map(node_to_proto).collect(),
+            settings: registry.settings.0,
+        })
+    }
+
+    /// Raises the cluster version to the latest that this build supports, and returns it.
+    pub(super) async fn finalize(&self, operator: &str) -> Result<ClusterVersion, Failure> {
+        let (registry, version) = (self.registry().await?, ClusterVersion::LATEST);
+        if registry.cluster_version >= version {
+            return Ok(registry.cluster_version);
+        }
+        let checked = check_members(&registry, &self.shards().local_view());
+        let settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
+        self.submit_directory(operator, Command::Registry(RegistryStep::Finalize { version, settings })).await?;
+        Ok(version)
+    }
+
+    pub(super) async fn set_setting(
+        &self,
+        operator: &str,
+        pb::SetClusterSettingRequest { key, value }: pb::SetClusterSettingRequest,
+    ) -> Result<(), Failure> {
+        check_setting(&key, &value)?;
+        let command = Command::Registry(RegistryStep::SetSetting { key, value });
+        if self.registry().await?.cluster_version < command.required_version() {
+            let why = "the cluster records settings only after `kindred ctl upgrade finalize`";
+            return Err(invalid("key").with("why", why));
+        }
+        self.submit_directory(operator, command).await
+    }
+}
+
+fn check_setting(key: &str, value: &str) -> Result<(), Failure> {
+    let (field, why) = match key {
+        settings::ISSUER if value.is_empty() || is_valid_issuer(value) => return Ok(()),
+        settings::STATUS_LISTS if ["true", "false"].contains(&value) => return Ok(()),
+        settings::ISSUER => {
+            ("value", format!("use https:// and a lowercase host without a path, at most {ISSUER_BYTES_MAX} bytes"))
+        }
+        settings::STATUS_LISTS => ("value", "use true or false".to_owned()),
+        _ => ("key", format!("only {} can change", settings::CHANGEABLE.join(" and "))),
+    };
+    Err(invalid(field).with("why", why))
+}
+
+/// Returns the settings to record if every member is ready for the latest cluster version, or else why one is not.
+fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<String>> {
+    let registered = registry.nodes.iter().filter(|(_, record)| record.state != NodeState::Gone).map(|(name, _)| name);
+    // A node can host replicas before it is registered.
+    let members: BTreeSet<_> = registered.chain(view.members.values().flatten().map(|member| &member.node)).collect();
+    let (mut blockers, mut agreed) = (Vec::new(), None);
+    for name in members {
+        match view.nodes.get(name) {
+            None => blockers.push(format!("node {name} is unreachable; start or decommission it")),
+            Some(node) if node.build.supports < ClusterVersion::LATEST => {
+                blockers.push(format!("node {name} supports only cluster version {}; upgrade it", node.build.supports));
+            }
+            Some(node) => {
+                let (first, settings) = agreed.get_or_insert_with(|| (name, node.settings.recorded()));
+                let (here, there) = (format!("on node {name}"), format!("on node {first}"));
+                blockers.extend(node.settings.differences(settings).map(|found| found.describe(&here, &there)));
+            }
+        }
+    }
+    match agreed {
+        Some((_, settings)) if blockers.is_empty() => Ok(settings),
+        _ => Err(blockers),
+    }
+}
+
+fn node_to_proto((name, node): (&String, &NodeInfo)) -> pb::NodeDetails {
+    pb::NodeDetails {
+        name: name.clone(),
+        version: node.build.version.clone(),
+        commit: node.build.commit.clone(),
+        supported_version: node.build.supports.0,
+        cluster_version: node.cluster_version.0,
+        is_short_of_disk: node.is_short_of_disk,
+        settings: node.settings.0.clone(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::cluster::registry::{Node, Site};
+    use kindred_core::cluster::version::Build;
+    use kindred_core::id::RegionIndex;
+
+    use super::*;
+
+    /// Checks a registry of the nodes a, b and c against the connected nodes, each with its build and issuer.
+    fn check(connected: &[(&str, Build, &str)]) -> Result<Settings, Vec<String>> {
+        let node = Node { id: 1, address: "host:1".into(), site: Site { region: RegionIndex(0), zone: String::new() } };
+        let announce = |name: &str| RegistryStep::Announce { name: name.into(), node: node.clone() };
+        let registry =
+            ["a", "b", "c"].iter().fold(Registry::default(), |all, name| all.after(&announce(name)).unwrap());
+        let nodes = connected.iter().cloned().map(|(name, build, issuer)| {
+            let settings = Settings::default().with(settings::ISSUER, issuer).with("raft.heartbeat_ms", name);
+            (
+                name.into(),
+                NodeInfo { build, cluster_version: ClusterVersion::INITIAL, settings, is_short_of_disk: false },
+            )
+        });
+        check_members(&registry, &LocalView { nodes: nodes.collect(), ..LocalView::default() })
+    }
+
+    #[test]
+    fn every_member_must_be_reachable_upgraded_and_alike() {
+        let new = || Build::current("");
+        let ready = check(&[("a", new(), "x"), ("b", new(), "x"), ("c", new(), "x")]);
+        assert_eq!(ready, Ok(Settings::default().with(settings::ISSUER, "x")));
+        assert_eq!(
+            check(&[("a", new(), "x"), ("b", Build::first_release(), "x")]).unwrap_err(),
+            ["node b supports only cluster version 1; upgrade it", "node c is unreachable; start or decommission it"]
+        );
+        assert_eq!(
+            check(&[("a", new(), "x"), ("b", new(), "y"), ("c", new(), "x")]).unwrap_err(),
+            ["tokens.issuer is `y` on node b but `x` on node a"]
+        );
+    }
+}

@@ -1,0 +1,47 @@
+//! `kindred ctl setting`: the settings that all nodes must share.
+
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Output, table};
+use kindred_client::Client;
+use kindred_core::cluster::settings::CHANGEABLE;
+use serde_json::json;
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Command {
+    /// List the cluster's value of each shared setting, and the nodes that have another.
+    List,
+    /// Change the value that nodes must have when they start. Then restart them with it, one at a time.
+    Set {
+        /// Configuration key.
+        #[arg(value_parser = CHANGEABLE)]
+        key: String,
+        /// New value. An empty one unsets tokens.issuer.
+        value: String,
+    },
+}
+
+pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
+    if let Command::Set { key, value } = command {
+        client.set_cluster_setting(&key, &value).await.rpc_context("set")?;
+    }
+    let status = client.cluster_status().await.rpc_context("get cluster status")?;
+    let settings = status.settings.iter().map(|(key, value)| {
+        let differing = status.nodes.iter().filter(|node| node.settings.get(key).is_some_and(|own| own != value));
+        (key, value, differing.map(|node| node.name.as_str()).collect::<Vec<_>>())
+    });
+    if output == Output::Json {
+        let settings = settings.map(|(key, value, nodes)| json!({ "key": key, "value": value, "differing": nodes }));
+        return output::json(&json!({ "settings": settings.collect::<Vec<_>>() }));
+    }
+    if status.settings.is_empty() {
+        println!("No settings are recorded until `kindred ctl upgrade finalize` has run.");
+        return Ok(());
+    }
+    let mut rows = table(&["setting", "value", "nodes with another value"]);
+    for (key, value, nodes) in settings {
+        let nodes = if nodes.is_empty() { "-".to_owned() } else { nodes.join(", ") };
+        rows.add_row([key.as_str(), if value.is_empty() { "(unset)" } else { value }, &nodes]);
+    }
+    println!("{rows}");
+    Ok(())
+}

@@ -1,0 +1,98 @@
+//! The failures that a shard can survive right now, judged by where its healthy voters are.
+
+use kindred_core::cluster::membership::VOTER_LAG_MAX;
+use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, ShardStanding};
+use serde::Serialize;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+pub(super) struct Tolerance {
+    /// Whether a leader has a majority of the voters.
+    pub(super) quorum: bool,
+    /// How many more nodes may fail.
+    nodes: usize,
+    /// Whether any one zone may fail. The nodes of a region that name no zone count as one zone.
+    zone: bool,
+    /// Whether any one region may fail.
+    region: bool,
+}
+
+impl Tolerance {
+    pub(super) fn of(shard: &ShardStanding, topology: &GetTopologyReply) -> Self {
+        let voters = || shard.members.iter().filter(|member| member.votes);
+        let healthy = voters().filter(|member| member.is_heard && member.behind <= VOTER_LAG_MAX);
+        let node = |name: &str| topology.nodes.iter().find(|node| node.name == name).cloned().unwrap_or_default();
+        let healthy: Vec<_> = healthy.map(|member| node(&member.node)).collect();
+        let (quorum, majority) = (!shard.leader.is_empty(), voters().count() / 2 + 1);
+        let spare = if quorum { healthy.len().saturating_sub(majority) } else { 0 };
+        let survives = |is_same: fn(&NodeStanding, &NodeStanding) -> bool| {
+            spare > 0 && healthy.iter().all(|lost| healthy.iter().filter(|node| is_same(node, lost)).count() <= spare)
+        };
+        let zone = survives(|a, b| a.region == b.region && a.zone == b.zone);
+        Self { quorum, nodes: spare, zone, region: survives(|a, b| a.region == b.region) }
+    }
+
+    /// What both shards survive.
+    pub(super) fn and(self, other: Self) -> Self {
+        Self {
+            quorum: self.quorum && other.quorum,
+            nodes: self.nodes.min(other.nodes),
+            zone: self.zone && other.zone,
+            region: self.region && other.region,
+        }
+    }
+}
+
+/// Completes "survives the loss of".
+impl std::fmt::Display for Tolerance {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let domain = match (self.region, self.zone) {
+            (true, _) => " or a region",
+            (_, true) => " or a zone",
+            _ => "",
+        };
+        match self.nodes {
+            0 if !self.quorum => f.write_str("nothing (no quorum)"),
+            0 => f.write_str("nothing"),
+            1 => write!(f, "1 node{domain}"),
+            nodes => write!(f, "{nodes} nodes{domain}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_wire::pb::admin::v1::MemberStanding;
+
+    use super::*;
+
+    /// Each voter is two letters, its region and its zone. An uppercase one is unreachable.
+    fn tolerance(leader: &str, voters: &str) -> String {
+        let (nodes, members) = (0..)
+            .zip(voters.split(' '))
+            .map(|(n, site)| {
+                let (name, is_heard, (region, zone)) = (format!("n{n}"), site == site.to_lowercase(), site.split_at(1));
+                let node =
+                    NodeStanding { name: name.clone(), region: region.into(), zone: zone.into(), ..Default::default() };
+                (node, MemberStanding { node: name, votes: true, is_heard, ..Default::default() })
+            })
+            .unzip();
+        let shard = ShardStanding { leader: leader.into(), members, ..Default::default() };
+        Tolerance::of(&shard, &GetTopologyReply { nodes, ..Default::default() }).to_string()
+    }
+
+    #[test]
+    fn tolerance_follows_the_healthy_voters() {
+        for (voters, expected) in [
+            ("ea ua aa", "1 node or a region"),
+            ("ea eb ec", "1 node or a zone"),
+            ("ea ea ua", "1 node"),
+            ("ea ua AA", "nothing"),
+            ("ea", "nothing"),
+            ("ea eb ua ub aa", "2 nodes or a region"),
+            ("ea eb ua ub AA", "1 node or a zone"),
+        ] {
+            assert_eq!(tolerance("n0", voters), expected, "{voters}");
+        }
+        assert_eq!(tolerance("", "ea UA AA"), "nothing (no quorum)");
+    }
+}

@@ -1,0 +1,212 @@
+//! Keeps the cluster version and the shared settings consistent between the configuration, the data directory and the
+//! node registry (docs/design/compatibility.md).
+//!
+//! **Invariant:** a data directory has a cluster version only if the cluster was finalized at it, or bootstrapped by
+//! nodes that all support it (I25).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use kindred_core::cluster::registry::{Registry, RegistryStep};
+use kindred_core::cluster::settings::{CHANGEABLE, FIXED, Settings};
+use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::state_machine::command::Command;
+use kindred_store::engine::Engine;
+use kindred_wire::shards::Shards as _;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use crate::cluster::identity::{DataFormat, StoredIdentity};
+use crate::cluster::registry::load_local;
+use crate::error::Error;
+use crate::host::Replicas;
+use crate::host::shard_sync::stored_shards;
+use crate::internal::{STEP_TIMEOUT, internal_submission};
+
+/// Poll interval until the node has compared its settings with the registry, which it needs in order to be ready.
+const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Checks, without writing, that a node with this name, these settings and this initial shard map may use the data
+/// directory with a binary that `supports` the given cluster version.
+pub fn check_data_dir(
+    engine: &dyn Engine,
+    name: &str,
+    (settings, map): (&Settings, &ShardMap),
+    supports: ClusterVersion,
+) -> Result<(), Error> {
+    let Some(stored) = StoredIdentity::read(engine)? else { return Ok(()) };
+    if stored.format.version > supports {
+        return Err(Error::BinaryTooOld { stored: stored.format.version, supported: supports });
+    }
+    if stored.name != name {
+        return Err(Error::ForeignDirectory { directory: stored.name, name: name.to_owned() });
+    }
+    if let Some(conflict) = settings.conflict(&stored.format.settings) {
+        return Err(Error::SettingChanged(conflict.describe("in the configuration", "in the data directory")));
+    }
+    // Cluster version 1 records no settings, but the stored shards show if the configuration has lost some.
+    let is_configured = |shard| map.hosted().iter().any(|(id, _)| *id == shard);
+    match stored_shards(engine)?.into_iter().find(|shard| *shard < map.next_shard && !is_configured(*shard)) {
+        Some(shard) => Err(Error::SettingChanged(format!(
+            "the data directory holds shard {shard}, which does not exist with {} regions in cluster.regions and \
+             cluster.shards_per_region = {}",
+            map.regions.len(),
+            map.initial_per_region
+        ))),
+        None => Ok(()),
+    }
+}
+
+/// The result of comparing this node's settings with the node registry.
+#[derive(Default)]
+pub(crate) struct SettingsCheck(Mutex<Agreement>);
+
+#[derive(Clone, Default, PartialEq, Eq)]
+enum Agreement {
+    /// The node has not seen an up-to-date registry yet.
+    #[default]
+    Unknown,
+    Agrees,
+    /// The node has differed since it started, and must not receive traffic.
+    Refused(String),
+    /// An operator changed a setting while the node ran. It keeps serving, so that nodes can restart one at a time.
+    NeedsRestart(String),
+}
+
+impl SettingsCheck {
+    pub(crate) fn unready_reason(&self) -> Option<String> {
+        match &*self.0.lock() {
+            Agreement::Unknown => Some("this node has not yet compared its settings with the cluster's".to_owned()),
+            Agreement::Refused(reason) => Some(reason.clone()),
+            Agreement::Agrees | Agreement::NeedsRestart(_) => None,
+        }
+    }
+
+    fn update(&self, own: &Settings, recorded: &Settings) {
+        let mut agreement = self.0.lock();
+        let next = match own.differences(recorded).next() {
+            None => Agreement::Agrees,
+            Some(difference) => {
+                let text = difference.describe("on this node", "in the cluster");
+                match *agreement {
+                    Agreement::Agrees | Agreement::NeedsRestart(_) => Agreement::NeedsRestart(text),
+                    _ if CHANGEABLE.contains(&difference.key) => Agreement::Refused(format!(
+                        "{text}; correct the configuration, or change the cluster's value with `kindred ctl setting set`"
+                    )),
+                    _ => Agreement::Refused(format!("{text}; correct the configuration")),
+                }
+            }
+        };
+        match &next {
+            _ if next == *agreement => {}
+            Agreement::Refused(reason) => tracing::error!(reason, "this node's settings differ from the cluster's"),
+            Agreement::NeedsRestart(change) => tracing::warn!(change, "restart this node with the new setting"),
+            _ => {}
+        }
+        *agreement = next;
+    }
+}
+
+/// Follows the node registry until aborted.
+pub(crate) async fn run(replicas: Arc<Replicas>) {
+    loop {
+        let is_current = load_local(&replicas);
+        let (registry, own) = (replicas.registry(), replicas.identity().cluster_version());
+        if registry.cluster_version > own {
+            record_version(&replicas, &registry).await;
+        } else if registry.cluster_version < own && is_current {
+            publish_version(&replicas, own).await;
+        }
+        // A stale registry could hold an earlier value.
+        if is_current && registry.cluster_version >= own {
+            replicas.settings_check.update(replicas.reports.settings(), &registry.settings);
+        }
+        let is_known = *replicas.settings_check.0.lock() != Agreement::Unknown;
+        sleep(if is_known { POLL_INTERVAL } else { STARTUP_POLL_INTERVAL }).await;
+    }
+}
+
+async fn record_version(replicas: &Replicas, registry: &Registry) {
+    let format = DataFormat { version: registry.cluster_version, settings: registry.settings.only(&FIXED) };
+    if let Err(error) = replicas.identity().raise_format(&replicas.log_writer, format).await {
+        tracing::error!(%error, "cannot record the cluster version");
+    }
+}
+
+/// Writes the data directory's version to a registry that lacks it: that of a new cluster, or one that a disaster
+/// recovery has set back. A failed attempt is repeated at the next poll.
+async fn publish_version(replicas: &Replicas, version: ClusterVersion) {
+    let Some(directory) = replicas.map().directory.first().copied() else { return };
+    let step = RegistryStep::Finalize { version, settings: replicas.reports.settings().recorded() };
+    let _ = timeout(STEP_TIMEOUT, replicas.submit(directory, internal_submission(Command::Registry(step)))).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::cluster::settings::ISSUER;
+    use kindred_core::id::ShardId;
+    use kindred_store::engine::Durability;
+    use kindred_store::keys::MetaKey;
+    use kindred_store::simulated::SimEngine;
+
+    use super::*;
+    use crate::cluster::identity::ClusterIdentity;
+    use crate::raft::meta::put_meta;
+
+    fn map(regions: &[&str], shards: u32) -> ShardMap {
+        ShardMap::initial(&regions.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>(), shards)
+    }
+
+    /// Checks `configured` against a data directory that has this cluster version and two regions of two shards.
+    fn check(version: u32, configured: &ShardMap) -> Result<(), String> {
+        let (engine, stored) = (SimEngine::new(), map(&["eu", "us"], 2));
+        let identity = StoredIdentity {
+            format: DataFormat { version: ClusterVersion(version), settings: Settings::of_map(&stored) },
+            node_id: 1,
+            name: "a".into(),
+            cluster_identity: ClusterIdentity { cluster: None, bootstrapping: false },
+            incarnations: Default::default(),
+        };
+        let shards = stored.hosted().into_iter().map(|(shard, _)| shard).chain([ShardId(10_000)]);
+        let batch = shards.map(|shard| put_meta(shard, MetaKey::Replica, &1_u64)).chain([identity.to_write()]);
+        engine.commit(batch.collect(), Durability::Synced).unwrap();
+        check_data_dir(engine.as_ref(), "a", (&Settings::of_map(configured), configured), ClusterVersion::LATEST)
+            .map_err(|error| error.to_string())
+    }
+
+    #[test]
+    fn data_directory_refuses_other_settings_and_older_binaries() {
+        let (latest, same) = (ClusterVersion::LATEST.0, map(&["eu", "us"], 2));
+        assert_eq!((check(1, &same), check(latest, &same)), (Ok(()), Ok(())));
+        for (version, configured, expected) in [
+            (latest + 1, same, "too old for the data directory"),
+            (
+                latest,
+                map(&["us", "eu"], 2),
+                "cluster.regions is `us, eu` in the configuration but `eu, us` in the data",
+            ),
+            (latest, map(&["eu", "us"], 3), "cluster.shards_per_region is `3` in the configuration but `2`"),
+            (1, map(&["eu", "us"], 1), "holds shard 101"),
+            (1, map(&["eu"], 2), "holds shard 200"),
+        ] {
+            let error = check(version, &configured).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn node_that_once_agreed_stays_ready_when_a_setting_changes() {
+        let (check, [old, new]) = (SettingsCheck::default(), ["a", "b"].map(|v| Settings::default().with(ISSUER, v)));
+        assert!(check.unready_reason().is_some());
+        check.update(&old, &new);
+        assert!(
+            check.unready_reason().unwrap().starts_with("tokens.issuer is `a` on this node but `b` in the cluster")
+        );
+        for recorded in [&old, &new] {
+            check.update(&old, recorded);
+            assert_eq!(check.unready_reason(), None);
+        }
+    }
+}

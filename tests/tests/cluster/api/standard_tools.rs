@@ -1,0 +1,1 @@
+//! Standard gRPC tools work against a node: reflection, health and gzip.

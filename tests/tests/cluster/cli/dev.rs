@@ -1,0 +1,1 @@
+//! `kindred dev`: its ports, data directory and plaintext mode.

@@ -1,0 +1,1 @@
+//! Moving accounts to a new cluster by export and import.

@@ -1,0 +1,1 @@
+//! Identifiers, pasted text and error messages of the commands.

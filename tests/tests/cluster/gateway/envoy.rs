@@ -1,0 +1,1 @@
+//! The sidecar behind a proxy that keeps connections open, as Envoy does.

@@ -1,0 +1,1 @@
+//! Data written by the first release opens in this one.

@@ -1,0 +1,1 @@
+//! Replicas whose log or state differs from the rest of their shard.

@@ -1,0 +1,1 @@
+//! Low disk space, slow links and lost quorums, as an operator sees them.

@@ -1,0 +1,1 @@
+//! Settings that nodes must share, and the cluster version.
