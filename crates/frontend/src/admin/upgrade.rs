@@ -79,6 +79,10 @@ fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<
     for name in members {
         match view.nodes.get(name) {
             None => blockers.push(format!("node {name} is unreachable; start or decommission it")),
+            #[cfg(kindred_mutants)]
+            Some(node)
+                if node.build.supports < ClusterVersion::LATEST
+                    && kindred_core::mutants::is("finalize-ignores-versions") => {}
             Some(node) if node.build.supports < ClusterVersion::LATEST => {
                 blockers.push(format!("node {name} supports only cluster version {}; upgrade it", node.build.supports));
             }

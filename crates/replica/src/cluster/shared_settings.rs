@@ -124,6 +124,10 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
             replicas.settings_check.update(replicas.reports.settings(), &registry.settings);
         }
         let is_known = *replicas.settings_check.0.lock() != Agreement::Unknown;
+        #[cfg(kindred_mutants)]
+        if is_known && kindred_core::mutants::is("settings-task-returns") {
+            return;
+        }
         sleep(if is_known { POLL_INTERVAL } else { STARTUP_POLL_INTERVAL }).await;
     }
 }

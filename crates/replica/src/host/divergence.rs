@@ -26,9 +26,13 @@ impl Comparisons {
         };
         let mut others = BTreeMap::new();
         for peer in replicas.peer_pool.all() {
-            let Some(other) = peer.replica_report(shard).filter(|other| other.checksum_index == index) else {
+            let Some(other) = peer.replica_report(shard) else { continue };
+            let is_comparable = other.checksum_index == index;
+            #[cfg(kindred_mutants)]
+            let is_comparable = is_comparable || kindred_core::mutants::is("checksums-of-any-index");
+            if !is_comparable {
                 continue;
-            };
+            }
             others.insert(other.replica, other.checksum);
             if self.0.insert((shard, peer.name().to_owned()), index) != Some(index) {
                 metrics::counter!(CHECKSUM_COMPARISONS).increment(1);
