@@ -21,12 +21,24 @@ impl RocksEngine {
     /// Returns [`Error::Corrupt`] if the write-ahead log or MANIFEST is corrupt, because a node must not run on partial
     /// data. SST files are checked when they are read.
     pub fn open(path: &Path) -> Result<Arc<Self>, Error> {
-        check_current_file(path)?;
-        wal::check(path)?;
+        if exists(path)? {
+            wal::check(path)?;
+        }
         let db =
             DB::open_cf_descriptors(&options::database(), path, options::columns()).map_err(error::from_rocksdb)?;
         tracing::info!(path = %path.display(), "store opened");
         Ok(Arc::new(Self { db: Arc::new(db), path: path.to_owned() }))
+    }
+
+    /// Checks and opens the store in `path` without locking or changing it. Returns `None` if there is no store.
+    pub fn open_read_only(path: &Path) -> Result<Option<Arc<Self>>, Error> {
+        let open = || {
+            wal::check(path)?;
+            let db = DB::open_cf_descriptors_read_only(&options::database(), path, options::columns(), false);
+            Ok(Arc::new(Self { db: Arc::new(db.map_err(error::from_rocksdb)?), path: path.to_owned() }))
+        };
+        // A running node may replace files in the meantime.
+        exists(path)?.then(|| open().or_else(|_: Error| open()).or_else(|_| open())).transpose()
     }
 
     pub fn path(&self) -> &Path {
@@ -41,11 +53,11 @@ impl RocksEngine {
     }
 }
 
-/// Fails if an existing store lacks its CURRENT file. RocksDB would start empty, and a replica with an old id and an
-/// empty log can form a second quorum.
-fn check_current_file(path: &Path) -> Result<(), Error> {
+/// Whether `path` holds a store. Fails if one lacks its CURRENT file: RocksDB would start empty, and a replica with an
+/// old id and an empty log can form a second quorum.
+fn exists(path: &Path) -> Result<bool, Error> {
     if path.join("CURRENT").exists() || !path.exists() {
-        return Ok(());
+        return Ok(path.exists());
     }
     for file in std::fs::read_dir(path).map_err(error::from_io)? {
         let name = file.map_err(error::from_io)?.file_name();
@@ -54,7 +66,7 @@ fn check_current_file(path: &Path) -> Result<(), Error> {
             return Err(Error::Corrupt(format!("CURRENT is missing although {name} exists")));
         }
     }
-    Ok(())
+    Ok(false)
 }
 
 impl Read for RocksEngine {

@@ -8,13 +8,13 @@
 //!
 //! This crate owns RocksDB's options, crash recovery and error mapping. It must not know keys, records, shards or Raft.
 //!
-//! **Invariant:** every write goes through the write-ahead log, and corruption there or in the MANIFEST makes `open`
-//! fail. Only a torn final record is tolerated, because it was never acknowledged.
+//! **Invariant:** every write goes through the write-ahead log, and corruption or a gap there, or corruption in the
+//! MANIFEST, makes `open` fail. Only a torn end of the newest log is tolerated, because it was never acknowledged.
 //!
 //! Known limitations:
 //! - A flipped bit in the length of the last record looks like a torn write.
-//! - A power loss during a sync can persist later sectors without earlier ones. That looks like corruption, so the node
-//!   refuses to start and its replicas must be rebuilt from their peers.
+//! - A power loss during a sync can persist later sectors, or a later log file, without earlier ones. That looks like
+//!   corruption, so the node refuses to start and its replicas must be rebuilt from their peers.
 //!
 //! Start reading at [`RocksEngine`], then `options`, `wal`, `error` and `snapshot`.
 

@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
@@ -131,6 +132,92 @@ fn bad_length_in_last_block_fails_open() {
         bytes[start + 5] ^= 0x40;
     });
     expect_corrupt(directory.path());
+}
+
+/// A store whose log of 100 batches is split in two files before batch 50. `first_end` gets the offsets of the batches
+/// and returns the length of the first file; `None` deletes it. With `is_flushed`, 10 earlier batches are in SST files.
+fn store_with_split_wal(is_flushed: bool, first_end: impl Fn(&[usize]) -> Option<usize>) -> TempDir {
+    let directory = populated_store(if is_flushed { 10 } else { 0 }, true);
+    let engine = RocksEngine::open(directory.path()).unwrap();
+    (0..100).for_each(|n| engine.commit(put(n), Durability::Synced).unwrap());
+    drop(engine);
+    let log = write_ahead_log(directory.path());
+    let bytes = fs::read(&log).unwrap();
+    let offsets = record_offsets(&bytes);
+    fs::write(directory.path().join("000900.log"), &bytes[offsets[50]..]).unwrap();
+    match first_end(&offsets) {
+        Some(end) => fs::write(&log, &bytes[..end]).unwrap(),
+        None => fs::remove_file(&log).unwrap(),
+    }
+    directory
+}
+
+#[test]
+fn gap_between_wal_files_fails_open() {
+    for is_flushed in [false, true] {
+        let whole = store_with_split_wal(is_flushed, |offsets| Some(offsets[50]));
+        assert_eq!(count(&RocksEngine::open(whole.path()).unwrap()), 100);
+        // The first file lacks its last batch, ends in a torn one, is empty, or is missing.
+        let ends =
+            [|at: &[usize]| Some(at[49]), |at: &[usize]| Some(at[50] - 1), |_: &[usize]| Some(0), |_: &[usize]| None];
+        for end in ends {
+            let reason = expect_corrupt(store_with_split_wal(is_flushed, end).path());
+            assert!(reason.contains("gap in the write-ahead log") && reason.contains("000900.log"), "{reason}");
+        }
+    }
+}
+
+#[test]
+fn batch_missing_from_the_middle_of_a_wal_fails_open() {
+    let directory = store_with_edited_wal(100, |bytes| {
+        let offsets = record_offsets(bytes);
+        bytes.drain(offsets[50]..offsets[51]);
+    });
+    assert!(expect_corrupt(directory.path()).contains("write 52 where 51 should be"));
+}
+
+#[test]
+fn flushed_wal_that_a_crash_left_behind_is_ignored() {
+    let directory = TempDir::new().unwrap();
+    let engine = RocksEngine::open(directory.path()).unwrap();
+    (0..100).for_each(|n| engine.commit(put(n), Durability::Synced).unwrap());
+    let log = write_ahead_log(directory.path());
+    let bytes = fs::read(&log).unwrap();
+    engine.flush().unwrap();
+    engine.commit(put(100), Durability::Synced).unwrap();
+    drop(engine);
+    fs::write(&log, &bytes[..bytes.len() / 2]).unwrap();
+    assert_eq!(count(&RocksEngine::open(directory.path()).unwrap()), 101);
+}
+
+#[test]
+fn empty_large_and_range_batches_leave_no_gap() {
+    let directory = TempDir::new().unwrap();
+    let mut engine = RocksEngine::open(directory.path()).unwrap();
+    // The sizes put a batch's header across a block boundary, and whole blocks inside a batch.
+    for size in (32_720..32_745).chain([100_000]) {
+        let large = vec![Write::Put(Column::State, vec![1], Bytes::from(vec![7; size]))];
+        for batch in [large, put(1), Vec::new(), vec![Write::DeleteRange(Column::State, vec![0], vec![9])], put(2)] {
+            engine.commit(batch, Durability::Buffered).unwrap();
+        }
+        engine = reopen(engine);
+    }
+    assert_eq!(count(&engine), 2);
+}
+
+#[test]
+fn read_only_open_sees_a_running_store_and_changes_nothing() {
+    let directory = TempDir::new().unwrap();
+    assert!(RocksEngine::open_read_only(directory.path()).unwrap().is_none());
+    let engine = RocksEngine::open(directory.path()).unwrap();
+    engine.commit(put(1), Durability::Synced).unwrap();
+    let files = || {
+        let files = fs::read_dir(directory.path()).unwrap().map(Result::unwrap);
+        files.map(|file| (file.file_name(), file.metadata().unwrap().len())).collect::<BTreeMap<_, _>>()
+    };
+    let before = files();
+    assert_eq!(count(&RocksEngine::open_read_only(directory.path()).unwrap().unwrap()), 1);
+    assert_eq!(files(), before);
 }
 
 #[test]

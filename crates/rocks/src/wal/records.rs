@@ -1,4 +1,4 @@
-//! Checks the write-ahead logs before RocksDB recovers from them.
+//! Reads the records of one write-ahead log file.
 //!
 //! RocksDB's torn-tail recovery mode silently accepts two kinds of corruption: a zeroed header (it skips the rest of
 //! that block) and, in the last block, a length past the end of the file (it drops what follows). Both would lose
@@ -8,45 +8,42 @@
 //! masked crc32c (4, little-endian) ‖ length (2) ‖ type (1) ‖ payload, padded with zeros. Corruption that RocksDB
 //! reports itself is not checked here.
 
-use std::fs::File;
-use std::io::{ErrorKind, Read as _};
-use std::path::Path;
-
-use kindred_store::engine::Error;
-
-use crate::error::from_io;
+use std::io::Read as _;
+use std::ops::Range;
 
 const BLOCK: usize = 32 * 1024;
 const HEADER: usize = 7;
 
-pub(crate) fn check(directory: &Path) -> Result<(), Error> {
-    let files = match std::fs::read_dir(directory) {
-        Ok(files) => files,
-        Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
-        Err(error) => return Err(from_io(error)),
-    };
-    for file in files {
-        let path = file.map_err(from_io)?.path();
-        let number = path.file_stem().and_then(|stem| stem.to_str()).unwrap_or_default();
-        let numbered = !number.is_empty() && number.bytes().all(|byte| byte.is_ascii_digit());
-        if numbered && path.extension().is_some_and(|extension| extension == "log") {
-            let found = File::open(&path).and_then(find_corruption).map_err(from_io)?;
-            if let Some(what) = found {
-                return Err(Error::Corrupt(format!("{what} in {}", path.display())));
-            }
-        }
-    }
-    Ok(())
-}
+/// A write batch starts with its first sequence number (8) and its number of writes (4), both little-endian.
+const BATCH_HEADER: usize = 12;
 
-/// Describes any corruption that RocksDB would silently skip.
-fn find_corruption(mut log: impl std::io::Read) -> std::io::Result<Option<&'static str>> {
+// Record types. A batch that spans blocks is split into a first, any middle and a last record.
+const FULL: u8 = 1;
+const FIRST: u8 = 2;
+const LAST: u8 = 4;
+
+/// Calls `visit` with the sequence numbers of each complete write batch. Describes any corruption that RocksDB would
+/// silently skip.
+pub(super) fn scan(
+    mut log: impl std::io::Read,
+    mut visit: impl FnMut(Range<u64>),
+) -> std::io::Result<Option<&'static str>> {
+    let mut head = Vec::with_capacity(BATCH_HEADER);
+    let mut on_record = |kind: u8, payload: &[u8]| {
+        if matches!(kind, FULL | FIRST) {
+            head.clear();
+        }
+        head.extend(payload.iter().take(BATCH_HEADER - head.len()));
+        if matches!(kind, FULL | LAST) {
+            sequence_numbers(&head).into_iter().for_each(&mut visit);
+        }
+    };
     let mut block = Vec::with_capacity(BLOCK);
     let mut ended = false;
     loop {
         block.clear();
         let length = log.by_ref().take(BLOCK as u64).read_to_end(&mut block)?;
-        let found = match (ended, block_end(&block, length < BLOCK)) {
+        let found = match (ended, block_end(&block, length < BLOCK, &mut on_record)) {
             (true, _) if block.iter().any(|byte| *byte != 0) => Some("a zero-filled gap"),
             (true, _) | (false, BlockEnd::None) => None,
             (false, BlockEnd::Zeros) => {
@@ -61,6 +58,12 @@ fn find_corruption(mut log: impl std::io::Read) -> std::io::Result<Option<&'stat
     }
 }
 
+fn sequence_numbers(batch: &[u8]) -> Option<Range<u64>> {
+    let (first, rest) = batch.split_first_chunk()?;
+    let (first, count) = (u64::from_le_bytes(*first), u32::from_le_bytes(*rest.first_chunk()?));
+    Some(first..first.saturating_add(count.into()))
+}
+
 enum BlockEnd {
     /// The block ends with a complete or torn record.
     None,
@@ -70,7 +73,8 @@ enum BlockEnd {
     Corrupt(&'static str),
 }
 
-fn block_end(block: &[u8], last: bool) -> BlockEnd {
+/// Calls `visit` with the type and payload of each complete record.
+fn block_end(block: &[u8], last: bool, mut visit: impl FnMut(u8, &[u8])) -> BlockEnd {
     let mut rest = block;
     while let Some(header) = rest.first_chunk::<HEADER>() {
         let size = size(header);
@@ -82,7 +86,10 @@ fn block_end(block: &[u8], last: bool) -> BlockEnd {
             };
         }
         match rest.get(size..) {
-            Some(next) => rest = next,
+            Some(next) => {
+                visit(header[6], &rest[HEADER..size]);
+                rest = next;
+            }
             None if last && (1..rest.len()).any(|at| is_record(&rest[at..])) => {
                 return BlockEnd::Corrupt("a record with an invalid length");
             }
@@ -103,7 +110,7 @@ fn is_record(bytes: &[u8]) -> bool {
     let Some(header) = bytes.first_chunk::<HEADER>() else { return false };
     let Some(checked) = bytes.get(6..size(header)) else { return false };
     let sum = crc32c::crc32c(checked).rotate_right(15).wrapping_add(0xA282_EAD8);
-    (1..=4).contains(&header[6]) && header[..4] == sum.to_le_bytes()
+    (FULL..=LAST).contains(&header[6]) && header[..4] == sum.to_le_bytes()
 }
 
 #[cfg(test)]
@@ -124,11 +131,11 @@ mod tests {
     fn torn_logs_pass_and_fuzzed_logs_do_not_panic() {
         let intact = [record(b"one"), record(&[7; 300]), record(b""), record(b"four")].concat();
         for end in 0..=intact.len() {
-            assert_eq!(find_corruption(&intact[..end]).unwrap(), None, "torn at {end}");
+            assert_eq!(scan(&intact[..end], drop).unwrap(), None, "torn at {end}");
         }
         let long = [record(&vec![9; BLOCK - 2 * HEADER]), vec![0; HEADER], record(b"next block")].concat();
         fuzz::run(1, vec![intact, long], 300, |bytes| {
-            let _ = find_corruption(bytes).unwrap();
+            let _ = scan(bytes, drop).unwrap();
         });
     }
 }

@@ -1,0 +1,63 @@
+//! Checks the write-ahead logs before RocksDB recovers from them.
+//!
+//! RocksDB tolerates a lost tail in every log file, not only in the newest, and does not notice most missing files.
+//! Replaying the files after such a gap would give a state that never existed. Every write has the next sequence
+//! number, so this module requires an unbroken run from the last flush to the end of the newest file. [`records`]
+//! checks each file on its own.
+
+mod records;
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::path::{Path, PathBuf};
+
+use kindred_store::engine::Error;
+use rocksdb::DB;
+
+use crate::error::{from_io, from_rocksdb};
+use crate::options;
+
+/// Fails if the existing store in `directory` has a corrupt or incomplete write-ahead log.
+pub(crate) fn check(directory: &Path) -> Result<(), Error> {
+    let (first_live_file, last_sequence) = read_manifest(directory)?;
+    let mut next = None;
+    // Earlier files are flushed. A crash can leave any of them behind, complete or not.
+    for path in log_files(directory)?.split_off(&first_live_file).values() {
+        let mut gap = None;
+        let scanned = records::scan(File::open(path).map_err(from_io)?, |batch| {
+            // The MANIFEST's sequence number can be ahead of the last flush, but never behind it.
+            let expected = next.replace(batch.end).unwrap_or((last_sequence + 1).min(batch.start));
+            if batch.start != expected && gap.is_none() {
+                gap = Some(format!("a gap in the write-ahead log (write {} where {expected} should be)", batch.start));
+            }
+        });
+        if let Some(what) = scanned.map_err(from_io)?.map(str::to_owned).or(gap) {
+            return Err(Error::Corrupt(format!("{what} in {}", path.display())));
+        }
+    }
+    Ok(())
+}
+
+/// Returns the number of the oldest log file that is still needed, and the last sequence number in the MANIFEST.
+fn read_manifest(directory: &Path) -> Result<(u64, u64), Error> {
+    // RocksDB has no call that reads only the MANIFEST. Point it at a directory that exists and has no logs to replay.
+    let mut options = options::database();
+    options.set_wal_dir("/dev");
+    options.set_track_and_verify_wals_in_manifest(false);
+    // A crash during the first start can leave a store without some of its column families.
+    let columns = DB::list_cf(&options, directory).map_err(from_rocksdb)?;
+    let db = DB::open_cf_for_read_only(&options, directory, columns, false).map_err(from_rocksdb)?;
+    let first_live_file = db.property_int_value("rocksdb.min-log-number-to-keep").map_err(from_rocksdb)?;
+    Ok((first_live_file.unwrap_or_default(), db.latest_sequence_number()))
+}
+
+/// The log files, by number.
+fn log_files(directory: &Path) -> Result<BTreeMap<u64, PathBuf>, Error> {
+    let mut files = BTreeMap::new();
+    for file in std::fs::read_dir(directory).map_err(from_io)? {
+        let path = file.map_err(from_io)?.path();
+        let number = path.file_name().and_then(|name| name.to_str()?.strip_suffix(".log")?.parse().ok());
+        files.extend(number.map(|number| (number, path)));
+    }
+    Ok(files)
+}
