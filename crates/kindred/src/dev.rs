@@ -16,7 +16,7 @@ pub struct Args {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Log filter for the nodes.
-    #[arg(long, default_value = "info,openraft=error")]
+    #[arg(long, default_value = "info,openraft=error", value_parser = kindred_cli::log_filter::flag)]
     log: String,
     /// Shards per region.
     #[arg(long, default_value_t = 1)]

@@ -35,7 +35,8 @@ pub struct Args {
     #[command(flatten)]
     faults: FaultArgs,
     /// Print events that match this `tracing` filter, with simulated time.
-    #[arg(long, value_name = "FILTER", num_args = 0..=1, default_missing_value = TRACE_DEFAULT)]
+    #[arg(long, value_name = "FILTER", num_args = 0..=1, default_missing_value = TRACE_DEFAULT,
+          value_parser = kindred_cli::log_filter::flag)]
     trace: Option<String>,
 }
 
@@ -49,8 +50,8 @@ pub struct FaultArgs {
     /// Do not inject these faults.
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     without_faults: Vec<String>,
-    /// Inject no faults after this simulated time.
-    #[arg(long, value_name = "MS")]
+    /// Inject no faults after this simulated time, such as 30s, or a number of milliseconds.
+    #[arg(long, value_name = "TIME", value_parser = kindred_cli::duration::millis)]
     until_ms: Option<u64>,
 }
 

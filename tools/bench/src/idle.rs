@@ -24,7 +24,7 @@ pub(super) struct Args {
           value_parser = clap::value_parser!(u32).range(1..=100))]
     shards: Vec<u32>,
     /// Measurement duration per cluster.
-    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(5..=3600))]
+    #[arg(long, default_value_t = 20, value_parser = kindred_cli::duration::seconds_in::<u32>(5..=3600))]
     seconds: u32,
     #[command(flatten)]
     local: ClusterArgs,

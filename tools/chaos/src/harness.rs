@@ -28,7 +28,7 @@ pub(crate) struct RunArgs {
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Log filter for the nodes, in RUST_LOG syntax.
-    #[arg(long, default_value = "warn,openraft=error")]
+    #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_cli::log_filter::flag)]
     log: String,
     /// Disable TLS between the nodes and for clients.
     #[arg(long)]

@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 pub use self::check::check_name;
 pub use self::limits::Limits;
 pub use self::tls::{Mode, Tls};
+use crate::log_filter::{self, LogFilter};
 
 /// Address value that disables a listener.
 pub const OFF: &str = "off";
@@ -185,7 +186,7 @@ pub struct Telemetry {
 
 impl Default for Telemetry {
     fn default() -> Self {
-        Self { log: "info,openraft=error".into(), log_format: "text".into() }
+        Self { log: log_filter::DEFAULT.into(), log_format: "text".into() }
     }
 }
 
@@ -199,10 +200,11 @@ pub struct Testing {
 
 impl Telemetry {
     pub fn filter(&self) -> anyhow::Result<tracing_subscriber::EnvFilter> {
-        let text = &self.log;
-        tracing_subscriber::EnvFilter::try_new(text).with_context(|| {
-            format!("telemetry.log `{text}` is not a valid log filter; example: `info,kindred_replica=debug`")
-        })
+        Ok(self.log_filter()?.env_filter())
+    }
+
+    fn log_filter(&self) -> anyhow::Result<LogFilter> {
+        LogFilter::parse(&self.log).map_err(|cause| anyhow!("telemetry.log: {cause}"))
     }
 }
 

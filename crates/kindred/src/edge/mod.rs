@@ -56,16 +56,16 @@ pub struct Args {
     /// State file for keys and revocations, so that the sidecar can start while no node is reachable.
     #[arg(long, value_name = "FILE")]
     file: Option<PathBuf>,
-    /// How long to keep accepting sessions while no node is reachable.
-    #[arg(long, value_name = "SECONDS", default_value_t = 86_400,
-          value_parser = clap::value_parser!(u64).range(60..=86_400))]
+    /// How long to keep accepting sessions while no node is reachable, such as 12h, or a number of seconds.
+    #[arg(long, value_name = "DURATION", default_value_t = 86_400,
+          value_parser = kindred_cli::duration::seconds_in::<u64>(60..=86_400))]
     failstatic: u64,
     /// Capacity of the verified-token cache, in sessions. Each takes at most 128 bytes.
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
     /// Log filter.
-    #[arg(long, default_value = "info")]
+    #[arg(long, default_value = "info", value_parser = kindred_cli::log_filter::flag)]
     log: String,
     /// Exit when standard input closes, so that the process does not outlive its parent.
     #[arg(long, hide = true)]

@@ -31,7 +31,7 @@ struct ViewFile {
 impl Phone {
     /// Loads the view. Without a file, returns the empty view at version 0, from which the whole chain can be verified.
     pub(super) fn load_view(&self) -> anyhow::Result<View> {
-        let text = match std::fs::read_to_string(&self.view) {
+        let text = match kindred_cli::text_file::read(&self.view) {
             Ok(text) => text,
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(View::empty(&self.member.account)),
             Err(error) => return Err(error).with_context(|| format!("view file {}", self.view.display())),

@@ -56,8 +56,8 @@ pub struct Args {
     html: Option<PathBuf>,
     #[command(flatten)]
     filter: Filter,
-    /// Wall-clock limit for the run, in seconds.
-    #[arg(long, value_name = "S", default_value_t = 600)]
+    /// Wall-clock limit for the run, such as 10m, or a number of seconds.
+    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_cli::duration::seconds)]
     seed_limit: u64,
 }
 

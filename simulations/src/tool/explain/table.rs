@@ -15,11 +15,11 @@ pub struct Filter {
     /// Show only operations that mention this session; an id prefix is enough.
     #[arg(long)]
     session: Option<String>,
-    /// Hide events before this simulated time, in seconds.
-    #[arg(long, value_name = "S")]
+    /// Hide events before this simulated time, such as 1500ms, or a number of seconds.
+    #[arg(long, value_name = "TIME", value_parser = kindred_cli::duration::fractional_seconds)]
     from: Option<f64>,
-    /// Hide events after this simulated time, in seconds.
-    #[arg(long, value_name = "S")]
+    /// Hide events after this simulated time, such as 1500ms, or a number of seconds.
+    #[arg(long, value_name = "TIME", value_parser = kindred_cli::duration::fractional_seconds)]
     to: Option<f64>,
     /// Show only client operations, without faults or leader changes.
     #[arg(long)]

@@ -48,11 +48,11 @@ pub struct Args {
     /// Save the histories and summaries of failing seeds in this directory.
     #[arg(long, value_name = "DIR")]
     keep_failures: Option<PathBuf>,
-    /// Wall-clock limit per seed, in seconds.
-    #[arg(long, value_name = "S", default_value_t = 600)]
+    /// Wall-clock limit per seed, such as 10m, or a number of seconds.
+    #[arg(long, value_name = "DURATION", default_value_t = 600, value_parser = kindred_cli::duration::seconds)]
     seed_limit: u64,
-    /// Start no new seed after this many seconds.
-    #[arg(long, value_name = "S")]
+    /// Start no new seed after this long, such as 20m, or a number of seconds.
+    #[arg(long, value_name = "DURATION", value_parser = kindred_cli::duration::seconds)]
     time_limit: Option<u64>,
     /// Start no new seed after this many have failed.
     #[arg(long, value_name = "N", default_value_t = 20)]

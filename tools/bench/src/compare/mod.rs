@@ -68,7 +68,7 @@ pub(super) struct Args {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     /// Duration of each measurement. Kindred's link measurements instead run one batch of links; see --round.
-    #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=600))]
+    #[arg(long, default_value_t = 3, value_parser = kindred_cli::duration::seconds_in::<u32>(1..=600))]
     seconds: u32,
     /// Number of leader kills for each of Kindred and etcd. 0 skips the failover test.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(0..=1000))]

@@ -48,7 +48,7 @@ pub(super) struct ClusterArgs {
     #[arg(long, value_name = "DIR")]
     pub(super) data: Option<PathBuf>,
     /// Log filter for the nodes, in RUST_LOG syntax.
-    #[arg(long, default_value = "warn,openraft=error")]
+    #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_cli::log_filter::flag)]
     pub(super) log: String,
     /// Worker threads per node.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]

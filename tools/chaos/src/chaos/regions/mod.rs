@@ -39,9 +39,9 @@ pub(super) struct Args {
     /// directions, inbound only or outbound only. 12 cover every combination.
     #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     losses: u32,
-    /// One-way delays in milliseconds between regions 1 and 2, 2 and 3, and 3 and 1.
+    /// One-way delays between regions 1 and 2, 2 and 3, and 3 and 1. A bare number is in milliseconds.
     #[arg(long, value_delimiter = ',', default_values_t = [40, 120, 80],
-          value_parser = clap::value_parser!(u64).range(0..=500))]
+          value_parser = kindred_cli::duration::millis_in(0..=500))]
     delays: Vec<u64>,
     #[command(flatten)]
     run: RunArgs,
