@@ -11,6 +11,7 @@
 //! `Cluster` or the test process.
 
 pub mod cluster;
+pub mod dev;
 pub mod failpoints;
 pub mod http;
 pub mod trace;

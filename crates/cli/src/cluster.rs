@@ -5,13 +5,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::bail;
+use anyhow::{Context as _, bail};
 use kindred_core::env::Env;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::launcher::{self, NodeProcess, Signal, free_ports};
+use crate::output::Exit;
 use crate::region_keys::KekFile;
 use crate::{certificates, config};
 
@@ -26,6 +27,8 @@ const PORTS: [u16; 4] = [7400, 7401, 7402, 7403];
 pub enum Topology {
     /// On free loopback ports.
     Loopback,
+    /// On the given addresses, in region order.
+    Addresses(Vec<config::Listen>),
     /// In separate network namespaces, in region order, with cross-region Raft timings.
     Namespaces(Vec<NodeNetwork>),
 }
@@ -45,6 +48,7 @@ impl Topology {
         let count = REGIONS.len();
         let (hosts, ports) = match self {
             Self::Loopback => (vec![("127.0.0.1", "127.0.0.1"); count], free_ports(PORTS.len() * count)?),
+            Self::Addresses(addresses) => return Ok(addresses.clone()),
             Self::Namespaces(networks) => (
                 networks.iter().map(|network| (&*network.client_host, &*network.peer_host)).collect(),
                 PORTS.repeat(networks.len()),
@@ -63,7 +67,7 @@ impl Topology {
 
     fn namespace(&self, node: usize) -> Option<&str> {
         match self {
-            Self::Loopback => None,
+            Self::Loopback | Self::Addresses(_) => None,
             Self::Namespaces(networks) => networks.get(node).map(|network| &*network.namespace),
         }
     }
@@ -83,6 +87,33 @@ pub struct Options {
     pub is_plaintext: bool,
     pub worker_threads: usize,
     pub topology: Topology,
+}
+
+/// What an earlier start left in a cluster's root directory.
+pub struct StoredLayout {
+    /// In region order.
+    pub addresses: Vec<config::Listen>,
+    pub shards_per_region: u32,
+}
+
+impl StoredLayout {
+    /// Reads the nodes' configuration files. Returns `None` unless every node has one.
+    pub fn read(root: &Path) -> anyhow::Result<Option<Self>> {
+        let mut layout = Self { addresses: Vec::new(), shards_per_region: 0 };
+        for file in REGIONS.map(|region| root.join(format!("{region}-0/kindred.toml"))) {
+            if !file.exists() {
+                return Ok(None);
+            }
+            // Not `Config::load`, which applies environment variables that the nodes never see.
+            let source = ::config::File::from(&*file).format(::config::FileFormat::Toml);
+            let read = ::config::Config::builder().add_source(source).build();
+            let read = read.and_then(|stored| Ok((stored.get("listen")?, stored.get("cluster.shards_per_region")?)));
+            let (listen, shards) = read.with_context(|| format!("read {}", file.display()))?;
+            layout.addresses.push(listen);
+            layout.shards_per_region = shards;
+        }
+        Ok(Some(layout))
+    }
 }
 
 pub struct Cluster {
@@ -106,7 +137,7 @@ impl Cluster {
                 (dir.path().to_owned(), Some(dir))
             }
         };
-        std::fs::create_dir_all(&root)?;
+        std::fs::create_dir_all(&root).with_context(|| format!("create {}", root.display()))?;
         let secrets = Secrets::create(&root, options.is_plaintext, env)?;
         let net = crate::connect::net(secrets.tls.as_deref(), Role::Gateway.name())?;
         let listens = options.topology.listen_addresses()?;
@@ -146,6 +177,7 @@ impl Cluster {
                 telemetry: config::Telemetry { log: options.log.clone(), ..config::Telemetry::default() },
                 testing: config::Testing { points: options.failpoints },
             };
+            config.check().map_err(Exit::usage)?;
             std::fs::write(dir.join("kindred.toml"), toml_text(&config))?;
             let command = launcher::command(&options.binary, options.topology.namespace(index));
             nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
@@ -194,7 +226,10 @@ impl Cluster {
 async fn wait_serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Result<()> {
     loop {
         if !node.is_running() {
-            bail!("node {} exited during startup; see {}", node.name, node.log().display());
+            // A temporary log is deleted before anyone can read it.
+            let log = std::fs::read_to_string(node.log()).unwrap_or_default();
+            let cause = log.lines().last().unwrap_or_default();
+            bail!("node {} exited during startup; the last line of {} is: {cause}", node.name, node.log().display());
         }
         if node.health(net.clone()).await.is_ok() {
             return Ok(());
@@ -230,7 +265,7 @@ impl Secrets {
 
 fn raft_config(options: &Options) -> config::Raft {
     let defaults = match options.topology {
-        Topology::Loopback => config::Raft::default(),
+        Topology::Loopback | Topology::Addresses(_) => config::Raft::default(),
         Topology::Namespaces(_) => config::Raft::across_regions(),
     };
     config::Raft {
@@ -240,7 +275,8 @@ fn raft_config(options: &Options) -> config::Raft {
 }
 
 fn toml_text(config: &config::Config) -> String {
-    let quote = |text: &dyn std::fmt::Display| format!("{:?}", text.to_string());
+    // JSON's escapes are valid in TOML; Rust's are not.
+    let quote = |text: &dyn std::fmt::Display| serde_json::Value::from(text.to_string()).to_string();
     let mut text = format!(
         "[node]\nname = {}\nregion = {}\ndata_dir = {}\nworker_threads = {}\n\n[listen]\ngateway = {}\nnode = {}\n\
          operations = {}\nweb = {}\n\n",
@@ -276,6 +312,9 @@ fn toml_text(config: &config::Config) -> String {
                 );
             }
             Err(_) => text += "mode = \"plaintext\"\n",
+        }
+        if let Some(role) = &tls.plaintext_role {
+            text += &format!("plaintext_role = {}\n", quote(role));
         }
     }
     text += &format!(

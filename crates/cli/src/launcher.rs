@@ -41,11 +41,16 @@ pub struct NodeProcess {
 
 impl NodeProcess {
     /// Prepares a node without starting it. `command` runs the `kindred` binary; the `serve` arguments are added here.
-    pub fn new(name: &str, region: &str, listen: Listen, dir: PathBuf, mut command: Command) -> Self {
-        command.arg("serve").arg("--config").arg(dir.join("kindred.toml")).arg("--lifeline").stdin(Stdio::piped());
+    pub fn new(name: &str, region: &str, listen: Listen, dir: PathBuf, command: Command) -> Self {
+        let command = serve_command(command, &dir);
         let Listen { gateway, node: peer, operations, web } = listen;
         let (name, region) = (name.to_owned(), region.to_owned());
         Self { name, region, gateway, peer, operations, web, dir, is_wrapped: false, command, child: None }
+    }
+
+    /// Makes the next [`Self::spawn`] run another binary, outside any namespace or wrapper.
+    pub fn set_binary(&mut self, binary: &Path) {
+        self.command = serve_command(command(binary, None), &self.dir);
     }
 
     pub fn config(&self) -> PathBuf {
@@ -117,6 +122,11 @@ impl Drop for NodeProcess {
     fn drop(&mut self) {
         self.kill();
     }
+}
+
+fn serve_command(mut command: Command, dir: &Path) -> Command {
+    command.arg("serve").arg("--config").arg(dir.join("kindred.toml")).arg("--lifeline").stdin(Stdio::piped());
+    command
 }
 
 /// Simulates a power failure: sends SIGKILL to every node before waiting for any.

@@ -2,9 +2,9 @@
 
 use std::process::Stdio;
 
-use kindred_tests::{REGIONS, binary, kindred, run_test};
+use kindred_tests::dev::DevCluster;
+use kindred_tests::{REGIONS, binary, run_test};
 use kindred_wire::token::Audience;
-use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
@@ -14,23 +14,12 @@ use crate::support::{ctl, start_with_users};
 async fn phone_registers_with_the_dev_cluster() {
     run_test(async {
         let dir = tempfile::tempdir().unwrap();
-        let mut dev = Command::from(kindred().unwrap());
-        dev.args(["dev", "--output", "json", "--data"]).arg(dir.path().join("data"));
-        let mut dev = dev.stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
-        let (mut printed, mut text) = (BufReader::new(dev.stdout.take().unwrap()), String::new());
-        let info: Value = loop {
-            assert!(printed.read_line(&mut text).await.unwrap() > 0, "`kindred dev` exited early: {text}");
-            if let Ok(info) = serde_json::from_str(&text) {
-                break info;
-            }
-        };
-        let mut phone = Command::from(kindred().unwrap());
-        phone
-            .env("KINDRED_ADDRESS", info["nodes"][0]["gateway"].as_str().unwrap())
-            .env("KINDRED_TLS", info["tls"].as_str().unwrap());
+        let dev = DevCluster::start(&[]).await.unwrap();
+        let mut phone = Command::from(dev.command().unwrap());
         phone.args(["phone", "--keys"]).arg(dir.path().join("phone.json")).args(["register", "alice"]);
         let output = phone.output().await.unwrap();
         assert!(output.status.success(), "{output:?}");
+        dev.stop().await.unwrap();
     })
     .await;
 }

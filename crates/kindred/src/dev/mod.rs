@@ -1,46 +1,55 @@
 //! `kindred dev`: a local cluster of three processes in three regions.
 
+mod ports;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kindred_cli::cluster::{Cluster, Options, Topology};
+use kindred_cli::cluster::{Cluster, Options, StoredLayout, Topology};
 use kindred_cli::launcher::NodeProcess;
-use kindred_cli::output::{Output, json, table};
+use kindred_cli::output::{Exit, Output, json, table};
 use kindred_cli::process::interrupted;
 use kindred_cli::records::json_list;
 use serde_json::json;
 
+use self::ports::{PortArgs, Ports};
+
 #[derive(Debug, clap::Args)]
 pub struct Args {
-    /// Keep the cluster's data in this directory. By default it is deleted on exit.
+    /// Keep the cluster's data and ports in this directory. By default the data is deleted on exit.
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
     /// Log filter for the nodes.
     #[arg(long, default_value = "info,openraft=error", value_parser = kindred_cli::log_filter::flag)]
     log: String,
-    /// Shards per region.
-    #[arg(long, default_value_t = 1)]
-    shards: u32,
+    /// Shards per region [default: 1, or the number that --data was created with].
+    #[arg(long)]
+    shards: Option<u32>,
     /// Disable TLS. Anyone who can reach a port can use it.
     #[arg(long)]
     plaintext: bool,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
+    #[command(flatten)]
+    ports: PortArgs,
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let is_persistent = args.data.is_some();
+    let stored = args.data.as_deref().map(StoredLayout::read).transpose()?.flatten();
+    let shards_per_region = shards_per_region(args.shards, stored.as_ref())?;
+    let ports = Ports::reserve(&args.ports, stored.as_ref())?;
     let options = Options {
         binary: std::env::current_exe()?,
         data: args.data,
         failpoints: false,
         log: args.log,
-        shards_per_region: args.shards,
+        shards_per_region,
         snapshot_every_entries: None,
         is_plaintext: args.plaintext,
         worker_threads: 1,
-        topology: Topology::Loopback,
+        topology: Topology::Addresses(ports.addresses.clone()),
     };
     let mut cluster = Cluster::start(options, &kindred_client::env::real()).await?;
     match args.output {
@@ -89,4 +98,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     }
     // Temporary data needs no graceful shutdown: dropping the cluster kills the nodes and removes it.
     Ok(())
+}
+
+fn shards_per_region(requested: Option<u32>, stored: Option<&StoredLayout>) -> anyhow::Result<u32> {
+    match (requested, stored.map(|stored| stored.shards_per_region)) {
+        (Some(requested), Some(stored)) if requested != stored => Err(Exit::usage(format!(
+            "--shards {requested}: the cluster in --data was created with {stored}; omit --shards, and change the \
+             number with `kindred ctl shard split` or `merge`"
+        ))),
+        (requested, stored) => Ok(requested.or(stored).unwrap_or(1)),
+    }
 }
