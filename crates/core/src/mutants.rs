@@ -100,7 +100,8 @@ pub const ALL: &[&str] = &[
     "checksums-of-any-index",
     "leader-keeps-a-full-disk",
     "bootstrap-ignores-versions",
-    "settings-task-returns",
+    "settings-task-panics",
+    "cut-off-replica-reopened",
     // frontend
     "finalize-ignores-versions",
     "suspension-is-signed-out",

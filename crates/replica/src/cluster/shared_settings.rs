@@ -125,8 +125,8 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
         }
         let is_known = *replicas.settings_check.0.lock() != Agreement::Unknown;
         #[cfg(kindred_mutants)]
-        if is_known && kindred_core::mutants::is("settings-task-returns") {
-            return;
+        if is_known && kindred_core::mutants::is("settings-task-panics") {
+            assert!(is_current, "the registry is stale");
         }
         sleep(if is_known { POLL_INTERVAL } else { STARTUP_POLL_INTERVAL }).await;
     }

@@ -58,6 +58,11 @@ impl HostedReplica {
             return Some(Fault { cause: cause.to_owned(), needs_rebuild: true });
         }
         let has_panicked = self.tasks.is_finished() || self.replica.has_proposer_stopped();
+        #[cfg(kindred_mutants)]
+        let has_panicked = has_panicked
+            || (kindred_core::mutants::is("cut-off-replica-reopened")
+                && self.replica.state.entries_applied() > 100
+                && !self.replica.has_recent_leader_contact());
         let cause = self.replica.fatal_error().or(has_panicked.then(|| "a background task stopped".to_owned()))?;
         Some(Fault { cause, needs_rebuild: false })
     }
