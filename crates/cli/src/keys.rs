@@ -150,12 +150,11 @@ impl KeyFile {
 
 /// Parses an account id: text, or hex with a 0x prefix.
 pub fn account_id(text: &str) -> anyhow::Result<AccountId> {
-    let bytes = text.strip_prefix("0x").and_then(unhex).unwrap_or_else(|| text.into());
-    AccountId::new(&bytes).context("an account id must be 1 to 64 bytes")
+    AccountId::parse(text).context("an account id must be 1 to 64 bytes")
 }
 
 pub fn session_id(text: &str) -> anyhow::Result<SessionId> {
-    unhex(text).and_then(|b| SessionId::from_slice(&b)).context("a session id must be 32 hex digits")
+    kindred_wire::pasted::hex_id(text).map(SessionId).context("a session id must be 32 hex digits")
 }
 
 /// Creates a file that only its owner can read, and syncs it.

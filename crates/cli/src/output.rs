@@ -1,11 +1,15 @@
 //! Table and JSON output for every binary, and the exit codes of `kindred`.
 
+use std::collections::BTreeMap;
+use std::ffi::OsString;
 use std::fmt::Display;
+use std::io::Write as _;
 use std::process::ExitCode;
 
-use clap::ValueEnum;
+use clap::{Parser, ValueEnum};
 use comfy_table::{CellAlignment, ContentArrangement, Table, TableComponent, presets};
 use serde::Serialize;
+use serde_json::json;
 
 /// Output format.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum, Default)]
@@ -25,6 +29,13 @@ impl Output {
         }
         println!("{text}");
         Ok(())
+    }
+
+    /// Finds `--output` without parsing the command line, so that an invalid one is also reported in that format.
+    fn requested(arguments: impl IntoIterator<Item = OsString>) -> Self {
+        let arguments: Vec<_> = arguments.into_iter().take_while(|argument| argument != "--").collect();
+        let is_json = arguments.windows(2).any(|pair| pair == ["--output", "json"] || pair[1] == "--output=json");
+        if is_json { Self::Json } else { Self::Table }
     }
 }
 
@@ -48,11 +59,33 @@ pub struct Exit {
     pub code: u8,
     /// What happened and what to do next.
     pub message: String,
+    /// The cluster's reason, if it refused or failed a call.
+    reason: Option<&'static str>,
+    metadata: BTreeMap<String, String>,
 }
 
 impl Exit {
     pub fn error(code: u8, message: impl Into<String>) -> anyhow::Error {
-        anyhow::Error::new(Self { code, message: message.into() })
+        anyhow::Error::new(Self { code, message: message.into(), reason: None, metadata: BTreeMap::new() })
+    }
+
+    /// Creates an error that keeps the cluster's reason and metadata for JSON output.
+    pub fn from_cluster(
+        code: u8,
+        message: String,
+        reason: &'static str,
+        metadata: BTreeMap<String, String>,
+    ) -> anyhow::Error {
+        anyhow::Error::new(Self { code, message, reason: Some(reason), metadata })
+    }
+
+    fn reason(&self) -> &'static str {
+        self.reason.unwrap_or(match self.code {
+            exit::USAGE => "USAGE",
+            exit::REFUSED => "REFUSED",
+            exit::UNAVAILABLE => "UNAVAILABLE",
+            _ => "FAILED",
+        })
     }
 
     /// Creates a usage error (exit code 2) from a message, or from an error and its causes.
@@ -75,14 +108,45 @@ impl Exit {
 
 /// Prints an error on one line and maps the result to an exit code.
 pub fn finish(result: anyhow::Result<()>) -> ExitCode {
-    match result {
-        Ok(()) => ExitCode::from(exit::OK),
-        Err(error) => {
-            eprintln!("kindred: {error:#}");
-            let code = error.downcast_ref::<Exit>().map_or(exit::FAILED, |exit| exit.code);
-            ExitCode::from(code)
+    let Err(error) = result else { return ExitCode::from(exit::OK) };
+    let (code, reason) =
+        error.downcast_ref::<Exit>().map_or((exit::FAILED, "FAILED"), |exit| (exit.code, exit.reason()));
+    print_error("kindred", code, reason, &error);
+    ExitCode::from(code)
+}
+
+/// Prints the error that ends `program`, as JSON if the command line asks for it. It goes to standard error in both
+/// formats, because programs take every line of standard output for a result.
+pub fn print_error(program: &str, code: u8, reason: &str, error: &anyhow::Error) {
+    let message = format!("{error:#}");
+    let line = match Output::requested(std::env::args_os()) {
+        Output::Table => format!("{program}: {message}"),
+        Output::Json => {
+            let metadata = error.downcast_ref::<Exit>().map(|exit| exit.metadata.clone()).unwrap_or_default();
+            json!({ "error": { "reason": reason, "exit_code": code, "message": message, "metadata": metadata } })
+                .to_string()
         }
-    }
+    };
+    // If standard error is closed, the exit code must still be right.
+    let _ = writeln!(std::io::stderr(), "{line}");
+}
+
+/// Like [`Parser::parse`], but reports an invalid command line in the requested output format.
+pub fn parse_args<T: Parser>() -> T {
+    parse_args_from(std::env::args_os())
+}
+
+/// Like [`parse_args`], for a command line that the caller has rewritten.
+pub fn parse_args_from<T: Parser>(arguments: impl IntoIterator<Item = OsString>) -> T {
+    T::try_parse_from(arguments).unwrap_or_else(|error| {
+        if !error.use_stderr() || Output::requested(std::env::args_os()) == Output::Table {
+            error.exit();
+        }
+        let text = error.to_string();
+        let problem = text.trim_start_matches("error: ").split("\n\nFor more information").next().unwrap_or_default();
+        finish(Err(Exit::usage(problem)));
+        std::process::exit(exit::USAGE.into())
+    })
 }
 
 /// Creates a borderless table. A header that starts with `>` marks a right-aligned column.

@@ -1,5 +1,7 @@
 //! Device keys and the signatures made with them. The encodings are specified in `docs/reference/encoding.md`.
 
+use std::str::FromStr;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey};
@@ -10,6 +12,7 @@ use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, DeviceKey, Digest, RequestId, SessionId, Signature, TicketId};
 use kindred_core::model::{Approval, Device as DeviceInfo, Requester};
 use kindred_wire::convert::{self, Decoded};
+use kindred_wire::pasted;
 use kindred_wire::pb::session::v1 as pb;
 
 use crate::transport::nonces::{Nonces, Topic};
@@ -235,14 +238,52 @@ pub struct Qr {
     pub region: String,
 }
 
+/// The start of every QR payload.
+const QR_PREFIX: &str = "kindred://link/1?";
+
+impl FromStr for Qr {
+    /// What is wrong with the text, and what to do.
+    type Err = &'static str;
+
+    /// Like [`Qr::parse`], but explains a failure.
+    fn from_str(text: &str) -> Result<Self, Self::Err> {
+        let text = pasted::clean(text);
+        let lowercase = text.to_ascii_lowercase();
+        let starts: Vec<_> = lowercase.match_indices(QR_PREFIX).map(|(at, _)| at).chain([text.len()]).collect();
+        // A link in Markdown or HTML holds the payload twice, as its label and as its target.
+        let mut copies = starts.windows(2).map(|span| Self::from_query(&text[span[0] + QR_PREFIX.len()..span[1]]));
+        let first = copies.next().ok_or("not a Kindred QR code; its text starts with kindred://link/1?")??;
+        for copy in copies {
+            let copy = copy?;
+            if (&copy.reference, copy.device_key) != (&first.reference, first.device_key) {
+                return Err("the text holds different QR codes; copy only one");
+            }
+        }
+        Ok(first)
+    }
+}
+
 impl Qr {
-    /// Parses `kindred://link/1?r=…&k=…&g=…`, ignoring unknown parameters. Returns `None` for anything else.
+    /// Parses `kindred://link/1?r=…&k=…&g=…`, ignoring unknown parameters, and undoing what browsers and chat programs
+    /// do to pasted text ([`pasted::clean`]). Returns `None` for anything else.
     pub fn parse(payload: &str) -> Option<Self> {
-        let query = payload.trim().strip_prefix("kindred://link/1?")?;
-        let field = |name: &str| query.split('&').find_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-        let reference = URL_SAFE_NO_PAD.decode(field("r")?).ok().filter(|r| r.len() == REF_LEN)?;
-        let device_key = DeviceKey::from_slice(&URL_SAFE_NO_PAD.decode(field("k")?).ok()?)?;
-        Some(Self { reference, device_key, region: field("g").unwrap_or_default().to_owned() })
+        payload.parse().ok()
+    }
+
+    fn from_query(query: &str) -> Result<Self, &'static str> {
+        let field = |name: &str| {
+            let mut values = query.split('&').filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
+            let value = values.next().filter(|_| values.next().is_none())?;
+            value.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c)).next()
+        };
+        let bytes = |name| URL_SAFE_NO_PAD.decode(field(name)?).ok();
+        let reference = bytes("r").filter(|reference| reference.len() == REF_LEN);
+        let device_key = bytes("k").and_then(|key| DeviceKey::from_slice(&key));
+        Ok(Self {
+            reference: reference.ok_or("the QR code's reference (r) is missing or damaged; copy the text again")?,
+            device_key: device_key.ok_or("the QR code's device key (k) is missing or damaged; copy the text again")?,
+            region: field("g").unwrap_or_default().to_owned(),
+        })
     }
 
     /// The ticket id in the reference.

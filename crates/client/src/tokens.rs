@@ -65,11 +65,17 @@ impl TokenRefresher {
     pub async fn replace_rejected(&self, rejected: &str) -> Result<session::Token, Arc<Error>> {
         let is_match = |token: &session::Token| token.jwt == rejected;
         let mut state = self.state.clone();
-        if state.borrow().token.as_ref().is_some_and(is_match) {
+        let before = state.borrow().clone();
+        let needs_renewal = before.token.as_ref().is_some_and(is_match);
+        if needs_renewal {
             self.renew_now.notify_one();
         }
-        let is_ready =
-            |state: &TokenState| state.error.is_some() || state.token.as_ref().is_some_and(|token| !is_match(token));
+        // The cause of an earlier refusal, such as a lock, may be gone, so wait for the renewal just requested.
+        let outdated = before.error.filter(|_| needs_renewal);
+        let is_current = |error: &Arc<Error>| outdated.as_ref().is_none_or(|old| !Arc::ptr_eq(old, error));
+        let is_ready = |state: &TokenState| {
+            state.error.as_ref().is_some_and(is_current) || state.token.as_ref().is_some_and(|token| !is_match(token))
+        };
         let result = state.wait_for(is_ready).await.map(|state| state.clone());
         match result {
             Ok(TokenState { token: Some(token), .. }) if token.jwt != rejected => Ok(token),

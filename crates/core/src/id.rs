@@ -141,6 +141,11 @@ impl AccountId {
         }))
     }
 
+    /// Reverses `Display`: `0x` and an even number of hex digits are bytes, and anything else is the id's own text.
+    pub fn parse(text: &str) -> Option<Self> {
+        Self::new(hex_form(text).as_deref().unwrap_or(text.as_bytes()))
+    }
+
     /// The raw bytes.
     pub fn as_bytes(&self) -> &[u8] {
         match &self.0 {
@@ -176,10 +181,21 @@ impl Hash for AccountId {
     }
 }
 
+fn hex_form(text: &str) -> Option<Vec<u8>> {
+    unhex(text.strip_prefix("0x")?)
+}
+
+/// Whether `text` is legible and names the same account when it is passed as a command-line argument.
+fn is_unambiguous(text: &str) -> bool {
+    let is_reserved = text.starts_with('-') || text == "help";
+    text.bytes().all(|byte| byte.is_ascii_graphic()) && !is_reserved && hex_form(text).is_none()
+}
+
+/// Writes the id as text if that is unambiguous, and otherwise as `0x` and hex. [`AccountId::parse`] reverses it.
 impl fmt::Display for AccountId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match std::str::from_utf8(self.as_bytes()) {
-            Ok(text) if text.chars().all(|c| c.is_ascii_graphic()) => f.write_str(text),
+            Ok(text) if is_unambiguous(text) => f.write_str(text),
             _ => write!(f, "0x{}", hex(self.as_bytes())),
         }
     }

@@ -31,6 +31,25 @@ fn match_number_round_trips() {
 }
 
 #[test]
+fn printed_account_id_parses_back() {
+    let samples = ["ann", "0x", "0x616e6e", "0x616E6E", "0x616", "0X61", "-1", "help", " a", "a\n", "a\u{200b}", "é"];
+    let check = |bytes: &[u8]| {
+        let Some(id) = AccountId::new(bytes) else { return };
+        let printed = id.to_string();
+        assert!(printed.bytes().all(|byte| byte.is_ascii_graphic()) && !printed.starts_with('-'), "{printed}");
+        assert_eq!(AccountId::parse(&printed).as_ref().map(AccountId::as_bytes), Some(bytes));
+    };
+    samples.iter().for_each(|text| check(text.as_bytes()));
+    fuzz::run(11, samples.map(Vec::from).to_vec(), 8_000, |bytes| {
+        check(bytes);
+        check(format!("0x{}", hex(bytes)).as_bytes());
+    });
+    for text in ["ann", "0x616", "0xide", "a-b", "ann@example.com"] {
+        assert_eq!(AccountId::new(text.as_bytes()).unwrap().to_string(), text);
+    }
+}
+
+#[test]
 fn hex_round_trips() {
     fuzz::run_text(3, &["00ff", "DEADBEEF", "5ec2e7", "0", "é0"], 4_000, |text| {
         if let Some(bytes) = bounded(text.as_bytes(), || unhex(text)) {

@@ -15,6 +15,7 @@ use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::convert::bundle::decode_end_reason;
+use kindred_wire::expected::one_of;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
@@ -35,8 +36,9 @@ impl ServiceContext {
         request: pb::RemindRequest,
     ) -> Result<pb::RemindReply, Failure> {
         let shard = ShardId(request.shard);
-        if !subscribed_shards(self, &[])?.contains(&shard) {
-            return Err(invalid("shard"));
+        let shards = subscribed_shards(self, &[])?;
+        if !shards.contains(&shard) {
+            return Err(invalid("shard").expecting(one_of(shards)));
         }
         if request.revocations.len() > SESSIONS_PER_QUERY_MAX {
             return Err(invalid("revocations"));

@@ -128,9 +128,11 @@ fn command_line_ids() {
     fuzz::run_text(6, &["ann", "0x616e6e", "0x", &"33".repeat(16), ""], 2_000, |text| {
         if let Ok(id) = account_id(text) {
             assert!((1..=64).contains(&id.as_bytes().len()));
+            assert_eq!(account_id(&id.to_string()).unwrap(), id);
         }
         if let Ok(id) = session_id(text) {
-            assert_eq!(id.to_string(), text.to_lowercase());
+            assert!(kindred_wire::pasted::clean(text).to_lowercase().contains(&id.to_string()));
+            assert_eq!(session_id(&id.to_string()).unwrap(), id);
         }
     });
 }

@@ -94,7 +94,9 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    output::finish(tools::forward_help().and_then(|()| run(Cli::parse().command)))
+    output::finish(
+        tools::forward_help().and_then(|()| run(output::parse_args_from::<Cli>(ctl::account::arguments()).command)),
+    )
 }
 
 fn run(command: Command) -> anyhow::Result<()> {

@@ -12,6 +12,7 @@ use kindred_replica::Error;
 use kindred_replica::recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource};
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::Engine;
+use kindred_wire::pasted;
 use serde_json::{Value, json};
 
 use crate::progress::spinner;
@@ -62,7 +63,7 @@ pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
     let report = Report { config: &config, found: &found, plan: &plan };
     let cluster = plan.cluster.to_string();
     let Some(accepted) = &args.accept_loss else { return report.print_plan(args, output) };
-    if *accepted != cluster {
+    if pasted::hex_id(accepted) != Some(plan.cluster.0) {
         return Err(Exit::usage(format!("--accept-loss {accepted} does not match the cluster id {cluster}")));
     }
     let bar = spinner("records");
@@ -74,7 +75,8 @@ pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
 
 /// Opens the store of a stopped node, without creating one.
 fn open(directory: &Path) -> anyhow::Result<Arc<RocksEngine>> {
-    if !directory.join("CURRENT").exists() {
+    let unreadable = |error| Exit::usage(format!("cannot read data directory {}: {error}", directory.display()));
+    if !directory.join("CURRENT").try_exists().map_err(unreadable)? {
         return Err(Exit::usage(format!("{} is not a Kindred data directory", directory.display())));
     }
     RocksEngine::open(directory).with_context(|| format!("cannot open {} (is the node stopped?)", directory.display()))

@@ -46,6 +46,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             part.and_then(|json| serde_json::from_slice::<serde_json::Value>(&json).ok())
         };
         return output::json(&json!({
+            "account": member.account.to_string(),
             "token": token.jwt, "header": part(0), "claims": part(1), "renew_after_ms": token.renew_after_ms,
             "expires_after_ms": token.expires_after_ms, "clock_ahead_ms": reply.clock_ahead_ms,
         }));

@@ -117,7 +117,7 @@ impl Reason {
         self.row().2
     }
 
-    /// One line that gives the cause and the next step. Used as the status message.
+    /// One line that gives the cause and the next step. The default status message.
     pub fn advice(self) -> &'static str {
         self.row().3
     }

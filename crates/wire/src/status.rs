@@ -14,6 +14,7 @@ use tonic::Status;
 use tonic_types::pb;
 
 use crate::convert::{self, Invalid};
+use crate::expected;
 use crate::pb::error::v1::Refusal;
 use crate::pb::session::v1::Tombstone;
 use crate::reason::{Reason, Retry};
@@ -25,6 +26,15 @@ pub const DOMAIN: &str = "kindred";
 pub const RETRY_AFTER_MS: u64 = 250;
 /// The metadata key that names the unreachable region in a NEW_TICKET error. The old ticket's outcome is then unknown.
 pub const LOST_REGION: &str = "lost_region";
+
+/// The metadata key that names the invalid field in INVALID_REQUEST.
+pub const FIELD: &str = "field";
+/// The metadata key that gives the limit or the valid values of [`FIELD`].
+pub const EXPECTED: &str = "expected";
+/// The metadata key for an explanation that replaces the reason's general advice.
+pub const WHY: &str = "why";
+/// The metadata key that is `true` if the call failed because its account was deleted.
+pub const DELETED: &str = "deleted";
 
 /// The `ErrorInfo` metadata key for the fresh nonce in a NONCE_STALE error. The value is base64url without padding.
 pub(crate) const NONCE: &str = "nonce";
@@ -68,6 +78,33 @@ impl Failure {
     pub fn with(mut self, key: &str, value: impl ToString) -> Self {
         self.metadata.insert(key.to_owned(), value.to_string());
         self
+    }
+
+    /// Replaces the general description of the invalid field's valid values.
+    #[must_use]
+    pub fn expecting(self, valid: impl ToString) -> Self {
+        self.with(EXPECTED, valid)
+    }
+
+    /// Whether this is INVALID_REQUEST for `field`.
+    pub fn is_invalid(&self, field: &str) -> bool {
+        self.metadata.get(FIELD).is_some_and(|name| name == field)
+    }
+
+    /// Marks the failure as caused by the deletion of its account. The reason stays, because clients match on it.
+    #[must_use]
+    pub fn deleted(self) -> Self {
+        self.with(DELETED, true)
+            .with(WHY, "the account was deleted; its sessions have ended and its id cannot be reused")
+    }
+
+    /// The status message: the most specific explanation available.
+    pub fn message(&self) -> String {
+        match [WHY, FIELD, EXPECTED].map(|key| self.metadata.get(key)) {
+            [Some(why), ..] => why.clone(),
+            [None, Some(field), Some(expected)] => format!("invalid {field}: expected {expected}"),
+            _ => self.reason.advice().to_owned(),
+        }
     }
 
     /// Sets the retry delay. Does nothing if the reason has no delay.
@@ -130,11 +167,7 @@ impl Failure {
 
     /// Converts the failure to a message that can be embedded in a reply.
     pub fn refusal(&self) -> Refusal {
-        Refusal {
-            reason: self.reason.proto().into(),
-            metadata: self.metadata.clone(),
-            advice: self.reason.advice().to_owned(),
-        }
+        Refusal { reason: self.reason.proto().into(), metadata: self.metadata.clone(), advice: self.message() }
     }
 }
 
@@ -158,15 +191,20 @@ impl From<ShardError> for Failure {
 
 impl From<Invalid> for Failure {
     fn from(Invalid(field): Invalid) -> Self {
-        Self::new(Reason::InvalidRequest).with("field", field)
+        let failure = Self::new(Reason::InvalidRequest).with(FIELD, field);
+        match expected::for_field(field) {
+            Some(valid) => failure.expecting(valid),
+            None => failure,
+        }
     }
 }
 
 impl From<Failure> for Status {
     fn from(failure: Failure) -> Self {
         let code = failure.reason.code();
-        let message = failure.reason.advice();
-        Status::with_details(code, message, details(&failure, code, message))
+        let message = failure.message();
+        let details = details(&failure, code, &message);
+        Status::with_details(code, message, details)
     }
 }
 

@@ -69,7 +69,7 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
-    let Cli { command, output } = Cli::parse();
+    let Cli { command, output } = kindred_cli::output::parse_args();
     let done = match command {
         Command::Run(args) => run::run(args, output),
         Command::Sweep(args) => block_on(sweep::run(args, output)),

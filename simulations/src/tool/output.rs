@@ -44,8 +44,9 @@ pub fn finish(result: anyhow::Result<u8>) -> ExitCode {
     match result {
         Ok(code) => ExitCode::from(code),
         Err(error) => {
-            eprintln!("sim: {error:#}");
-            ExitCode::from(error.downcast_ref::<Exit>().map_or(exit::BROKEN, |exit| exit.code))
+            let code = error.downcast_ref::<Exit>().map_or(exit::BROKEN, |exit| exit.code);
+            kindred_cli::output::print_error("sim", code, if code == exit::USAGE { "USAGE" } else { "FAILED" }, &error);
+            ExitCode::from(code)
         }
     }
 }

@@ -5,6 +5,11 @@
 pub struct Random(u64);
 
 impl Random {
+    pub fn new(seed: u64) -> Self {
+        let run = u64::try_from(number("FUZZ_SEED").unwrap_or(0)).unwrap();
+        Self(seed ^ run.wrapping_mul(0x2545_F491_4F6C_DD1D))
+    }
+
     #[expect(clippy::should_implement_trait, reason = "the sequence never ends")]
     pub fn next(&mut self) -> u64 {
         self.0 = self.0.wrapping_add(0x9E37_79B9_7F4A_7C15);
@@ -39,8 +44,7 @@ pub struct Mutator {
 impl Mutator {
     pub fn new(seed: u64, samples: Vec<Vec<u8>>) -> Self {
         assert!(!samples.is_empty());
-        let run = u64::try_from(number("FUZZ_SEED").unwrap_or(0)).unwrap();
-        Self { random: Random(seed ^ run.wrapping_mul(0x2545_F491_4F6C_DD1D)), samples }
+        Self { random: Random::new(seed), samples }
     }
 
     /// Returns a random sample with one to four mutations.

@@ -1,6 +1,7 @@
 //! `MoveAccount` and account migration status. The request is committed in the account's home region, whose leader then
 //! runs the migration.
 
+use kindred_core::limits::{ACCOUNT_PAYLOAD_BYTES_MAX, ACCOUNT_PAYLOAD_RECORDS_MAX};
 use kindred_core::model::Account;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
@@ -10,7 +11,7 @@ use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::shards::ReadResult;
 use kindred_wire::status::Failure;
 
-use crate::context::{ServiceContext, invalid, operator_submission, unexpected};
+use crate::context::{ServiceContext, operator_submission, unexpected};
 
 impl ServiceContext {
     pub(crate) async fn start_account_migration(
@@ -20,11 +21,15 @@ impl ServiceContext {
     ) -> Result<(), Failure> {
         let account = convert::account_id(&request.account, "account")?;
         let id = convert::request_id(&request.request_id, "request_id")?;
-        let to = self.shards().map().region(&request.region).ok_or_else(|| invalid("region"))?;
+        let to = self.known_region(&request.region, "region")?;
         let submission = operator_submission(id, operator, Command::MoveHome { account: account.clone(), to });
-        match self.submit_account(&account, "", submission).await?.0 {
-            Outcome::Done => Ok(()),
-            _ => Err(unexpected()),
+        match self.submit_account(&account, "", submission).await {
+            Ok((Outcome::Done, _)) => Ok(()),
+            Ok(_) => Err(unexpected()),
+            Err(failure) if failure.is_invalid("size") => Err(failure.expecting(format!(
+                "an account of at most {ACCOUNT_PAYLOAD_RECORDS_MAX} records and {ACCOUNT_PAYLOAD_BYTES_MAX} bytes"
+            ))),
+            Err(failure) => Err(failure),
         }
     }
 

@@ -10,6 +10,7 @@ use futures::{Stream, StreamExt as _};
 use kindred_core::account::bundle::ExportPage;
 use kindred_core::cluster::shard_map::FIRST_EPOCH;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
+use kindred_core::limits::{BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
@@ -64,7 +65,7 @@ impl pb::admin_server::Admin for ServiceContext {
         let operator = request.extensions().get::<Caller>().map(|caller| caller.name.to_string()).unwrap_or_default();
         let items = request.into_inner().items;
         if items.len() > IMPORT_ITEMS_MAX {
-            return Err(invalid("items").into());
+            return Err(invalid("items").expecting(format!("at most {IMPORT_ITEMS_MAX} accounts per request")).into());
         }
         let work = items.into_iter().map(|item| self.import(item, &operator));
         let results = futures::stream::iter(work).buffered(IMPORT_CONCURRENCY).collect().await;
@@ -180,6 +181,15 @@ impl pb::admin_server::Admin for ServiceContext {
     }
 }
 
+/// Describes a field that failed the bundle's check. Two of the names have other limits in other calls.
+fn invalid_bundle(field: &'static str) -> Failure {
+    invalid(field).expecting(match field {
+        "size" => format!("at most {BUNDLE_BYTES_MAX} bytes and {BUNDLE_RECORDS_MAX} records of each kind"),
+        "sessions" => format!("at most one primary and {COMPANION_LIMIT_MAX} companions, by seq, with different keys"),
+        _ => return invalid(field),
+    })
+}
+
 fn resharding_failure() -> Failure {
     invalid("after").with(
         "why",
@@ -253,12 +263,12 @@ impl ServiceContext {
     /// Imports one account: claims its id at the directory shard, then installs it in its home region.
     async fn import_one(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
         let request = convert::request_id(&item.request_id, "request_id")?;
-        let encoded = item.account.ok_or_else(|| invalid("account"))?;
+        let encoded = item.account.ok_or_else(|| invalid("account").expecting("an exported account"))?;
         let home_region = if item.home_region.is_empty() { &encoded.home_region } else { &item.home_region };
-        let home = self.shards().map().region(home_region).ok_or_else(|| invalid("home_region"))?;
+        let home = self.known_region(home_region, "home_region")?;
         let bundle = decode_bundle(encoded, home)?;
         // Validate first: an unused claim would reserve the id permanently.
-        bundle.check().map_err(invalid)?;
+        bundle.check().map_err(invalid_bundle)?;
         let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
         let home = self.claim(&account, claim, home, request).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };

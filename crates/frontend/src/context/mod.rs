@@ -18,13 +18,14 @@ use kindred_core::state_machine::command::{Command, Envelope, Principal, Submiss
 use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_wire::convert;
+use kindred_wire::expected::one_of;
 use kindred_wire::nonce;
 use kindred_wire::pb::session::v1::{self as pb, Position, ShardPosition};
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::account_routing::{self, HomeSearch, Lookup};
 use kindred_wire::routing::bulk_throttle::BulkThrottle;
 use kindred_wire::shards::{Consistency, FailpointHook, ReadResult, ShardError, Shards};
-use kindred_wire::status::Failure;
+use kindred_wire::status::{DELETED, Failure};
 use tokio::sync::Semaphore;
 use tonic::{Response, Status};
 
@@ -191,6 +192,12 @@ impl ServiceContext {
         map.regions.get(usize::from(region.0)).map(|r| r.name.clone()).unwrap_or_default()
     }
 
+    /// Looks up the region that `field` names. The failure lists the valid names.
+    pub(crate) fn known_region(&self, name: &str, field: &'static str) -> Result<RegionIndex, Failure> {
+        let map = self.shards().map();
+        map.region(name).ok_or_else(|| invalid(field).expecting(one_of(map.regions.iter().map(|region| &region.name))))
+    }
+
     /// Returns true if `key` signed `proof` for `method` and `arguments`.
     pub(crate) fn is_valid_proof(
         &self,
@@ -289,8 +296,21 @@ impl ServiceContext {
             }
             Err(rejection) => {
                 let failure = Failure::rejected(rejection, caller.as_ref());
-                Err(self.or_signed_out(failure, account, caller.as_ref()).await)
+                let failure = self.or_signed_out(failure, account, caller.as_ref()).await;
+                Err(if failure.reason == Reason::AccountNotFound {
+                    self.or_deleted(failure, account).await
+                } else {
+                    failure
+                })
             }
+        }
+    }
+
+    /// Marks `failure` if the account was deleted. A shard rejects deleted and unknown accounts alike.
+    pub(crate) async fn or_deleted(&self, failure: Failure, account: &AccountId) -> Failure {
+        match self.account(account, "").await {
+            Err(missing) if missing.metadata.contains_key(DELETED) => failure.deleted(),
+            _ => failure,
         }
     }
 
@@ -341,7 +361,8 @@ impl ServiceContext {
         let (home, read) = self.query_account(account, hint, query, level).await?;
         match &read.answer {
             Answer::Account(Some(found)) => Ok((home, found.as_ref().clone(), read)),
-            Answer::Account(None) | Answer::Deleted(_) => Err(Failure::new(Reason::AccountNotFound)),
+            Answer::Account(None) => Err(Failure::new(Reason::AccountNotFound)),
+            Answer::Deleted(_) => Err(Failure::new(Reason::AccountNotFound).deleted()),
             _ => Err(unexpected()),
         }
     }

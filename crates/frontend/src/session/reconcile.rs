@@ -26,7 +26,7 @@ impl ServiceContext {
             Answer::Reconcile(Some(answer)) => answer,
             Answer::Reconcile(None) => {
                 let caller = signed.and_then(|signed| signed.proof.session);
-                let not_found = Failure::new(Reason::AccountNotFound);
+                let not_found = self.or_deleted(Failure::new(Reason::AccountNotFound), &account).await;
                 return Err(self.or_signed_out(not_found, &account, caller.as_ref()).await);
             }
             _ => return Err(unexpected()),

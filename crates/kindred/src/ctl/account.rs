@@ -1,7 +1,9 @@
 //! `kindred ctl account`.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 
+use clap::Subcommand as _;
 use kindred_cli::connect::{self, RpcContext as _, is_final, rpc_error};
 use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::{self, Exit, Output, fields};
@@ -9,9 +11,10 @@ use kindred_cli::records::{
     describe_suspension, json_list, print_tombstone, session_json, suspension_json, tombstone_json,
 };
 use kindred_client::{Client, Error, Operator};
-use kindred_core::id::{AccountId, RequestId, unhex};
+use kindred_core::id::{AccountId, RequestId, hex};
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1::Tombstone;
+use kindred_wire::{pasted, token};
 use serde_json::json;
 
 use super::{account_migration, timeline};
@@ -23,6 +26,9 @@ use crate::session::why::{self, SessionSelector};
 pub(super) struct Args {
     /// Account id: text, or hex with a 0x prefix.
     account: String,
+    /// Read ACCOUNT as a token's `sub` claim or the x-kindred-account header: percent-encoded text, never hex.
+    #[arg(long, global = true)]
+    subject: bool,
     /// Idempotency key (32 hex digits). Reuse it to retry an operation whose outcome is unknown.
     #[arg(long, value_name = "ID", global = true)]
     request: Option<String>,
@@ -96,8 +102,29 @@ enum Command {
     },
 }
 
+/// Returns the command line. The id in `ctl account lock show` is rewritten as hex, because clap would take it for the
+/// subcommand of the same name.
+pub(crate) fn arguments() -> Vec<OsString> {
+    let mut words: Vec<_> = std::env::args_os().collect();
+    let is_command = |word: &OsString| word != "help" && word.to_str().is_some_and(Command::has_subcommand);
+    if words.get(1).is_some_and(|word| word == "ctl")
+        && !words.iter().any(|word| word == "--subject")
+        && let Some(at) = words.iter().position(|word| word == "account")
+        && let [id, rest @ ..] = &mut words[at + 1..]
+        && is_command(id)
+        && rest.iter().any(is_command)
+    {
+        *id = format!("0x{}", hex(id.as_encoded_bytes())).into();
+    }
+    words
+}
+
 pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::Result<()> {
-    let account = account_id(&args.account).map_err(Exit::usage)?;
+    let not_a_subject = || Exit::usage("--subject: the id must be 1 to 64 bytes, percent-encoded as in a token");
+    let account = match args.subject {
+        true => token::account(&args.account).ok_or_else(not_a_subject)?,
+        false => account_id(&args.account).map_err(Exit::usage)?,
+    };
     let request = match &args.request {
         Some(text) => request_id(text)?,
         None => kindred_client::request_id(&kindred_client::env::real()),
@@ -172,7 +199,8 @@ impl AccountCommands<'_> {
 
     async fn pin(&self, session: &str, pinned: bool) -> anyhow::Result<()> {
         let session = session_id(session).map_err(Exit::usage)?;
-        let reply = self.check_reply("pin", self.operator.pin(&session, pinned).await)?;
+        let reply =
+            self.check_reply(if pinned { "pin" } else { "unpin" }, self.operator.pin(&session, pinned).await)?;
         let record = reply.session.unwrap_or_default();
         let message = format!("{session} {}", if record.pinned { "is pinned" } else { "is not pinned" });
         self.print_result(&message, &session_json(&record))
@@ -238,6 +266,5 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
 }
 
 fn request_id(text: &str) -> anyhow::Result<RequestId> {
-    let id = unhex(text).and_then(|bytes| RequestId::from_slice(&bytes));
-    id.ok_or_else(|| Exit::usage("--request must be 32 hex digits"))
+    pasted::hex_id(text).map(RequestId).ok_or_else(|| Exit::usage("--request must be 32 hex digits"))
 }

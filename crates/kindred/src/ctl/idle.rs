@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use super::export::format_account;
 use crate::progress::{bar, spinner};
 
-/// The scan stops after finding this many sessions; later runs handle the rest.
+/// Most sessions that one run lists and processes, to bound its memory. Further ones are only counted.
 const FOUND_MAX: usize = 100_000;
 const ROWS_MAX: usize = 40;
 const DAY_MS: u64 = 24 * 3_600_000;
@@ -54,6 +54,29 @@ impl IdleSession {
     }
 }
 
+#[derive(Default)]
+struct Scan {
+    accounts: u64,
+    /// Accounts that were not checked, because they are too large to export or could not be decoded.
+    skipped: usize,
+    found: Vec<IdleSession>,
+    /// Idle sessions beyond [`FOUND_MAX`].
+    omitted: usize,
+    /// Sessions that are due to end, including omitted ones.
+    ending: usize,
+}
+
+impl Scan {
+    fn add(&mut self, idle: IdleSession) {
+        self.ending += usize::from(idle.ends());
+        if self.found.len() < FOUND_MAX {
+            self.found.push(idle);
+        } else {
+            self.omitted += 1;
+        }
+    }
+}
+
 #[derive(Debug, Default, serde::Serialize)]
 struct SweepCounts {
     warned: usize,
@@ -64,18 +87,20 @@ struct SweepCounts {
 }
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
-    let (accounts, found) = scan(client).await?;
-    let ending = found.iter().filter(|idle| idle.ends()).count();
+    let scan = scan(client).await?;
+    let ending = scan.ending;
     let is_too_many = args.apply && ending > args.max;
-    let counts = if args.apply && !is_too_many { Some(sweep(client, &found).await?) } else { None };
+    let counts = if args.apply && !is_too_many { Some(sweep(client, &scan.found).await?) } else { None };
     match output {
         Output::Json => output::json(&json!({
-            "accounts": accounts,
-            "idle": json_list(&found, idle_json),
+            "accounts": scan.accounts,
+            "skipped": scan.skipped,
+            "idle": json_list(&scan.found, idle_json),
+            "omitted": scan.omitted,
             "ending": ending,
             "done": counts,
         }))?,
-        Output::Table => print(accounts, &found, counts.as_ref()),
+        Output::Table => print(&scan, counts.as_ref()),
     }
     if is_too_many {
         let message = format!("{ending} sessions would end, which exceeds --max {}; nothing was changed", args.max);
@@ -89,30 +114,31 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     }
 }
 
-/// Returns the number of accounts scanned and the sessions that are due for a warning or expiry.
-async fn scan(client: &Client) -> anyhow::Result<(u64, Vec<IdleSession>)> {
-    let (bar, mut accounts, mut found) = (spinner("accounts"), 0, Vec::new());
+/// Finds the sessions that are due for a warning or expiry.
+async fn scan(client: &Client) -> anyhow::Result<Scan> {
+    let (bar, mut scan) = (spinner("accounts"), Scan::default());
     let mut export = client.export_accounts(None);
     while let Some(page) = export.next().await.rpc_context("scan accounts")? {
+        scan.skipped += page.too_large.len();
         for exported in page.accounts {
-            accounts += 1;
+            scan.accounts += 1;
             let account = exported.account.clone();
             // The home region is irrelevant here.
-            let Ok(bundle) = decode_bundle(exported, RegionIndex(0)) else { continue };
+            let Ok(bundle) = decode_bundle(exported, RegionIndex(0)) else {
+                scan.skipped += 1;
+                continue;
+            };
             for session in &bundle.account.sessions {
                 let due = due_action(session, bundle.idle_ms);
                 if due != IdleAction::Nothing && bundle.account.locked_at_ms.is_none() {
-                    found.push(IdleSession { account: account.clone(), record: convert::session(session), due });
+                    scan.add(IdleSession { account: account.clone(), record: convert::session(session), due });
                 }
             }
         }
-        bar.set_position(accounts);
-        if found.len() >= FOUND_MAX {
-            break;
-        }
+        bar.set_position(scan.accounts);
     }
     bar.finish_and_clear();
-    Ok((accounts, found))
+    Ok(scan)
 }
 
 async fn sweep(client: &Client, found: &[IdleSession]) -> anyhow::Result<SweepCounts> {
@@ -145,7 +171,8 @@ fn idle_json(idle: &IdleSession) -> Value {
     })
 }
 
-fn print(accounts: u64, found: &[IdleSession], counts: Option<&SweepCounts>) {
+fn print(scan: &Scan, counts: Option<&SweepCounts>) {
+    let Scan { accounts, skipped, found, omitted, ending } = scan;
     if !found.is_empty() {
         let mut rows = table(&["account", "session", "device", "last seen", "action"]);
         for idle in found.iter().take(ROWS_MAX) {
@@ -162,13 +189,33 @@ fn print(accounts: u64, found: &[IdleSession], counts: Option<&SweepCounts>) {
             println!("... and {} more; use --output json to list all", found.len() - ROWS_MAX);
         }
     }
-    let ending = found.iter().filter(|idle| idle.ends()).count();
-    println!("accounts scanned: {accounts}, idle sessions due for action: {}, due to end: {ending}", found.len());
+    let due = found.len() + omitted;
+    println!("accounts scanned: {accounts}, idle sessions due for action: {due}, due to end: {ending}");
+    if *omitted > 0 {
+        println!("one run lists and processes {FOUND_MAX} sessions; repeat --apply for the other {omitted}");
+    }
+    if *skipped > 0 {
+        println!("accounts not checked, because they are too large or unreadable: {skipped}");
+    }
     match counts {
         Some(SweepCounts { warned, ended, spared, refused }) => {
             println!("warned: {warned}, ended: {ended}, no longer due: {spared}, failed: {refused}");
         }
         None if found.is_empty() => {}
         None => println!("nothing was changed; add --apply to warn and end these sessions"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sessions_beyond_the_limit_are_counted() {
+        let mut scan = Scan::default();
+        for _ in 0..FOUND_MAX + 2 {
+            scan.add(IdleSession { account: "ann".into(), record: SessionRecord::default(), due: IdleAction::End });
+        }
+        assert_eq!((scan.found.len(), scan.omitted, scan.ending), (FOUND_MAX, 2, FOUND_MAX + 2));
     }
 }

@@ -1,8 +1,11 @@
 //! `kindred ctl keys`: lists, rotates and retires the regions' token and ticket keys.
 
+use std::collections::BTreeSet;
+
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
 use kindred_client::Client;
+use kindred_wire::expected::one_of;
 use kindred_wire::pb::admin::v1::{KeyPurpose, RegionKey};
 use kindred_wire::pb::edge::v1::KeyState;
 use serde_json::json;
@@ -56,6 +59,10 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
     match command {
         Command::List => {}
         Command::Rotate { region, purpose, now } => {
+            let regions: BTreeSet<_> = keys.iter().map(|key| &key.region).collect();
+            if let Some(region) = region.as_ref().filter(|region| !regions.is_empty() && !regions.contains(region)) {
+                return Err(Exit::failed(format!("unknown region `{region}`; expected {}", one_of(regions))));
+            }
             let is_selected = |key: &&RegionKey| {
                 let has_purpose = purpose.is_none_or(|purpose| purpose.to_proto() == key.purpose());
                 has_purpose && region.as_ref().is_none_or(|region| *region == key.region)
@@ -72,7 +79,10 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         }
         Command::Retire { key } => {
             if !keys.iter().any(|known| known.name == key) {
-                return Err(Exit::usage(format!("unknown key `{key}`; see `kindred ctl keys list`")));
+                return Err(Exit::usage(format!(
+                    "unknown key `{key}`; expected {}",
+                    one_of(keys.iter().map(|key| &key.name))
+                )));
             }
             keys = client.retire_region_key(&key).await.rpc_context("retire")?;
         }

@@ -1,6 +1,6 @@
 //! `kindred ctl`: operator commands, authenticated by the client certificate.
 
-mod account;
+pub(crate) mod account;
 mod account_migration;
 mod export;
 pub(crate) mod file;

@@ -2,9 +2,10 @@
 
 use kindred_cli::output::{Exit, Output};
 use kindred_client::Approve;
-use kindred_core::code::{Code, MatchNumber};
+use kindred_core::code::{ALPHABET, Code, MatchNumber};
 use kindred_core::id::{DeviceKey, SessionId, TicketId};
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
+use kindred_wire::{convert, pasted};
 
 use super::{Phone, confirm, finish_request, show, ticket_from_reply};
 
@@ -16,10 +17,14 @@ pub(super) struct TypedCode {
 
 impl TypedCode {
     pub(super) fn parse(code: &str, number: Option<&str>) -> anyhow::Result<Self> {
-        let invalid_code = || Exit::usage("a pairing code must be eight consonants: XXXX-XXXX");
+        let invalid_code = |_| {
+            let letters = String::from_utf8_lossy(ALPHABET);
+            Exit::usage(format!("a pairing code must be eight consonants of {letters}: XXXX-XXXX"))
+        };
         let invalid_number = || Exit::usage("--number must be four digits");
-        let code = Code::parse(code).ok_or_else(invalid_code)?;
-        let number = number.map(|number| MatchNumber::parse(number).ok_or_else(invalid_number)).transpose()?;
+        let code = convert::decode_code(code).map_err(invalid_code)?;
+        let number =
+            number.map(|number| MatchNumber::parse(&pasted::clean(number)).ok_or_else(invalid_number)).transpose()?;
         Ok(Self { code, number })
     }
 }

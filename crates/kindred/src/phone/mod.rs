@@ -14,8 +14,9 @@ use kindred_cli::connect::{self, ClusterArgs, RpcContext as _, is_final, rpc_err
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output};
 use kindred_client::{Approve, Client, Error, LinkedDevice, Qr};
-use kindred_core::id::{DeviceKey, SessionId, TicketId, unhex};
+use kindred_core::id::{DeviceKey, SessionId, TicketId};
 use kindred_wire::convert::raw;
+use kindred_wire::pasted;
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
 use kindred_wire::pb::session::v1::UnlinkReply;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
@@ -192,7 +193,9 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             let reply = phone.scan(&parse_qr(&qr)?).await?;
             show::scanned(&phone.member, &reply, output)?;
             if output == Output::Table {
-                println!("To approve, run: kindred phone --keys {} approve '{qr}'", phone.file.path().display());
+                // Pasted text may hold quotes and line breaks.
+                let (keys, qr) = (phone.file.path().display(), pasted::clean(&qr).replace('\'', "%27"));
+                println!("To approve, run: kindred phone --keys {keys} approve '{qr}'");
             }
             Ok(())
         }
@@ -351,15 +354,12 @@ fn finish_request<T>(file: &mut KeyFile, operation: &str, result: Result<T, Erro
 }
 
 fn parse_qr(text: &str) -> anyhow::Result<Qr> {
-    let message = "not a Kindred QR code; its text starts with kindred://link/1? and must be quoted in the shell";
-    Qr::parse(text).ok_or_else(|| Exit::usage(message))
+    text.parse().map_err(|problem| Exit::usage(format!("{problem} (it must be quoted in the shell)")))
 }
 
 fn parse_ticket(text: &str) -> anyhow::Result<TicketId> {
-    let ticket = match unhex(text).and_then(|bytes| TicketId::from_slice(&bytes)) {
-        Some(ticket) => Some(ticket),
-        None => parse_qr(text)?.ticket(),
-    };
+    let is_qr = pasted::clean(text).contains("://");
+    let ticket = if is_qr { parse_qr(text)?.ticket() } else { pasted::hex_id(text).map(TicketId) };
     ticket.ok_or_else(|| Exit::usage("a ticket id must be 32 hex digits"))
 }
 

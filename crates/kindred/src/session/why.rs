@@ -8,8 +8,9 @@ use kindred_cli::records::{
     describe_suspension, print_tombstone, printable, session_json, suspension_json, tombstone_json,
 };
 use kindred_client::Client;
-use kindred_core::id::{AccountId, DeviceKey, hex, unhex};
+use kindred_core::id::{AccountId, DeviceKey, hex};
 use kindred_wire::convert::raw;
+use kindred_wire::pasted;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
@@ -33,9 +34,9 @@ impl SessionSelector {
     /// Converts the flags to the request's session selector; `None` if no session was specified.
     pub fn to_proto(&self) -> anyhow::Result<Option<Which>> {
         Ok(Some(match self {
-            Self { token: Some(token), .. } => Which::Token(token.clone()),
+            Self { token: Some(token), .. } => Which::Token(pasted::token(token)),
             Self { device_key: Some(key), .. } => {
-                let key = unhex(key).and_then(|bytes| DeviceKey::from_slice(&bytes));
+                let key = pasted::hex_id(key).map(DeviceKey);
                 let key = key.ok_or_else(|| Exit::usage("--device-key must be 64 hex digits"))?;
                 Which::DeviceKey(raw(key.as_bytes()))
             }

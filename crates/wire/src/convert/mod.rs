@@ -16,7 +16,11 @@ use kindred_core::model::{
     Stub, Tombstone,
 };
 
+use crate::pasted;
 use crate::pb::{pairing::v1 as pairing, session::v1 as session};
+
+/// Longest text of a pairing code, including whatever was pasted with it.
+const PASTED_CODE_BYTES_MAX: usize = 256;
 
 /// The name of a field that is missing or out of bounds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -161,9 +165,10 @@ pub fn decode_match_number(number: &str) -> Decoded<Option<MatchNumber>> {
     if number.is_empty() { Ok(None) } else { MatchNumber::parse(number).map(Some).ok_or(Invalid("number")) }
 }
 
-/// Parses a pairing code as the user typed it.
+/// Parses a pairing code as the user typed or pasted it.
 pub fn decode_code(typed: &str) -> Decoded<Code> {
-    Code::parse(typed).ok_or(Invalid("code"))
+    check_len(typed.len(), PASTED_CODE_BYTES_MAX, "code")?;
+    Code::parse(pasted::clean(typed).trim_matches('_')).ok_or(Invalid("code"))
 }
 
 /// Decodes the pairing method, QR or typed code. `account` is required for a code and must be empty for QR.

@@ -1,5 +1,8 @@
 //! Health, reflection and error details of the public RPCs.
 
+use std::collections::BTreeSet;
+use std::path::Path;
+
 use futures::StreamExt as _;
 use http::uri::PathAndQuery;
 use kindred_client::{Approve, Client, Device, LinkedDevice};
@@ -17,6 +20,7 @@ use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::{account::v1 as account, pairing::v1 as pairing, session::v1 as session};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
+use regex::Regex;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
@@ -102,6 +106,32 @@ async fn every_refusal_carries_error_info() {
         assert_eq!(receipt.unwrap().version_before, before.set_version);
     })
     .await;
+}
+
+/// Finds field names in the source: arguments of the error constructors and of the decoders that take a name.
+#[test]
+fn every_invalid_field_has_a_limit_or_valid_values() {
+    let calls = "[iI]nvalid|InvalidRequest|check_len|valid_node_name|known_region|ids|digest|signature|device_key";
+    let names = Regex::new(&format!(r#"\b(?:{calls}|[a-z]+_id)\((?:[^"\n]*, )?"([a-z_.]+)"\)"#)).unwrap();
+    let returned = Regex::new(r#"\b(?:Err|Some)\("([a-z_.]+)"\)"#).unwrap();
+    let crates = Path::new(env!("CARGO_MANIFEST_DIR")).join("../crates");
+    let mut pending = ["core/src", "wire/src", "frontend/src"].map(|dir| crates.join(dir)).to_vec();
+    let mut fields = BTreeSet::new();
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(path.read_dir().unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let text = std::fs::read_to_string(&path).unwrap();
+        let returns_names = path.ends_with("account/bundle.rs") || path.ends_with("model/session.rs");
+        let found = names.captures_iter(&text).chain(returned.captures_iter(&text).filter(|_| returns_names));
+        fields.extend(found.map(|found| found[1].to_owned()));
+    }
+    for field in ["limit", "proof.nonce", "sealed", "time_ms", "platform", "approval.signature"] {
+        assert!(fields.contains(field), "the search missed {field}");
+    }
+    fields.retain(|field| kindred_wire::expected::for_field(field).is_none());
+    assert!(fields.is_empty(), "add these to crates/wire/src/expected.rs: {fields:?}");
 }
 
 struct Case {

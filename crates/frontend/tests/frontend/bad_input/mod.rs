@@ -40,6 +40,9 @@ async fn check_case(method: &'static str, case: Case, expect: &Expect) -> Option
             (Err(status), Expect::Field(field)) => {
                 Reason::of(status) == Some(Reason::InvalidRequest)
                     && metadata(status).get("field").map(String::as_str) == Some(*field)
+                    && metadata(status)
+                        .get("expected")
+                        .is_some_and(|valid| status.message().contains(valid) || metadata(status).contains_key("why"))
             }
             (Ok(reply), Expect::Embedded(reason, field)) => {
                 embedded_reason(method, reply) == Some((reason.proto(), (*field).to_owned()))

@@ -7,7 +7,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_client::tokens::TokenRefresher;
-use kindred_client::{Approve, Client, LinkedDevice};
+use kindred_client::{Approve, Client, LinkedDevice, Operator};
 use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::RegionKeyId;
 use kindred_core::limits::{REGION_KEY_PASSIVE_MS, TOKEN_TTL_MS};
@@ -237,6 +237,21 @@ async fn refresher_renews_until_sign_out() {
     for ended in [refresher.replace_rejected(&third.jwt).await, refresher.token().await] {
         assert_eq!(ended.unwrap_err().reason(), Some(Reason::SignedOut));
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn refresher_does_not_repeat_an_outdated_refusal() {
+    let (cluster, phone) = Cluster::with_account("west").await;
+    let (client, ops) = (cluster.client(&["north"]), cluster.client(&[OPS]));
+    let operator = || Operator { client: &ops, account: &phone.account, request: cluster.request() };
+    let refresher = TokenRefresher::start(&client, &cluster.env, phone.clone(), Audience::Edge);
+    let first = refresher.token().await.unwrap();
+    operator().lock().await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(refresher.replace_rejected(&first.jwt).await.unwrap_err().reason(), Some(Reason::AccountLocked));
+    }
+    operator().unlock().await.unwrap();
+    assert_ne!(refresher.replace_rejected(&first.jwt).await.unwrap().jwt, first.jwt);
 }
 
 #[tokio::test]
