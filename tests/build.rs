@@ -1,6 +1,9 @@
 //! Generates clients for the failpoint service and for the services of `kindred edge`.
 
+include!("../crates/rocks/rpath.rs");
+
 fn main() -> Result<(), Box<dyn std::error::Error>> {
+    add_rocksdb_rpath();
     let protos = [
         ("../proto", &["kindred/testing/v1/points.proto"][..]),
         ("../crates/kindred/proto", &["ext_authz.proto", "check.proto"][..]),

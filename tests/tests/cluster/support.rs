@@ -4,6 +4,7 @@ use std::path::Path;
 use std::process::{Child, Command, Output};
 use std::sync::Arc;
 
+use kindred_cli::launcher::NodeProcess;
 use kindred_client::{Client, LinkedDevice};
 use kindred_core::id::SessionId;
 use kindred_tests::cluster::files;
@@ -56,6 +57,15 @@ async fn wait_readyz(operations: &str, expected: u16, text: &str) -> anyhow::Res
         (code, body) => Err(format!("{code} {body}")),
     };
     eventually(&format!("/readyz to return {expected} {text}"), WAIT_TIMEOUT, probe).await
+}
+
+/// Waits until the node has logged a line that contains `text`, and returns the line.
+pub async fn wait_logged(node: &NodeProcess, text: &str) -> String {
+    wait_for(&format!("{} to log `{text}`", node.name), async || {
+        let log = std::fs::read_to_string(node.log()).map_err(|error| error.to_string())?;
+        log.lines().find(|line| line.contains(text)).map(str::to_owned).ok_or_else(String::new)
+    })
+    .await
 }
 
 pub fn addresses(cluster: &Cluster) -> String {

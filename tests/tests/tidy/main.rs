@@ -28,7 +28,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("chaos", "core wire node client cli check recorder"),
     ("check", "core wire"),
     ("recorder", "core wire check client"),
-    ("tests", "core wire client cli check"),
+    ("tests", "core wire store rocks client cli check"),
     ("simulations", "core wire store replica frontend node client cli check recorder machine"),
     // Replaces a libc function, so no shipped crate may link it.
     ("machine", ""),
