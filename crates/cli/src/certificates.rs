@@ -92,7 +92,8 @@ fn load_or_create_authority(dir: &Path, now: OffsetDateTime) -> anyhow::Result<I
     let path = key(dir, AUTHORITY);
     if path.exists() && pem(dir, AUTHORITY).exists() {
         // An issuer is defined by its name and key, and both match the existing CA certificate.
-        let pair = KeyPair::from_pem(&std::fs::read_to_string(&path)?).with_context(|| path.display().to_string())?;
+        let read = || anyhow::Ok(KeyPair::from_pem(&crate::text_file::read_lossy(&path)?)?);
+        let pair = read().with_context(|| format!("cannot read the CA's private key {}", path.display()))?;
         return Ok(Issuer::new(params, pair));
     }
     let pair = KeyPair::generate()?;
@@ -138,8 +139,28 @@ fn write_atomically(path: &Path, text: &str, mode: u32) -> anyhow::Result<()> {
     use std::io::Write as _;
     use std::os::unix::fs::PermissionsExt as _;
     let dir = path.parent().context("certificate path has no parent directory")?;
-    let mut file = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(mode)).tempfile_in(dir)?;
-    file.write_all(text.as_bytes())?;
-    file.persist(path).with_context(|| path.display().to_string())?;
-    Ok(())
+    let write = || {
+        let mut file = tempfile::Builder::new().permissions(std::fs::Permissions::from_mode(mode)).tempfile_in(dir)?;
+        file.write_all(text.as_bytes())?;
+        file.persist(path).map(drop).map_err(|failure| failure.error)
+    };
+    write().with_context(|| format!("cannot write {}", path.display()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn authority_key_is_reused_however_it_was_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let load = || load_or_create_authority(dir.path(), OffsetDateTime::UNIX_EPOCH);
+        let (path, text) = (key(dir.path(), AUTHORITY), load().unwrap().key().serialize_pem());
+        for bytes in crate::text_file::saved_forms(&text) {
+            std::fs::write(&path, bytes).unwrap();
+            assert_eq!(load().unwrap().key().serialize_pem(), text);
+        }
+        std::fs::write(&path, "").unwrap();
+        assert!(load().err().unwrap().to_string().contains("ca.key"));
+    }
 }

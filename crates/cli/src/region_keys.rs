@@ -52,7 +52,7 @@ impl KekFile {
     /// Opens a new bootstrap window in the file at `path`. The keys do not change.
     pub fn extend(path: &Path, env: &Env) -> anyhow::Result<Self> {
         let file = Self { bootstrap_until: new_bootstrap_deadline(env), ..Self::read(path)? };
-        let before = std::fs::metadata(path)?;
+        let before = std::fs::metadata(path).with_context(|| path.display().to_string())?;
         let mut temporary = path.as_os_str().to_owned();
         temporary.push(".new");
         let temporary = PathBuf::from(temporary);
@@ -90,6 +90,9 @@ impl KekFile {
         let metadata = std::fs::metadata(path).with_context(|| {
             format!("cannot read {file_name} (`kindred keys new` creates this file, once per cluster)")
         })?;
+        if metadata.is_dir() {
+            bail!("{file_name} is a directory; give the path of the key file");
+        }
         let mode = metadata.permissions().mode() & 0o777;
         // Kubernetes mounts secrets for non-root processes as root-owned and group-readable.
         let forbidden = if metadata.uid() == 0 { 0o037 } else { 0o077 };
@@ -99,16 +102,21 @@ impl KekFile {
         if metadata.len() > FILE_BYTES_MAX {
             bail!("{file_name} is not a key file: it is larger than {FILE_BYTES_MAX} bytes");
         }
-        let text = std::fs::read_to_string(path).with_context(|| file_name.to_string())?;
+        let text = crate::text_file::read_lossy(path).with_context(|| file_name.to_string())?;
         Self::parse(&text).with_context(|| file_name.to_string())
     }
 
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let mut lines = text.lines();
-        match lines.next() {
+        let lines = text.lines().map(str::trim).zip(1..);
+        let mut lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+        let head = lines.next().map(|(line, _)| line.split_whitespace().collect::<Vec<_>>().join(" "));
+        match head.as_deref() {
             Some(HEAD) => {}
-            Some(other) if other.starts_with(HEAD_PREFIX) => {
+            Some(other) if other.strip_prefix(HEAD_PREFIX).is_some_and(|version| version.parse::<u32>().is_ok()) => {
                 bail!("unsupported format `{other}`; this version reads `{HEAD}`")
+            }
+            Some(other) if other.starts_with(HEAD_PREFIX) => {
+                bail!("the first line must be only `{HEAD}`; if the file has lost its line breaks, copy it again")
             }
             // Do not quote the line: it may be a secret.
             _ => bail!(
@@ -117,28 +125,33 @@ impl KekFile {
             ),
         }
         let mut file = Self::default();
-        for line in lines.filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
-            if let [first, second, until] = line.split_whitespace().collect::<Vec<_>>()[..]
-                && [first, second] == BOOTSTRAP_UNTIL_KEYWORDS
-            {
-                file.bootstrap_until = until.parse().context("malformed line; expected `founds until SECONDS`")?;
-                continue;
-            }
-            let mut words = line.split_whitespace();
-            let key = |word: &str| unhex(word).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
-            let (Some(region), Some(Some(key)), None) = (words.next(), words.next().map(key), words.next()) else {
-                bail!("malformed line; expected `region key`, with a key of 64 hex digits");
-            };
-            check_name("region", region)?;
-            if file.keys_of(region).any(|known| *known == key) {
-                bail!("region `{region}` has the same key twice");
-            }
-            if file.keys_of(region).count() == KEYS_MAX {
-                bail!("region `{region}` has more than {KEYS_MAX} keys");
-            }
-            file.keys.push((region.to_owned(), key));
+        for (line, number) in lines {
+            file.parse_line(line).with_context(|| format!("line {number}"))?;
         }
         Ok(file)
+    }
+
+    fn parse_line(&mut self, line: &str) -> anyhow::Result<()> {
+        let words: Vec<_> = line.split_whitespace().collect();
+        if let [first, second, until] = words[..]
+            && [first, second] == BOOTSTRAP_UNTIL_KEYWORDS
+        {
+            self.bootstrap_until = until.parse().context("malformed line; expected `founds until SECONDS`")?;
+            return Ok(());
+        }
+        let key = words.get(1).and_then(|word| unhex(word)).and_then(|bytes| <[u8; 32]>::try_from(bytes).ok());
+        let (&[region, _], Some(key)) = (&words[..], key) else {
+            bail!("malformed line; expected `region key`, with a key of 64 hex digits");
+        };
+        check_name("region", region)?;
+        if self.keys_of(region).any(|known| *known == key) {
+            bail!("region `{region}` has the same key twice");
+        }
+        if self.keys_of(region).count() == KEYS_MAX {
+            bail!("region `{region}` has more than {KEYS_MAX} keys");
+        }
+        self.keys.push((region.to_owned(), key));
+        Ok(())
     }
 
     fn text(&self) -> String {
@@ -268,12 +281,18 @@ pub fn run(Args { command, output }: Args) -> anyhow::Result<()> {
         Command::Extend { file } => return print_summary(&KekFile::extend(&file, &env)?, &file, output),
         Command::Change { regions, from, out } => {
             let mut file = KekFile::read(&from)?;
-            regions.iter().try_for_each(|region| file.change(region, &env))?;
+            regions
+                .iter()
+                .try_for_each(|region| file.change(region, &env))
+                .with_context(|| from.display().to_string())?;
             (file, out)
         }
         Command::Remove { regions, old, from, out } => {
             let mut file = KekFile::read(&from)?;
-            regions.iter().try_for_each(|region| file.remove(region, old))?;
+            regions
+                .iter()
+                .try_for_each(|region| file.remove(region, old))
+                .with_context(|| from.display().to_string())?;
             (file, out)
         }
     };
@@ -309,6 +328,19 @@ mod tests {
     }
 
     #[test]
+    fn file_is_read_however_it_was_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, written) =
+            (dir.path().join("keys"), KekFile { bootstrap_until: 7, ..file(&[("eu", 1), ("us", 2)]) });
+        written.write(&path).unwrap();
+        let indented = written.text().replace('\n', "\n  ").into_bytes();
+        for bytes in crate::text_file::saved_forms(&written.text()).into_iter().chain([indented]) {
+            std::fs::write(&path, bytes).unwrap();
+            assert_eq!(KekFile::read(&path).unwrap().text(), written.text());
+        }
+    }
+
+    #[test]
     fn malformed_file_is_rejected_without_leaking_keys() {
         let key = "5ec2e7".repeat(11);
         let line = |line: &str| format!("{HEAD}\n{line}\n");
@@ -317,7 +349,8 @@ mod tests {
             (key[..64].to_owned(), "one key for all regions"),
             (String::new(), HEAD),
             ("kindred-key-encryption-keys 2\n".to_owned(), "kindred-key-encryption-keys 2"),
-            (line("eu"), "region key"),
+            (line("eu"), "line 2: malformed line; expected `region key`"),
+            (format!("{HEAD} {good}"), "line breaks"),
             (line(&format!("eu {}", &key[..62])), "64 hex digits"),
             (line(&format!("eu = {}", &key[..64])), "64 hex digits"),
             (line(&format!("e/u {}", &key[..64])), "`e/u`"),

@@ -1,17 +1,18 @@
 //! Configuration validation, run at startup and by `serve --check`. Each error is one line and names the key.
 
 use std::collections::BTreeSet;
+use std::ops::RangeInclusive;
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Context as _, bail};
-use kindred_core::limits::SHARDS_PER_REGION_MAX;
+use kindred_core::limits::{NODE_NAME_BYTES_MAX, NODES_MAX, SHARDS_PER_REGION_MAX};
 use kindred_wire::token::{ISSUER_BYTES_MAX, is_valid_issuer};
 
-use super::{Config, OFF};
+use super::address::Address;
+use super::{Config, Raft};
 
 const REGIONS_MAX: usize = 64;
-const PEERS_MAX: usize = 256;
-const NAME_BYTES_MAX: usize = 64;
 const WORKERS_MAX: usize = 1_024;
 /// Upper bound on `raft.election_max_ms`. A longer timeout is almost certainly a mistake.
 const ELECTION_MS_MAX: u64 = 60_000;
@@ -27,9 +28,8 @@ impl Config {
         self.check_listen()?;
         self.check_cluster()?;
         self.check_raft()?;
-        if !(REPLACE_AFTER_MS_MIN..=REPLACE_AFTER_MS_MAX).contains(&self.placement.replace_after_ms) {
-            bail!("placement.replace_after_ms must be between {REPLACE_AFTER_MS_MIN} and {REPLACE_AFTER_MS_MAX}");
-        }
+        let replace_after = REPLACE_AFTER_MS_MIN..=REPLACE_AFTER_MS_MAX;
+        check_range("placement.replace_after_ms", self.placement.replace_after_ms, replace_after)?;
         self.check_tokens()?;
         self.limits.check()?;
         self.tls
@@ -45,7 +45,7 @@ impl Config {
     fn check_node(&self) -> anyhow::Result<()> {
         check_name("node.name", &self.node.name)?;
         if let Some(address) = &self.node.address {
-            check_peer("node.address", address)?;
+            Address::check_advertised("node.address", address)?;
         }
         if self.address().is_none() {
             bail!(
@@ -58,7 +58,7 @@ impl Config {
             check_name("node.zone", &self.node.zone)?;
         }
         if !self.cluster.regions.contains(&self.node.region) {
-            bail!("node.region `{}` is not in cluster.regions", self.node.region);
+            bail!("node.region `{}` is not in cluster.regions {:?}", self.node.region, self.cluster.regions);
         }
         if self.node.worker_threads > WORKERS_MAX {
             bail!("node.worker_threads must be between 0 (one per core) and {WORKERS_MAX}");
@@ -68,16 +68,8 @@ impl Config {
 
     fn check_listen(&self) -> anyhow::Result<()> {
         let mut used = BTreeSet::new();
-        for (key, address) in [
-            ("listen.gateway", &self.listen.gateway),
-            ("listen.node", &self.listen.node),
-            ("listen.operations", &self.listen.operations),
-            ("listen.web", &self.listen.web),
-        ] {
-            if ["listen.operations", "listen.web"].contains(&key) && address == OFF {
-                continue;
-            }
-            let port = check_address(key, address)?;
+        for (key, address) in self.listen.enabled() {
+            let port = Address::check(key, address)?.port;
             if port != 0 && !used.insert(address) {
                 bail!("{key} `{address}` is already used by another listener; give each listener its own port");
             }
@@ -93,8 +85,8 @@ impl Config {
                 "cluster.peers is empty; list all nodes of a new cluster, or one running node of an existing cluster"
             );
         }
-        if cluster.regions.len() > REGIONS_MAX || cluster.peers.len() > PEERS_MAX {
-            bail!("cluster.regions allows at most {REGIONS_MAX} entries and cluster.peers at most {PEERS_MAX}");
+        if cluster.regions.len() > REGIONS_MAX || cluster.peers.len() > NODES_MAX {
+            bail!("cluster.regions allows at most {REGIONS_MAX} entries and cluster.peers at most {NODES_MAX}");
         }
         let mut regions = BTreeSet::new();
         for region in &cluster.regions {
@@ -107,7 +99,7 @@ impl Config {
         for (name, address) in &cluster.peers {
             let key = format!("cluster.peers.{name}");
             check_name("cluster.peers", name)?;
-            check_peer(&key, address)?;
+            Address::check_advertised(&key, address)?;
             if !addresses.insert(address) {
                 bail!("{key} `{address}` is already used by another node; give each node its own address");
             }
@@ -131,17 +123,20 @@ impl Config {
     }
 
     fn check_raft(&self) -> anyhow::Result<()> {
-        let raft = &self.raft;
-        if raft.heartbeat_ms == 0 || raft.election_min_ms < raft.heartbeat_ms.saturating_mul(2) {
-            bail!("raft.heartbeat_ms must be at least 1, and raft.election_min_ms at least twice that");
+        let Raft { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = self.raft;
+        if heartbeat_ms == 0 || election_min_ms < heartbeat_ms.saturating_mul(2) {
+            bail!(
+                "raft.heartbeat_ms ({heartbeat_ms}) must be at least 1, and raft.election_min_ms ({election_min_ms}) \
+                 at least twice that"
+            );
         }
-        if raft.election_max_ms <= raft.election_min_ms || raft.election_max_ms > ELECTION_MS_MAX {
-            bail!("raft.election_max_ms must be greater than raft.election_min_ms and at most {ELECTION_MS_MAX}");
+        if election_max_ms <= election_min_ms || election_max_ms > ELECTION_MS_MAX {
+            bail!(
+                "raft.election_max_ms ({election_max_ms}) must be greater than raft.election_min_ms \
+                 ({election_min_ms}) and at most {ELECTION_MS_MAX}"
+            );
         }
-        if !(1..=SNAPSHOT_EVERY_MAX).contains(&raft.snapshot_every_entries) {
-            bail!("raft.snapshot_every_entries must be between 1 and {SNAPSHOT_EVERY_MAX}");
-        }
-        Ok(())
+        check_range("raft.snapshot_every_entries", snapshot_every_entries, 1..=SNAPSHOT_EVERY_MAX)
     }
 
     /// Checks that the data directory is writable or can be created. Leaves no files behind.
@@ -164,8 +159,20 @@ impl Config {
 /// Checks that `name` is safe to use in certificate identities, metrics and messages.
 pub fn check_name(key: &str, name: &str) -> anyhow::Result<()> {
     let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'.' | b'_' | b'-');
-    if name.is_empty() || name.len() > NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
-        bail!("{key}: invalid name `{name}`; use 1 to {NAME_BYTES_MAX} characters from A-Z a-z 0-9 . _ -");
+    if name.is_empty() || name.len() > NODE_NAME_BYTES_MAX || !name.bytes().all(is_allowed) {
+        let name = name.escape_debug();
+        bail!("{key}: invalid name `{name}`; use 1 to {NODE_NAME_BYTES_MAX} characters from A-Z a-z 0-9 . _ -");
+    }
+    Ok(())
+}
+
+pub(super) fn check_range(key: &str, value: u64, range: RangeInclusive<u64>) -> anyhow::Result<()> {
+    let show = |number: &u64| match key.ends_with("_ms") && *number >= 1_000 {
+        true => format!("{number} ({})", humantime::format_duration(Duration::from_millis(*number))),
+        false => number.to_string(),
+    };
+    if !range.contains(&value) {
+        bail!("{key} is {}, but must be between {} and {}", show(&value), show(range.start()), show(range.end()));
     }
     Ok(())
 }
@@ -178,26 +185,4 @@ fn check_issuer(issuer: &str) -> anyhow::Result<()> {
         );
     }
     Ok(())
-}
-
-/// Checks an address that other nodes dial, so port 0 is not allowed.
-fn check_peer(key: &str, address: &str) -> anyhow::Result<()> {
-    if check_address(key, address)? == 0 {
-        bail!("{key} `{address}` has port 0; use the port that the node listens on");
-    }
-    Ok(())
-}
-
-/// Validates `host:port` and returns the port.
-fn check_address(key: &str, address: &str) -> anyhow::Result<u16> {
-    let parts = address.rsplit_once(':').filter(|(host, port)| {
-        let is_bracketed = host.starts_with('[') && host.ends_with(']');
-        let is_host =
-            !host.is_empty() && (is_bracketed || !host.contains([':', '[', ']'])) && !host.contains(['/', ' ']);
-        is_host && !port.is_empty() && port.bytes().all(|byte| byte.is_ascii_digit())
-    });
-    let port = parts.and_then(|(_, port)| port.parse().ok());
-    port.with_context(|| {
-        format!("{key} `{address}` is not a valid address; use host:port with a port of at most 65535")
-    })
 }

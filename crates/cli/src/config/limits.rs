@@ -3,9 +3,9 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use anyhow::bail;
 use serde::{Deserialize, Serialize};
 
+use super::check::check_range;
 use super::integer;
 
 /// The `[limits]` section. See [`kindred_node::Limits`] for meanings and defaults.
@@ -79,12 +79,9 @@ impl Limits {
     }
 
     pub fn check(&self) -> anyhow::Result<()> {
-        for (key, value, bounds) in self.bounds() {
-            if !bounds.contains(&value) {
-                bail!("limits.{key} is {value}, but must be between {} and {}", bounds.start(), bounds.end());
-            }
-        }
-        Ok(())
+        self.bounds()
+            .into_iter()
+            .try_for_each(|(key, value, bounds)| check_range(&format!("limits.{key}"), value, bounds))
     }
 
     /// Converts to the node's type. Values that pass [`Self::check`] convert without loss.

@@ -1,12 +1,15 @@
 //! Configuration of `kindred serve`. Flags override environment variables (`KINDRED_NODE__NAME`), which override the
 //! TOML file. Unknown keys are errors, so a misspelled limit never silently falls back to its default.
 
+mod address;
 mod check;
 mod limits;
+mod load;
+mod preflight;
 mod tls;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow};
 use kindred_core::id::{ClusterId, unhex};
@@ -14,6 +17,7 @@ use serde::{Deserialize, Deserializer, Serialize, de};
 
 pub use self::check::check_name;
 pub use self::limits::Limits;
+pub use self::load::Overrides;
 pub use self::tls::{Mode, Tls};
 use crate::log_filter::{self, LogFilter};
 
@@ -24,6 +28,7 @@ pub const OFF: &str = "off";
 #[serde(deny_unknown_fields)]
 pub struct Config {
     pub node: Node,
+    #[serde(default)]
     pub listen: Listen,
     pub cluster: Cluster,
     /// The `[tls]` section. It is required, but an `Option` lets [`Config::check`] explain what is missing.
@@ -63,35 +68,35 @@ pub struct Node {
 
 /// Listen addresses, as `host:port`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
+#[serde(deny_unknown_fields, default)]
 pub struct Listen {
     /// Public gRPC API.
-    #[serde(default = "default_gateway")]
     pub gateway: String,
-    #[serde(default = "default_node")]
     pub node: String,
     /// Health checks and metrics over plain HTTP; `off` disables the listener.
-    #[serde(default = "default_operations")]
     pub operations: String,
     /// Public keys and status lists over plain HTTP; `off` disables the listener.
-    #[serde(default = "default_web")]
     pub web: String,
 }
 
-fn default_web() -> String {
-    OFF.into()
+impl Default for Listen {
+    fn default() -> Self {
+        Self {
+            gateway: "127.0.0.1:7400".into(),
+            node: "127.0.0.1:7401".into(),
+            operations: "127.0.0.1:7402".into(),
+            web: OFF.into(),
+        }
+    }
 }
 
-fn default_operations() -> String {
-    "127.0.0.1:7402".into()
-}
-
-fn default_gateway() -> String {
-    "127.0.0.1:7400".into()
-}
-
-fn default_node() -> String {
-    "127.0.0.1:7401".into()
+impl Listen {
+    /// The key and address of each enabled listener, in the order in which a node binds them.
+    fn enabled(&self) -> impl Iterator<Item = (&'static str, &String)> {
+        let optional = [("listen.operations", &self.operations), ("listen.web", &self.web)];
+        let required = [("listen.node", &self.node), ("listen.gateway", &self.gateway)];
+        required.into_iter().chain(optional.into_iter().filter(|(_, address)| *address != OFF))
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -140,9 +145,9 @@ pub struct Tokens {
 pub struct Raft {
     #[serde(deserialize_with = "integer")]
     pub heartbeat_ms: u64,
-    /// Shortest election timeout; also bounds the leader lease.
     #[serde(deserialize_with = "integer")]
     pub election_min_ms: u64,
+    /// Longest election timeout; also the leader lease.
     #[serde(deserialize_with = "integer")]
     pub election_max_ms: u64,
     #[serde(deserialize_with = "integer")]
@@ -156,7 +161,12 @@ impl Default for Raft {
 }
 
 impl Raft {
-    /// Timings for nodes in distant regions, as in docs/reference/configuration.md.
+    /// The default for a cluster with several regions. It tolerates a round trip of 400 ms.
+    fn with_multi_region_timings(self) -> Self {
+        Self { heartbeat_ms: 100, election_min_ms: 500, election_max_ms: 1_000, ..self }
+    }
+
+    /// Timings for the slowest links, as in docs/reference/configuration.md.
     pub fn across_regions() -> Self {
         Self { heartbeat_ms: 300, election_min_ms: 1_500, election_max_ms: 2_500, ..Self::default() }
     }
@@ -208,55 +218,11 @@ impl Telemetry {
     }
 }
 
-/// Flags that override the file and the environment.
-#[derive(Debug, Default)]
-pub struct Overrides {
-    pub name: Option<String>,
-    pub data_dir: Option<PathBuf>,
-    pub gateway: Option<String>,
-    pub node: Option<String>,
-}
-
 impl Config {
-    pub fn load(file: &Path, overrides: Overrides) -> anyhow::Result<Self> {
-        let mut builder = config::Config::builder()
-            .add_source(config::File::from(file).format(config::FileFormat::Toml))
-            .add_source(environment(std::env::vars()));
-        for (key, value) in [
-            ("node.name", overrides.name),
-            ("node.data_dir", overrides.data_dir.map(|p| p.display().to_string())),
-            ("listen.gateway", overrides.gateway),
-            ("listen.node", overrides.node),
-        ] {
-            builder = builder.set_override_option(key, value)?;
-        }
-        let config: Self = builder
-            .build()
-            .and_then(config::Config::try_deserialize)
-            .map_err(with_hint)
-            .with_context(|| format!("configuration {}", file.display()))?;
-        config.check()?;
-        Ok(config)
-    }
-
     /// The address that other nodes dial. Always `Some` in a validated configuration.
     pub fn address(&self) -> Option<&String> {
         self.node.address.as_ref().or_else(|| self.cluster.peers.get(&self.node.name))
     }
-}
-
-fn with_hint(error: config::ConfigError) -> anyhow::Error {
-    let message = error.to_string();
-    if !message.contains("`ticket_keys`") {
-        return error.into();
-    }
-    anyhow!("{message}: remove this key; the cluster generates its own ticket keys (docs/how-to/rotate-keys.md)")
-}
-
-/// Selects only `KINDRED_SECTION__KEY` variables. Others, such as `KINDRED_ADDRESS` and `KINDRED_CONFIG`, set flags.
-fn environment(variables: impl Iterator<Item = (String, String)>) -> config::Environment {
-    let keys = variables.filter(|(name, _)| name.starts_with("KINDRED_") && name.contains("__"));
-    config::Environment::with_prefix("KINDRED").prefix_separator("_").separator("__").source(Some(keys.collect()))
 }
 
 /// Deserializes an integer, also from a string as environment variables supply it. The `config` crate would round
@@ -283,71 +249,4 @@ fn integer<'de, D: Deserializer<'de>, T: TryFrom<i128>>(deserializer: D) -> Resu
     }
     let value = deserializer.deserialize_any(IntegerVisitor)?;
     T::try_from(value).map_err(|_| de::Error::custom(format!("{value} is out of range")))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const FILE: &str = r#"
-        [node]
-        name = "a"
-        region = "eu"
-        data_dir = "/tmp/a"
-        [listen]
-        [cluster]
-        regions = ["eu"]
-        key_encryption_key = "/tmp/kek"
-        [tls]
-        mode = "plaintext"
-        [cluster.peers]
-        a = "127.0.0.1:1"
-    "#;
-
-    fn load(text: &str) -> anyhow::Result<Config> {
-        let dir = tempfile::tempdir()?;
-        let path = dir.path().join("kindred.toml");
-        std::fs::write(&path, text)?;
-        Config::load(&path, Overrides::default())
-    }
-
-    #[test]
-    fn minimal_file_uses_defaults() {
-        let config = load(FILE).unwrap();
-        assert_eq!(config.listen.gateway, "127.0.0.1:7400");
-        assert_eq!(config.raft.heartbeat_ms, 75);
-    }
-
-    #[test]
-    fn environment_sets_only_section_keys() {
-        let variables =
-            [("KINDRED_RAFT__HEARTBEAT_MS", "50"), ("KINDRED_ADDRESS", "x:1"), ("KINDRED_CONFIG", "y"), ("HOME", "z")];
-        let variables = variables.map(|(name, value)| (name.to_owned(), value.to_owned()));
-        let built = config::Config::builder()
-            .add_source(config::File::from_str(FILE, config::FileFormat::Toml))
-            .add_source(environment(variables.into_iter()))
-            .build();
-        let config: Config = built.unwrap().try_deserialize().unwrap();
-        assert_eq!(config.raft.heartbeat_ms, 50);
-    }
-
-    #[test]
-    fn unknown_key_is_named_in_error() {
-        let error = load(&FILE.replace("[listen]", "[listen]\ngatewayy = \"x\"")).unwrap_err();
-        assert!(format!("{error:#}").contains("gatewayy"), "{error:#}");
-    }
-
-    #[test]
-    fn obsolete_ticket_keys_setting_is_explained() {
-        let error = load(&FILE.replace("[tls]", "ticket_keys = \"/tmp/keys\"\n[tls]")).unwrap_err();
-        assert!(format!("{error:#}").contains("generates its own ticket keys"), "{error:#}");
-    }
-
-    #[test]
-    fn node_outside_peers_needs_address() {
-        assert!(load(&FILE.replace("name = \"a\"", "name = \"b\"")).is_err());
-        let config = load(&FILE.replace("name = \"a\"", "name = \"b\"\naddress = \"127.0.0.1:2\"")).unwrap();
-        assert_eq!(config.address().unwrap(), "127.0.0.1:2");
-        assert_eq!(load(FILE).unwrap().address().unwrap(), "127.0.0.1:1");
-    }
 }

@@ -7,6 +7,7 @@ use kindred_wire::caller::Role;
 use kindred_wire::tls::Files;
 use serde::{Deserialize, Serialize};
 
+use super::check::check_range;
 use super::integer;
 
 pub const MISSING_SECTION_HINT: &str = "add [tls] with mode = \"mutual\" and the PEM files certificate, key and trust \
@@ -82,9 +83,7 @@ impl Tls {
 
     /// Validates the section without reading the files.
     pub fn check(&self) -> anyhow::Result<()> {
-        if !(100..=3_600_000).contains(&self.reload_interval_ms) {
-            bail!("tls.reload_interval_ms must be between 100 and 3600000");
-        }
+        check_range("tls.reload_interval_ms", self.reload_interval_ms, 100..=3_600_000)?;
         match self.mode {
             Mode::Mutual if self.plaintext_role.is_some() => {
                 bail!("tls.plaintext_role is not allowed with tls.mode `mutual`; remove it")

@@ -142,6 +142,21 @@ const INVALID_EDITS: &[(&str, &str, &str)] = &[
     ("heartbeat_ms = 75", "election_max_ms = 250", "election_max_ms"),
     ("heartbeat_ms = 75", "snapshot_every_entries = 0", "snapshot_every_entries"),
     ("log = \"info\"", "log_format = \"xml\"", "log_format"),
+    ("log = \"info\"", "log = \"warning\"", "`warning`"),
+    ("log = \"info\"", "log = \"inof,openraft=error\"", "`inof`"),
+    ("log = \"info\"", "log = \"raft=debug\"", "`raft`"),
+    ("heartbeat_ms = 75", "heartbeat = 75", "raft.heartbeat `75` needs a unit"),
+    ("heartbeat_ms = 75", "heartbeat = \"1500us\"", "raft.heartbeat: `1500us` must be a multiple of 1ms"),
+    ("heartbeat_ms = 75", "heartbeat_ms = 75\nheartbeat = \"75ms\"", "same setting"),
+    ("handshake_ms = 5000", "handshake = \"5m\"", "is 300000 (5m), but must be between 100 and 60000 (1m)"),
+    ("a = \"127.0.0.1:1\"", "a = \"${HOST}:1\"", "cluster.peers.a"),
+    // 192.0.2.0/24 is reserved for documentation, so no machine has this address.
+    ("gateway = \"127.0.0.1:0\"", "gateway = \"192.0.2.1:0\"", "listen.gateway `192.0.2.1:0` cannot be bound"),
+    (
+        "gateway = \"127.0.0.1:0\"\nnode = \"127.0.0.1:0\"",
+        "gateway = \"0.0.0.0:7401\"\nnode = \"127.0.0.1:7401\"",
+        "already used by listen.node",
+    ),
     ("name = \"a\"", "name = a", "kindred.toml"),
     ("name = \"a\"\n", "", "name"),
     ("[cluster.peers]\na = \"127.0.0.1:1\"\n", "", "peers"),
@@ -174,9 +189,94 @@ fn check_accepts_valid_configuration_without_starting() {
     let output = fixture.serve(&fixture.valid_config(), &["--check"], &[]);
     assert!(output.status.success(), "{output:?}");
     assert!(String::from_utf8_lossy(&output.stdout).contains("the configuration is valid"), "{output:?}");
+    assert!(output.stderr.is_empty(), "{output:?}");
     assert!(!fixture.data().exists());
     let missing_file = serve(&fixture.dir.path().join("nowhere.toml"), &["--check"], &[]);
     assert_eq!(missing_file.status.code(), Some(USAGE), "{missing_file:?}");
+}
+
+/// Edits that leave the configuration usable: (text to replace, replacement, text that a warning must contain).
+const DOUBTFUL_EDITS: &[(&str, &str, &str)] = &[
+    ("a = \"127.0.0.1:1\"", "a = \"0.0.0.0:1\"", "cluster.peers.a `0.0.0.0:1` is unreachable"),
+    ("a = \"127.0.0.1:1\"", "a = \"localhost:1\"\nb = \"b.invalid:1\"", "`localhost:1` is unreachable"),
+    ("a = \"127.0.0.1:1\"", "a = \"a.invalid:1\"\nb = \"b.invalid:1\"", "but listen.node is `127.0.0.1:0`"),
+    ("a = \"127.0.0.1:1\"", "a = \"127.0.0.1:1\"\nb = \"0.0.0.0:2\"", "cluster.peers.b `0.0.0.0:2` is a wildcard"),
+    ("a = \"127.0.0.1:1\"", "a = \"127.0.0.1:1\"\nb = \"127.0.0.256:2\"", "looks like an IPv4 address"),
+    ("name = \"a\"", "name = \"a\"\naddress = \"[::]:1\"", "node.address `[::]:1`"),
+    ("regions = [\"eu\"]", "regions = [\"eu\", \"us\"]", "no key for region `us`"),
+    ("heartbeat_ms = 75", "heartbeat = \"1s\"\nelection_min = \"3s\"\nelection_max = \"6s\"", "counts as down"),
+    ("heartbeat_ms = 75", "heartbeat_ms = 1\nelection_min_ms = 2", "raft.election_min_ms is 2"),
+    ("heartbeat_ms = 75", "election_max_ms = 251", "split the vote"),
+    ("heartbeat_ms = 75", "election_max = \"1m\"", "limits.call_ms is shorter than an election"),
+    ("heartbeat_ms = 75", "election_max = \"9s\"\n[placement]\nreplace_after = \"5s\"", "placement.replace_after_ms"),
+    ("handshake_ms = 5000", "call = \"5m\"", "limits.connection_grace_ms"),
+    ("handshake_ms = 5000", "streams_per_connection_max = 1", "limits.streams_per_connection_max"),
+    ("/data\"", "/$HOME\"", "used literally"),
+    ("[telemetry]", "[tokens]\nissuer = \"https://a:b\"\n[telemetry]", "tokens.issuer"),
+    ("[telemetry]", "[tokens]\nissuer = \"https://a\"\nstatus_lists = true\n[telemetry]", "listen.web is off"),
+    ("[telemetry]", "[testing]\npoints = true\n[telemetry]", "testing.points"),
+    ("log = \"info\"", "log = \"info,kindred-replica=debug\"", "`kindred-replica`"),
+];
+
+#[test]
+fn doubtful_configuration_passes_with_a_warning() {
+    let fixture = Fixture::new();
+    let assert_warns = |text: &str, environment: &[(&str, &str)], expected: &str| {
+        let output = fixture.serve(text, &["--check", "--output", "json"], environment);
+        assert!(output.status.success(), "{expected}: {output:?}");
+        let result: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        assert!(result["warnings"].to_string().contains(expected), "{expected}: {result}");
+    };
+    let valid = fixture.valid_config();
+    for (original, replacement, expected) in DOUBTFUL_EDITS {
+        assert_warns(&valid.replace(original, replacement), &[], expected);
+    }
+    assert_warns(&valid, &[("KINDRED_NODE_ZONE", "z")], "name it KINDRED_NODE__ZONE");
+    let running = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    assert_warns(&valid, &[("KINDRED_LISTEN__GATEWAY", &running.local_addr().unwrap().to_string())], "is in use");
+    let keys = std::fs::read_to_string(fixture.path("keys")).unwrap();
+    std::fs::write(fixture.path("keys"), keys.replace("founds until", "# founds until")).unwrap();
+    assert_warns(&valid, &[], "kindred keys extend");
+    let output = fixture.serve(&valid, &["--check"], &[]);
+    assert!(String::from_utf8_lossy(&output.stderr).contains("warning: "), "{output:?}");
+}
+
+#[test]
+fn wildcard_address_is_refused_if_a_peer_is_on_another_machine() {
+    let fixture = Fixture::new();
+    let text = fixture.valid_config().replace("a = \"127.0.0.1:1\"", "a = \"0.0.0.0:1\"\nb = \"192.0.2.1:1\"");
+    let output = fixture.serve(&text, &["--check"], &[]);
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(USAGE) && stderr.contains("is a wildcard"), "{output:?}");
+}
+
+#[test]
+fn unrelated_variable_need_not_be_utf8() {
+    use std::os::unix::ffi::OsStrExt as _;
+    let fixture = Fixture::new();
+    std::fs::write(fixture.path("kindred.toml"), fixture.valid_config()).unwrap();
+    for (name, code) in [("OWNER", 0), ("KINDRED_NODE__ZONE", USAGE)] {
+        let mut command = kindred_tests::kindred().unwrap();
+        command.args(["serve", "--check", "--config"]).arg(fixture.path("kindred.toml"));
+        let output = command.env(name, std::ffi::OsStr::from_bytes(b"Z\xfcrich")).output().unwrap();
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+    }
+}
+
+#[test]
+fn flags_take_durations_and_refuse_a_misspelt_log_level() {
+    // `--help` ends the command once the flags before it have been parsed.
+    for (arguments, code, expected) in [
+        (["edge", "--failstatic", "12h"], 0, ""),
+        (["edge", "--failstatic", "3600"], 0, ""),
+        (["edge", "--failstatic", "2d"], USAGE, "between 1m and 1day"),
+        (["edge", "--log", "warning"], USAGE, "the levels are"),
+        (["dev", "--log", "warning"], USAGE, "the levels are"),
+    ] {
+        let output = kindred_tests::kindred().unwrap().args(arguments).arg("--help").output().unwrap();
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(code) && stderr.contains(expected), "{arguments:?}: {output:?}");
+    }
 }
 
 #[test]
