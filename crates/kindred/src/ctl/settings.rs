@@ -6,6 +6,8 @@ use kindred_client::Client;
 use kindred_core::cluster::settings::CHANGEABLE;
 use serde_json::json;
 
+use super::nodes::ClusterStatus;
+
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// List the cluster's value of each shared setting, and the nodes that have another.
@@ -24,7 +26,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
     if let Command::Set { key, value } = command {
         client.set_cluster_setting(&key, &value).await.rpc_context("set")?;
     }
-    let status = client.cluster_status().await.rpc_context("get cluster status")?;
+    let status = ClusterStatus::get(client).await?.details;
     let settings = status.settings.iter().map(|(key, value)| {
         let differing = status.nodes.iter().filter(|node| node.settings.get(key).is_some_and(|own| own != value));
         (key, value, differing.map(|node| node.name.as_str()).collect::<Vec<_>>())

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kindred_cli::connect::RpcContext as _;
-use kindred_cli::output::{self, Output, table};
+use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::records::json_list;
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{GetClusterStatusReply, NodeDetails, NodeStanding, NodeState};
@@ -26,6 +26,10 @@ pub(super) enum Command {
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let mut status = ClusterStatus::get(client).await?;
     if matches!(command, Command::Finalize) {
+        // The node checks this too, unless it is too old to know the call.
+        if !status.details.blockers.is_empty() {
+            return Err(Exit::refused(format!("finalize: {}", status.details.blockers.join("; "))));
+        }
         let version = client.finalize_upgrade().await.rpc_context("finalize")?;
         for _ in 0..POLLS_MAX {
             status = ClusterStatus::get(client).await?;

@@ -40,6 +40,7 @@ use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 pub(crate) const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between steps, and poll interval while a join is pending.
 const STEP_DELAY: Duration = Duration::from_millis(5);
+const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// Timeout for one membership change, including both joint-consensus entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one JOIN waits. Catch-up grows with shard size, so the caller retries.
@@ -383,10 +384,20 @@ impl Replicas {
 
     /// Handles a STANDING request on the leader: returns the shard's membership status. A leader that has lost its
     /// quorum does not answer.
-    pub(crate) fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
+    pub(crate) async fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
         let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
-        let status = replica.join_queue.status.lock().clone().filter(|_| leads_with_quorum(&replica));
-        status.map(|status| status.encode()).ok_or_else(|| Failure::Unavailable.into())
+        let polled = async {
+            while leads_with_quorum(&replica) {
+                if let Some(status) = &*replica.join_queue.status.lock() {
+                    return Some(status.encode());
+                }
+                // A new leader has not polled its members yet.
+                replica.join_queue.wakeup.notify_one();
+                sleep(STATUS_POLL_INTERVAL).await;
+            }
+            None
+        };
+        timeout(MEMBERSHIP_POLL_INTERVAL, polled).await.ok().flatten().ok_or_else(|| Failure::Unavailable.into())
     }
 
     /// Handles HAND_OVER on the leader: transfers leadership to the voter on the named node.
@@ -410,7 +421,7 @@ impl Replicas {
 
     /// Gets the shard's status from its leader, local or remote.
     pub(crate) async fn fetch_shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
-        let response = match self.serve_shard_status(shard) {
+        let response = match self.serve_shard_status(shard).await {
             Ok(response) => response,
             Err(_) => self.call_leader(shard, Kind::Standing, Bytes::new(), RPC_TIMEOUT).await?,
         };

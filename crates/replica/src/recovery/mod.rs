@@ -22,6 +22,7 @@ mod tests;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
@@ -144,9 +145,12 @@ pub struct RecoveryReport {
 /// Returns [`Error::Unrecoverable`] if the data directory belongs to no cluster.
 pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error> {
     let stored = StoredIdentity::read(engine)?;
-    let Some(StoredIdentity { name: node, cluster_identity, incarnations, .. }) = stored else {
+    let Some(StoredIdentity { name: node, cluster_identity, incarnations, format, .. }) = stored else {
         return unrecoverable("the data directory is empty");
     };
+    if let Some(conflict) = Settings::of_map(map).conflict(&format.settings) {
+        return unrecoverable(conflict.describe("in the configuration", &format!("in the data directory of {node}")));
+    }
     let Some(cluster) = cluster_identity.cluster else {
         return unrecoverable(format!("{node} belongs to no cluster; start it to join one"));
     };

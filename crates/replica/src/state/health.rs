@@ -35,7 +35,11 @@ impl Health {
         self.retired.store(true, Ordering::SeqCst);
     }
 
+    /// Fails if the replica may no longer write. A corrupt one therefore cannot campaign or acknowledge entries.
     pub fn check(&self) -> Result<(), Error> {
+        if let Some(cause) = self.corruption() {
+            return Err(Error::Raft(format!("the replica awaits a rebuild: {cause}")));
+        }
         if self.retired.load(Ordering::SeqCst) {
             return Err(Error::Raft("the replica is retired".into()));
         }
