@@ -116,9 +116,9 @@ impl Action {
             Command::Suspend { .. } => Self::Suspend,
             Command::RegionKeys(KeyStep::Rotate { .. } | KeyStep::Retire(_)) => Self::RotateKeys,
             Command::RegionKeys(KeyStep::Publish { .. } | KeyStep::Advance) => Self::Bookkeeping,
-            Command::Registry(RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. }) => {
-                Self::Bookkeeping
-            }
+            Command::Registry(
+                RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } | RegistryStep::Finalize { .. },
+            ) => Self::Bookkeeping,
             Command::Registry(_) => Self::PlaceNodes,
             Command::MoveHome { .. } => Self::MoveHome,
             Command::Claim { .. }

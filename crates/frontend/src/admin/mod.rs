@@ -167,8 +167,8 @@ impl pb::admin_server::Admin for ServiceContext {
         &self,
         request: Request<pb::FinalizeUpgradeRequest>,
     ) -> Result<Response<pb::FinalizeUpgradeReply>, Status> {
-        let operator = require_operator(request.extensions())?;
-        Ok(Response::new(pb::FinalizeUpgradeReply { cluster_version: self.finalize(&operator).await?.0 }))
+        require_operator(request.extensions())?;
+        Ok(Response::new(pb::FinalizeUpgradeReply { cluster_version: self.finalize().await?.0 }))
     }
 
     async fn set_cluster_setting(

@@ -162,7 +162,7 @@ impl ServiceContext {
         }
     }
 
-    fn directory_shard(&self) -> Result<ShardId, Failure> {
+    pub(super) fn directory_shard(&self) -> Result<ShardId, Failure> {
         self.shards().map().directory.first().copied().ok_or_else(|| Failure::new(Reason::ShardUnavailable))
     }
 

@@ -5,13 +5,14 @@ use std::collections::BTreeSet;
 use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
 use kindred_core::cluster::settings::{self, Settings};
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::state_machine::command::Command;
+use kindred_core::id::RequestId;
+use kindred_core::state_machine::command::{Command, Principal};
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::shards::{LocalView, NodeInfo};
 use kindred_wire::status::Failure;
 use kindred_wire::token::{ISSUER_BYTES_MAX, is_valid_issuer};
 
-use crate::context::{ServiceContext, invalid};
+use crate::context::{ServiceContext, invalid, trusted_submission};
 
 impl ServiceContext {
     pub(super) async fn cluster_status(&self) -> Result<pb::GetClusterStatusReply, Failure> {
@@ -31,15 +32,17 @@ impl ServiceContext {
     }
 
     /// Raises the cluster version to the latest that this build supports, and returns it.
-    pub(super) async fn finalize(&self, operator: &str) -> Result<ClusterVersion, Failure> {
+    pub(super) async fn finalize(&self) -> Result<ClusterVersion, Failure> {
         let (registry, version) = (self.registry().await?, ClusterVersion::LATEST);
         if registry.cluster_version >= version {
             return Ok(registry.cluster_version);
         }
         let checked = check_members(&registry, &self.shards().local_view());
         let settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
-        self.submit_directory(operator, Command::Registry(RegistryStep::Finalize { version, settings })).await?;
-        Ok(version)
+        let command = Command::Registry(RegistryStep::Finalize { version, settings });
+        let submission = trusted_submission(RequestId([0; 16]), Principal::Cluster, command);
+        let committed = self.submit(self.directory_shard()?, submission).await?;
+        committed.reply.map(|_| version).map_err(|rejection| Failure::from(&rejection))
     }
 
     pub(super) async fn set_setting(

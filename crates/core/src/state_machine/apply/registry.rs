@@ -10,8 +10,9 @@ use crate::state_machine::state::{Key, Record, record};
 impl Tx<'_> {
     pub(super) fn registry(&mut self, principal: &Principal, step: &RegistryStep) -> StepResult {
         let is_allowed = match step {
-            RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } => *principal == Principal::Cluster,
-            RegistryStep::Finalize { .. } => matches!(principal, Principal::Cluster | Principal::Operator(_)),
+            RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } | RegistryStep::Finalize { .. } => {
+                *principal == Principal::Cluster
+            }
             _ => matches!(principal, Principal::Operator(_)),
         };
         if !is_allowed {
