@@ -16,7 +16,8 @@ use kindred_wire::tls::Tls;
 use crate::keys::KeyFile;
 use crate::output::{Exit, exit};
 
-const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+/// How often a client checks its TLS files for changes.
+pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Flags that select the cluster.
 #[derive(Debug, Clone, clap::Args)]
@@ -52,10 +53,15 @@ pub struct TlsArgs {
 impl TlsArgs {
     /// Returns a transport that authenticates as `role`.
     pub fn net(&self, role: Role) -> anyhow::Result<Arc<dyn Net>> {
+        Ok(reloading(self.load(role)?))
+    }
+
+    /// Loads the certificate of `role`; `None` with `--plaintext`.
+    fn load(&self, role: Role) -> anyhow::Result<Option<Tls>> {
         match &self.tls {
             // The explicit flag wins, because KINDRED_TLS may be exported for other commands.
-            _ if self.plaintext => Ok(Arc::new(Tcp)),
-            Some(dir) => net(Some(dir), role.name()).context("--tls").map_err(Exit::usage),
+            _ if self.plaintext => Ok(None),
+            Some(dir) => load(dir, role.name()).map(Some).context("--tls").map_err(Exit::usage),
             None => Err(Exit::usage(format!(
                 "no TLS directory given; pass --tls DIR or set KINDRED_TLS to the directory with {0}.pem, {0}.key \
                      and ca.pem (`kindred dev` prints it), or pass --plaintext if the nodes run without TLS",
@@ -68,12 +74,18 @@ impl TlsArgs {
 /// Returns a TLS transport with the certificate of `holder` (a node name, `gateway` or `operator`) from `dir`, or plain
 /// TCP without `dir`. Must be called inside a Tokio runtime.
 pub fn net(dir: Option<&Path>, holder: &str) -> anyhow::Result<Arc<dyn Net>> {
-    let tcp: Arc<dyn Net> = Arc::new(Tcp);
-    let Some(dir) = dir else { return Ok(tcp) };
-    let tls = Arc::new(Tls::new(tcp, crate::certificates::files(dir, holder))?);
+    Ok(reloading(dir.map(|dir| load(dir, holder)).transpose()?))
+}
+
+fn load(dir: &Path, holder: &str) -> anyhow::Result<Tls> {
+    Ok(Tls::new(Arc::new(Tcp), crate::certificates::files(dir, holder))?)
+}
+
+fn reloading(tls: Option<Tls>) -> Arc<dyn Net> {
+    let Some(tls) = tls.map(Arc::new) else { return Arc::new(Tcp) };
     // A long-running command may outlive its certificate.
     tokio::spawn(tls.clone().reload_loop(RELOAD_INTERVAL, Arc::default()));
-    Ok(tls)
+    tls
 }
 
 impl ClusterArgs {
@@ -84,13 +96,23 @@ impl ClusterArgs {
 
     /// Like [`Self::client`], with the given role.
     pub fn client_as(&self, role: Role) -> anyhow::Result<Client> {
+        self.client_over(self.tls.net(role)?)
+    }
+
+    /// Loads the gateway's certificate, for a server that reloads it itself; `None` with `--plaintext`.
+    pub fn gateway_tls(&self) -> anyhow::Result<Option<Tls>> {
+        self.tls.load(Role::Gateway)
+    }
+
+    /// Like [`Self::client`], over the given transport.
+    pub fn client_over(&self, net: Arc<dyn Net>) -> anyhow::Result<Client> {
         let retry_policy = RetryPolicy {
             attempts: 12,
             attempt: Duration::from_secs(10),
             pause: Duration::from_millis(100),
             pause_max: Duration::from_secs(1),
         };
-        let client = Client::connect(self.tls.net(role)?, &self.address);
+        let client = Client::connect(net, &self.address);
         let client = client.map_err(|error| {
             Exit::usage(format!("--address {}: {error}; expected host:port", self.address.join(",")))
         })?;

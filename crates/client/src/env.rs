@@ -1,6 +1,7 @@
 //! The system clock and entropy source. Outside simulations, nodes and clients read both only through this module.
 #![expect(clippy::disallowed_methods, reason = "the one permitted use of the system clock")]
 
+use std::io::Write as _;
 use std::sync::Arc;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
@@ -31,7 +32,7 @@ impl Entropy for SystemEntropy {
     fn fill(&self, bytes: &mut [u8]) {
         if let Err(error) = rand::rngs::SysRng.try_fill_bytes(bytes) {
             // Predictable ids and keys would be worse than an outage.
-            eprintln!("kindred: cannot read entropy from the operating system: {error}");
+            let _ = writeln!(std::io::stderr(), "kindred: cannot read entropy from the operating system: {error}");
             std::process::abort();
         }
     }

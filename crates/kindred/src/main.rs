@@ -21,7 +21,7 @@ use std::process::ExitCode;
 use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
-use kindred_cli::process::runtime;
+use kindred_cli::process::{self, runtime};
 use kindred_cli::{certificates, output, region_keys};
 use kindred_core::cluster::version::Build;
 
@@ -94,9 +94,10 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    output::finish(
-        tools::forward_help().and_then(|()| run(output::parse_args_from::<Cli>(ctl::account::arguments()).command)),
-    )
+    process::main(|| {
+        tools::forward_help()?;
+        run(output::parse_args_from::<Cli>(ctl::account::arguments()).command)
+    })
 }
 
 fn run(command: Command) -> anyhow::Result<()> {

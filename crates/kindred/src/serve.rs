@@ -1,28 +1,32 @@
 //! `kindred serve`: runs one node.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_cli::config::{Config, Mode, OFF, Overrides, Tokens};
-use kindred_cli::output::{Exit, Output, exit};
-use kindred_cli::process::{runtime, stop_signal, watch_parent};
+use kindred_cli::output::{Exit, Output};
+use kindred_cli::process::signals::{self, Hangup};
+use kindred_cli::process::{self, open_files};
 use kindred_cli::region_keys::KekFile;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_node::{FailpointMode, Node, Options, Plaintext, RaftOptions, TokenOptions};
+use kindred_node::{FailpointMode, Limits, Node, Options, Plaintext, RaftOptions, TokenOptions};
 use kindred_rocks::RocksEngine;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::{Net, Tcp};
+use kindred_wire::tasks::CriticalTasks;
 use kindred_wire::tls::Tls;
-use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::Notify;
 
 use crate::telemetry;
 
 /// Shutdown polls for up to three seconds until all other references to the store are dropped.
 const CLOSE_POLLS_MAX: u32 = 300;
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
-const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
+/// RocksDB's `max_open_files` (`crates/rocks/src/options.rs`).
+const STORE_FILES: usize = 512;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -44,7 +48,7 @@ pub struct Args {
     /// Exit when standard input closes, so that the node does not outlive its parent.
     #[arg(long, hide = true)]
     lifeline: bool,
-    /// Validate the configuration and exit.
+    /// Validate the configuration, its files and an existing data directory, and exit. Changes nothing.
     #[arg(long)]
     check: bool,
     /// Output format for --check.
@@ -56,30 +60,92 @@ pub struct Args {
 pub fn run(args: Args) -> anyhow::Result<()> {
     let overrides =
         Overrides { name: args.name, data_dir: args.data_dir, gateway: args.listen_gateway, node: args.listen_node };
-    let (config, keks, transport) = prepare(&args.config, overrides).map_err(Exit::usage)?;
     if args.check {
-        let text = format!("{}: the configuration is valid", args.config.display());
-        return args.output.print(&serde_json::json!({ "config": args.config, "good": true }), text);
+        return check(&args.config, overrides, args.output);
     }
+    let reload = Arc::new(Notify::new());
+    signals::install(Hangup::Notifies(reload.clone()))?;
+    let setup = Setup::load(&args.config, overrides).map_err(Exit::usage)?;
+    telemetry::init(&setup.config.telemetry)?;
     if args.lifeline {
-        watch_parent();
+        process::watch_parent();
     }
-    telemetry::init(&config.telemetry)?;
-    let runtime = runtime(config.node.worker_threads)?;
-    let engine = runtime.block_on(serve(config, &keks, transport))?;
+    setup.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
+    let runtime = process::runtime(setup.config.node.worker_threads)?;
+    let data_dir = &setup.config.node.data_dir;
+    let opening = || format!("open data directory {}", data_dir.display());
+    std::fs::create_dir_all(data_dir).with_context(opening)?;
+    let engine = RocksEngine::open(data_dir).with_context(opening)?;
+    let served = runtime.block_on(serve(&setup, &engine, reload));
     // Dropping the runtime drops all tasks, which also stops the log writer's thread.
     drop(runtime);
     close(engine);
-    Ok(())
+    served
 }
 
-/// Loads and validates everything that startup needs, without changing anything.
-fn prepare(file: &std::path::Path, overrides: Overrides) -> anyhow::Result<(Config, KekFile, Transport)> {
-    let config = Config::load(file, overrides)?;
-    let keks = KekFile::for_node(&config.cluster)?;
-    let transport = Transport::new(&config)?;
-    config.check_data_dir()?;
-    Ok((config, keks, transport))
+fn check(file: &Path, overrides: Overrides, output: Output) -> anyhow::Result<()> {
+    let Setup { config, transport, mut warnings, .. } = Setup::load(file, overrides).map_err(Exit::usage)?;
+    check_store(&config)?;
+    warnings.extend(transport.tls.and_then(|tls| tls.expiry_warning()));
+    if output == Output::Table {
+        warnings.iter().for_each(|warning| eprintln!("kindred: warning: {warning}"));
+    }
+    let text = format!("{}: the configuration is valid", file.display());
+    output.print(&serde_json::json!({ "config": file, "good": true, "warnings": warnings }), text)
+}
+
+/// Fails if the data directory belongs to another node, other settings or a newer binary. A node may be using it.
+fn check_store(config: &Config) -> anyhow::Result<()> {
+    let data_dir = &config.node.data_dir;
+    let engine = RocksEngine::open_read_only(data_dir);
+    let Some(engine) = engine.with_context(|| format!("read data directory {}", data_dir.display()))? else {
+        return Ok(());
+    };
+    let map = shard_map(config);
+    let settings = kindred_node::shared_settings((&map, config.cluster.id()?), &tokens(config), raft(config));
+    kindred_replica::check_data_dir(&*engine, &config.node.name, (&settings, &map), crate::build().supports)
+        .map_err(|error| start_error(error.into(), config))
+}
+
+fn start_error(error: kindred_node::Error, config: &Config) -> anyhow::Error {
+    match error {
+        kindred_node::Error::Replica(error) if error.is_mismatch() => {
+            Exit::usage(format!("{}: {error}", config.node.data_dir.display()))
+        }
+        error => error.into(),
+    }
+}
+
+/// Everything that startup needs, loaded and validated without changing any file.
+struct Setup {
+    config: Config,
+    keks: KekFile,
+    transport: Transport,
+    /// The configured limits, lowered to fit the limit on open files.
+    limits: Limits,
+    warnings: Vec<String>,
+}
+
+impl Setup {
+    fn load(file: &Path, overrides: Overrides) -> anyhow::Result<Self> {
+        let config = Config::load(file, overrides)?;
+        let keks = KekFile::for_node(&config.cluster)?;
+        let transport = Transport::new(&config)?;
+        config.check_data_dir()?;
+        let mut limits = config.limits.for_node();
+        let mut warnings = config.preflight(&keks, &kindred_client::env::real())?;
+        warnings.extend(fit_open_files(&config, &mut limits)?);
+        Ok(Self { config, keks, transport, limits, warnings })
+    }
+}
+
+fn fit_open_files(config: &Config, limits: &mut Limits) -> anyhow::Result<Option<String>> {
+    let mut listeners = [
+        ("limits.connections_max", &mut limits.connections_max),
+        ("limits.node_connections_max", &mut limits.node_connections_max),
+    ];
+    let reserved = STORE_FILES + kindred_node::operations::CONNECTIONS_MAX + config.cluster.peers.len();
+    open_files::fit(reserved, &mut listeners)
 }
 
 struct Transport {
@@ -101,22 +167,14 @@ impl Transport {
         Ok(Self { net: tls.clone(), tls: Some(tls), plaintext: None })
     }
 
-    /// Reloads certificates periodically and on SIGHUP. SIGHUP never terminates the process, even in plaintext mode.
-    fn watch_certificates(&self, interval: Duration) -> anyhow::Result<()> {
-        let mut hangup = signal(SignalKind::hangup())?;
-        let reload = Arc::new(tokio::sync::Notify::new());
+    /// Reloads the certificates periodically and whenever `reload` is notified.
+    fn watch_certificates(&self, interval: Duration, reload: Arc<Notify>, tasks: &CriticalTasks) {
         if let Some(tls) = &self.tls {
             tracing::info!(identity = %tls.identity(), "mutual TLS enabled");
-            tokio::spawn(tls.clone().reload_loop(interval, reload.clone()));
+            tasks.spawn("certificate reload", tls.clone().reload_loop(interval, reload));
         } else {
             tracing::warn!("TLS is disabled: every client that reaches a listener is granted its role");
         }
-        tokio::spawn(async move {
-            while hangup.recv().await.is_some() {
-                reload.notify_one();
-            }
-        });
-        Ok(())
     }
 }
 
@@ -132,26 +190,35 @@ fn close(engine: Arc<RocksEngine>) {
     tracing::info!("stopped");
 }
 
-async fn serve(config: Config, keks: &KekFile, transport: Transport) -> anyhow::Result<Arc<RocksEngine>> {
-    let env = kindred_client::env::real();
-    let operations = operations(&config.listen.operations)?;
+/// Ends the process when the log writer fails. A write that may not have reached the disk must never be acknowledged,
+/// and a failed sync is never retried.
+struct LogWriterGuard;
+
+impl LogWriterGuard {
+    fn fail(&self, cause: impl std::fmt::Display) {
+        process::fail(&format!("{cause}; stopping this node"));
+    }
+}
+
+impl Drop for LogWriterGuard {
+    /// The log writer's thread owns the guard, so this sees its panic.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            self.fail("the log writer panicked");
+        }
+    }
+}
+
+async fn serve(setup: &Setup, engine: &Arc<RocksEngine>, reload: Arc<Notify>) -> anyhow::Result<()> {
+    let Setup { config, keks, transport, .. } = setup;
+    let (env, tasks) = (kindred_client::env::real(), CriticalTasks::default());
+    let operations = operations(&config.listen.operations, &tasks)?;
     let reload_ms = config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms);
-    transport.watch_certificates(Duration::from_millis(reload_ms))?;
-    std::fs::create_dir_all(&config.node.data_dir)?;
-    let engine = RocksEngine::open(&config.node.data_dir)
-        .with_context(|| format!("open data directory {}", config.node.data_dir.display()))?;
-    // A write that may not have reached the disk must never be acknowledged, and a failed sync is never retried.
-    let log_writer = LogWriter::run_thread(
-        engine.clone(),
-        Box::new(|error| {
-            eprintln!("kindred: {error}; stopping this node");
-            std::process::exit(i32::from(exit::FAILED));
-        }),
-    )?;
-    let map = ShardMap::initial(&config.cluster.regions, config.cluster.shards_per_region);
+    transport.watch_certificates(Duration::from_millis(reload_ms), reload, &tasks);
+    let guard = LogWriterGuard;
     let node = Node::start(Options {
         engine: engine.clone(),
-        log_writer,
+        log_writer: LogWriter::run_thread(engine.clone(), Box::new(move |error| guard.fail(error)))?,
         env: env.clone(),
         net: transport.net.clone(),
         name: config.node.name.clone(),
@@ -161,35 +228,44 @@ async fn serve(config: Config, keks: &KekFile, transport: Transport) -> anyhow::
         peers: config.cluster.peers.clone(),
         bootstrap_window: keks.bootstrap_window(&env),
         replace_after: Duration::from_millis(config.placement.replace_after_ms),
-        map,
+        map: shard_map(config),
         keks: keks.keks(),
         listen_gateway: config.listen.gateway.clone(),
         listen_node: config.listen.node.clone(),
-        raft: RaftOptions {
-            heartbeat_ms: config.raft.heartbeat_ms,
-            election_min_ms: config.raft.election_min_ms,
-            election_max_ms: config.raft.election_max_ms,
-            snapshot_every_entries: config.raft.snapshot_every_entries,
-        },
+        raft: raft(config),
         failpoints: if config.testing.points { FailpointMode::Served } else { FailpointMode::Off },
-        limits: config.limits.for_node(),
+        limits: setup.limits,
         plaintext: transport.plaintext,
         operations,
-        tokens: tokens(&config),
+        tokens: tokens(config),
         build: crate::build(),
         cluster_id: config.cluster.id()?,
-        critical: kindred_wire::tasks::CriticalTasks::default(),
+        critical: tasks.clone(),
     })
-    .await?;
+    .await
+    .map_err(|error| start_error(error, config))?;
     tracing::info!(
         name = %config.node.name, region = %config.node.region, gateway = %node.gateway_address(),
         may_lead = keks.regions().join(","),
         "node started"
     );
-    stop_signal().await?;
-    tracing::info!("shutting down: transferring leadership");
-    node.shutdown(Duration::from_secs(10)).await;
-    Ok(engine)
+    let panicked = signals::unless_interrupted(tasks.panicked()).await;
+    tracing::info!("not ready: shutting down and transferring leadership");
+    node.shutdown(SHUTDOWN_TIMEOUT).await;
+    panicked.map_or(Ok(()), |task| Err(process::task_panicked(task)))
+}
+
+fn shard_map(config: &Config) -> ShardMap {
+    ShardMap::initial(&config.cluster.regions, config.cluster.shards_per_region)
+}
+
+fn raft(config: &Config) -> RaftOptions {
+    RaftOptions {
+        heartbeat_ms: config.raft.heartbeat_ms,
+        election_min_ms: config.raft.election_min_ms,
+        election_max_ms: config.raft.election_max_ms,
+        snapshot_every_entries: config.raft.snapshot_every_entries,
+    }
 }
 
 fn tokens(config: &Config) -> TokenOptions {
@@ -201,19 +277,10 @@ fn tokens(config: &Config) -> TokenOptions {
 
 /// Installs the metrics recorder and returns the options of the operations port. Without that port no metrics are
 /// recorded.
-fn operations(listen: &str) -> anyhow::Result<Option<kindred_node::operations::Options>> {
+fn operations(listen: &str, tasks: &CriticalTasks) -> anyhow::Result<Option<kindred_node::operations::Options>> {
     if listen == OFF {
         return Ok(None);
     }
-    let handle = telemetry::metrics()?;
-    let upkeep_handle = handle.clone();
-    tokio::spawn(async move {
-        // Histogram samples accumulate in buffers until a scrape or upkeep drains them.
-        loop {
-            tokio::time::sleep(UPKEEP_INTERVAL).await;
-            upkeep_handle.run_upkeep();
-        }
-    });
-    let render = telemetry::render(handle);
+    let render = telemetry::metrics(tasks)?;
     Ok(Some(kindred_node::operations::Options { net: Arc::new(Tcp), listen: listen.to_owned(), render }))
 }

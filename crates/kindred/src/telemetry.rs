@@ -1,22 +1,38 @@
 //! Sets up logging to standard error and the Prometheus metrics recorder.
 
 use std::sync::Arc;
+use std::time::Duration;
 
-use metrics_exporter_prometheus::{Matcher, PrometheusBuilder, PrometheusHandle};
+use kindred_cli::process::logging;
+use kindred_node::operations::Render;
+use kindred_wire::tasks::CriticalTasks;
+use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 
+/// Name, type, labels and help of the metric that every server has.
+const LINES_DROPPED: (&str, &str, &str, &str) = (
+    "kindred_process_log_lines_dropped_total",
+    "counter",
+    "",
+    "Log lines lost because standard error was closed or read too slowly",
+);
+const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 const SECONDS_BUCKETS: [f64; 15] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
 const COMMANDS_BUCKETS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
+/// Starts logging, with the version as the first line.
 pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
     let logs = tracing_subscriber::fmt().with_env_filter(config.filter()?);
-    let logs = logs.with_writer(std::io::stderr).with_ansi(false);
+    // Internal errors would be reported with `eprintln!`, which can block or panic.
+    let logs = logs.with_writer(logging::writer()).with_ansi(false).log_internal_errors(false);
     let started = if config.log_format == "json" { logs.json().try_init() } else { logs.try_init() };
-    started.map_err(|error| anyhow::anyhow!("logging: {error}"))
+    started.map_err(|error| anyhow::anyhow!("logging: {error}"))?;
+    tracing::info!(pid = std::process::id(), "starting kindred {}", *crate::VERSION);
+    Ok(())
 }
 
 /// Installs the global Prometheus recorder. Until then, as in simulations, the metrics macros do nothing.
-pub fn metrics() -> anyhow::Result<PrometheusHandle> {
+pub fn metrics(tasks: &CriticalTasks) -> anyhow::Result<Render> {
     let recorder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)?
         .set_buckets_for_metric(Matcher::Suffix("_commands".into()), &COMMANDS_BUCKETS)?
@@ -24,11 +40,19 @@ pub fn metrics() -> anyhow::Result<PrometheusHandle> {
     let handle = recorder.handle();
     ::metrics::set_global_recorder(recorder).map_err(|error| anyhow::anyhow!("metrics: {error}"))?;
     kindred_wire::metrics::describe();
-    Ok(handle)
-}
-
-pub fn render(handle: PrometheusHandle) -> kindred_node::operations::Render {
-    Arc::new(move || handle.render())
+    ::metrics::describe_counter!(LINES_DROPPED.0, LINES_DROPPED.3);
+    let upkeep = handle.clone();
+    tasks.spawn("metrics upkeep", async move {
+        // Histogram samples accumulate in buffers until a scrape or upkeep drains them.
+        loop {
+            tokio::time::sleep(UPKEEP_INTERVAL).await;
+            upkeep.run_upkeep();
+        }
+    });
+    Ok(Arc::new(move || {
+        ::metrics::counter!(LINES_DROPPED.0).absolute(logging::dropped_lines());
+        handle.render()
+    }))
 }
 
 #[cfg(test)]
@@ -44,6 +68,7 @@ mod tests {
             kindred_frontend::metrics::ALL,
             kindred_node::metrics::ALL,
             crate::edge::metrics::ALL,
+            &[super::LINES_DROPPED],
         ];
         crates.into_iter().flatten()
     }
@@ -65,7 +90,8 @@ mod tests {
         let mut problems = Vec::new();
         for (name, kind, _, help) in all() {
             let words: Vec<_> = name.split('_').collect();
-            let has_crate_prefix = matches!(words[..2], ["kindred", "wire" | "replica" | "frontend" | "node" | "edge"]);
+            let has_crate_prefix =
+                matches!(words[..2], ["kindred", "process" | "wire" | "replica" | "frontend" | "node" | "edge"]);
             let has_valid_suffix = (*kind == "counter") == name.ends_with("_total");
             if !has_crate_prefix || !has_valid_suffix || help.is_empty() || name.ends_with("_ms") {
                 problems.push(name);

@@ -18,6 +18,7 @@ mod limits;
 pub mod listeners;
 pub mod metrics;
 pub mod operations;
+pub mod readiness;
 pub mod vault;
 pub mod web;
 
@@ -43,20 +44,16 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
-use tonic_health::ServingStatus;
-use tonic_health::server::{HealthReporter, health_reporter};
+use tonic_health::server::health_reporter;
 
 use crate::failpoints::FailpointRegistry;
-use crate::listeners::grpc::{self, GrpcServer};
+use crate::listeners::grpc::GrpcServer;
+use crate::readiness::Readiness;
 
 pub use limits::Limits;
 
 /// Grace period for in-flight calls at shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(1);
-/// Health poll interval while the node is not serving. Short, so that readiness is reported promptly.
-const HEALTH_POLL_UNREADY: Duration = Duration::from_millis(50);
-/// Health poll interval while the node is serving. Losing contact with a leader takes seconds anyway.
-const HEALTH_POLL_READY: Duration = Duration::from_millis(500);
 
 pub struct Options {
     pub engine: Arc<dyn Engine>,
@@ -211,11 +208,11 @@ impl Node {
             settings: shared_settings((&options.map, options.cluster_id), &options.tokens, options.raft),
             build: options.build,
             public_id: options.cluster_id,
-            critical: options.critical,
+            critical: options.critical.clone(),
             engine: options.engine,
             log_writer: options.log_writer.clone(),
             env: options.env.clone(),
-            net: options.net,
+            net: options.net.clone(),
             seed_peers: options.peers,
             bootstrap_window: options.bootstrap_window,
             name: options.name,
@@ -246,20 +243,21 @@ impl Node {
             connection_age: limits.node_connection_age,
             ..GrpcServer::new("node", peers, plaintext.map(|_| Role::Node), limits, &env)
         };
-        let open = stop.child_token();
+        let (open, critical) = (stop.child_token(), options.critical);
         let servers = vec![
-            grpc::spawn(nodes, node_listener, stop.clone()),
-            grpc::spawn(gateways, gateway_listener, open.clone()),
+            critical.spawn("node listener", Arc::new(nodes).run(node_listener, stop.clone())),
+            critical.spawn("gateway listener", Arc::new(gateways).run(gateway_listener, open.clone())),
         ];
+        let readiness =
+            Readiness { replicas: replicas.clone(), net: options.net, shutting_down: shutting_down.clone() };
         let mut monitors = vec![
-            tokio::spawn(report_health(replicas.clone(), health.0, shutting_down.clone())),
-            tokio::spawn(close_when_fenced(replicas.clone(), open)),
+            critical.spawn("health reporter", readiness.clone().report(health.0)),
+            critical.spawn("gateway fencing", close_when_fenced(replicas.clone(), open)),
         ];
-        monitors.extend(web.map(|listener| tokio::spawn(web::run(listener, signer, env.clone()))));
+        monitors.extend(web.map(|listener| critical.spawn("web listener", web::run(listener, signer, env.clone()))));
         if let Some((listener, render)) = operations {
-            let (replicas, shutting_down, log_writer) = (replicas.clone(), shutting_down.clone(), options.log_writer);
-            let handles = operations::NodeHandles { replicas, log_writer, env, shutting_down };
-            monitors.push(tokio::spawn(operations::run(handles, listener, render)));
+            let handles = operations::NodeHandles { readiness, log_writer: options.log_writer, env };
+            monitors.push(critical.spawn("operations listener", operations::run(handles, listener, render)));
         }
         Ok(Self { replicas, gateway_address, shutting_down, stop, servers, monitors })
     }
@@ -311,27 +309,6 @@ fn public_routes(
     let replicas = replicas.clone();
     let status: failpoints::StatusSource = Arc::new(move || shard_status(&replicas));
     routes.add_service(failpoints::Service::new(failpoints, status))
-}
-
-/// Reports SERVING while every hosted shard has a known leader and the node is not shutting down.
-async fn report_health(replicas: Arc<Replicas>, reporter: HealthReporter, shutting_down: CancellationToken) {
-    let mut last_ready = None;
-    loop {
-        let ready = replicas.is_ready() && !shutting_down.is_cancelled();
-        if last_ready != Some(ready) {
-            let status = if ready { ServingStatus::Serving } else { ServingStatus::NotServing };
-            reporter.set_service_status("", status).await;
-            last_ready = Some(ready);
-        }
-        tokio::select! {
-            biased;
-            () = shutting_down.cancelled() => {
-                reporter.set_service_status("", ServingStatus::NotServing).await;
-                return;
-            }
-            () = tokio::time::sleep(if ready { HEALTH_POLL_READY } else { HEALTH_POLL_UNREADY }) => {}
-        }
-    }
 }
 
 /// Closes the gateway listener once the cluster was recovered without this node. Clients accept the node's UNDETERMINED

@@ -19,17 +19,15 @@ use axum::response::IntoResponse;
 use axum::routing::get;
 use http::{StatusCode, header};
 use kindred_core::env::Env;
-use kindred_replica::Replicas;
 use kindred_replica::metrics::{SHARDS_HOSTED, SHARDS_LED, SHARDS_UNREADY};
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::{Listener, Net};
-use tokio::task::JoinSet;
 use tokio::time::sleep;
-use tokio_util::sync::CancellationToken;
 
 use crate::metrics;
+use crate::readiness::Readiness;
 
-const CONNECTIONS_MAX: usize = 64;
+pub const CONNECTIONS_MAX: usize = 64;
 const PROBE_INTERVAL: Duration = Duration::from_millis(500);
 /// Liveness fails if the runtime stalls for this long.
 const RUNTIME_STALL_MAX_MS: u64 = 10_000;
@@ -74,11 +72,9 @@ impl Liveness {
 
 #[derive(Clone)]
 pub(crate) struct NodeHandles {
-    pub(crate) replicas: Arc<Replicas>,
+    pub(crate) readiness: Readiness,
     pub(crate) log_writer: LogWriter,
     pub(crate) env: Env,
-    /// Cancelled when shutdown begins.
-    pub(crate) shutting_down: CancellationToken,
 }
 
 #[derive(Clone)]
@@ -92,9 +88,7 @@ struct AppState {
 pub(crate) async fn run(node: NodeHandles, listener: Box<dyn Listener>, render: Render) {
     let now_ms = node.env.clock.monotonic_ms();
     let liveness = Arc::new(Liveness::new(now_ms));
-    let mut tasks = JoinSet::new();
-    tasks.spawn(probe_runtime(node.clone(), liveness.clone()));
-    tasks.spawn(probe_disk(node.clone(), liveness.clone()));
+    let (runtime, disk) = (probe_runtime(node.clone(), liveness.clone()), probe_disk(node.clone(), liveness.clone()));
     let env = node.env.clone();
     let router = Router::new()
         .route("/livez", get(livez))
@@ -102,7 +96,7 @@ pub(crate) async fn run(node: NodeHandles, listener: Box<dyn Listener>, render: 
         .route("/startupz", get(startupz))
         .route("/metrics", get(render_metrics))
         .with_state(AppState { node, liveness, render });
-    crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env).await;
+    tokio::join!(runtime, disk, crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env));
 }
 
 async fn probe_runtime(node: NodeHandles, liveness: Arc<Liveness>) {
@@ -117,11 +111,11 @@ fn sample(node: &NodeHandles) {
     let gauge = |name: &'static str, count: usize| {
         ::metrics::gauge!(name).set(f64::from(u32::try_from(count).unwrap_or(u32::MAX)));
     };
-    let counts = node.replicas.shard_counts();
+    let counts = node.readiness.replicas.shard_counts();
     gauge(SHARDS_HOSTED, counts.hosted);
     gauge(SHARDS_LED, counts.led);
     gauge(SHARDS_UNREADY, counts.unready);
-    gauge(metrics::READY, usize::from(unready_reasons(node).is_empty()));
+    gauge(metrics::READY, usize::from(node.readiness.unready_reasons().is_empty()));
     let stats = node.log_writer.stats();
     ::metrics::counter!(metrics::LOG_SYNCS).absolute(stats.syncs);
     ::metrics::counter!(metrics::LOG_BATCHES).absolute(stats.batches);
@@ -138,23 +132,16 @@ async fn probe_disk(node: NodeHandles, liveness: Arc<Liveness>) {
     }
 }
 
-fn unready_reasons(node: &NodeHandles) -> Vec<String> {
-    if node.shutting_down.is_cancelled() {
-        return vec!["this node is stopping".to_owned()];
-    }
-    node.replicas.unready_reasons()
-}
-
 async fn livez(State(state): State<AppState>) -> impl IntoResponse {
     probe_response("live", &state.liveness.stalled(state.node.env.clock.monotonic_ms()))
 }
 
 async fn readyz(State(state): State<AppState>) -> impl IntoResponse {
-    probe_response("ready", &unready_reasons(&state.node))
+    probe_response("ready", &state.node.readiness.unready_reasons())
 }
 
 async fn startupz(State(state): State<AppState>) -> impl IntoResponse {
-    probe_response("started", &state.node.replicas.unstarted_reasons())
+    probe_response("started", &state.node.readiness.replicas.unstarted_reasons())
 }
 
 async fn render_metrics(State(state): State<AppState>) -> impl IntoResponse {

@@ -315,3 +315,10 @@ async fn malformed_peer_frames_are_refused() {
     client.get_cluster(GetClusterRequest::default()).await.unwrap();
     assert_eq!(hello(&node, "b").await.unwrap().failure, 0);
 }
+
+#[tokio::test]
+async fn panic_in_an_accept_loop_is_reported() {
+    let node = TestNode::start_with(Limits::default(), Handshake::Panics, None).await;
+    let _connection = node.dial().await;
+    assert_eq!(tokio::time::timeout(TIMEOUT, node.critical.panicked()).await, Ok("gateway listener"));
+}

@@ -1,20 +1,32 @@
 //! Names and descriptions of this crate's metrics.
 
-use metrics::{Unit, describe_counter};
+use metrics::{Unit, describe_counter, describe_gauge};
 
 pub const TLS_RELOADS: &str = "kindred_wire_tls_reloads_total";
+pub const TLS_EXPIRY: &str = "kindred_wire_tls_certificate_expiry_timestamp_seconds";
+pub const ACCEPT_ERRORS: &str = "kindred_wire_accept_errors_total";
 
 /// Every metric of this crate: name, type, labels, help.
-pub const ALL: &[(&str, &str, &str, &str)] = &[(
-    TLS_RELOADS,
-    "counter",
-    "outcome: taken, refused",
-    "Reloads of changed certificate, key or trust files, by whether they were accepted (taken) or rejected (refused)",
-)];
+pub const ALL: &[(&str, &str, &str, &str)] = &[
+    (
+        TLS_RELOADS,
+        "counter",
+        "outcome: taken, refused",
+        "Reloads of changed certificate, key or trust files, by whether they were accepted (taken) or rejected \
+         (refused)",
+    ),
+    (TLS_EXPIRY, "gauge", "", "Unix time at which the certificate in use, an intermediate or its CA first expires"),
+    (ACCEPT_ERRORS, "counter", "", "Failures to accept a connection, usually for lack of file descriptors"),
+];
 
 /// Registers the descriptions with the metrics recorder.
 pub fn describe() {
-    for (name, _, _, help) in ALL {
-        describe_counter!(*name, Unit::Count, *help);
+    for (name, kind, _, help) in ALL {
+        match *kind {
+            "counter" => describe_counter!(*name, Unit::Count, *help),
+            _ => describe_gauge!(*name, Unit::Seconds, *help),
+        }
     }
+    // Alerts on an increase need an initial zero sample.
+    metrics::counter!(ACCEPT_ERRORS).increment(0);
 }

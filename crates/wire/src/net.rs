@@ -1,15 +1,17 @@
 //! The network interface. All socket access goes through [`Net`], so that simulations can replace it.
 
 use std::convert::Infallible;
+use std::fs::File;
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use http::{Request, Response};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::util::BoxCloneSyncService;
@@ -26,6 +28,8 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(5);
 const ADDRESS_TIMEOUT: Duration = Duration::from_secs(2);
 /// Timeout for establishing a connection, including the handshake. The next attempt resolves the name again.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Minimum time between two log lines about a listener's accept errors.
+const ACCEPT_WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// A transport error. If it is a [`tonic::Status`], the caller receives that status.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -133,6 +137,10 @@ pub trait Net: Send + Sync + 'static {
         let _ = address;
         None
     }
+    /// Why peers would reject every new connection, such as an expired certificate; `None` if they would not.
+    fn unready_reason(&self) -> Option<String> {
+        None
+    }
     /// Binds to `address`.
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>>;
 }
@@ -162,24 +170,64 @@ impl Net for Tcp {
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
             let listener = tokio::net::TcpListener::bind(address).await?;
-            Ok(Box::new(TcpAcceptor(listener)) as Box<dyn Listener>)
+            Ok(Box::new(TcpAcceptor { listener, spare: spare_descriptor(), warned_at: None }) as Box<dyn Listener>)
         })
     }
 }
 
-struct TcpAcceptor(tokio::net::TcpListener);
+struct TcpAcceptor {
+    listener: tokio::net::TcpListener,
+    /// Given up briefly when the process has no other file descriptor; see [`Self::shed`].
+    spare: Option<File>,
+    warned_at: Option<Instant>,
+}
+
+fn spare_descriptor() -> Option<File> {
+    File::open("/dev/null").ok()
+}
+
+impl TcpAcceptor {
+    /// Closes one pending connection, so that its client tries another node instead of waiting in the backlog. Returns
+    /// whether there was one.
+    fn shed(&mut self) -> bool {
+        self.spare = None;
+        let is_shed = self.listener.accept().now_or_never().is_some_and(|accepted| accepted.is_ok());
+        self.spare = spare_descriptor();
+        is_shed
+    }
+
+    fn report(&mut self, error: &io::Error) {
+        metrics::counter!(crate::metrics::ACCEPT_ERRORS).increment(1);
+        if self.warned_at.is_none_or(|at| at.elapsed() >= ACCEPT_WARNING_INTERVAL) {
+            self.warned_at = Some(Instant::now());
+            let listen = self.local_addr().unwrap_or_default();
+            tracing::warn!(%listen, %error, "cannot accept connections; check the limit on open files");
+        }
+    }
+}
 
 impl Listener for TcpAcceptor {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
         Box::pin(async move {
-            let (stream, _) = self.0.accept().await?;
-            stream.set_nodelay(true)?;
-            Ok(Stream::new(stream))
+            loop {
+                match self.listener.accept().await {
+                    Ok((stream, _)) if stream.set_nodelay(true).is_ok() => return Ok(Stream::new(stream)),
+                    // The client has already gone. An error would make the caller pause, and delay other clients.
+                    Ok(_) => {}
+                    Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
+                    Err(error) => {
+                        self.report(&error);
+                        if !self.shed() {
+                            return Err(error);
+                        }
+                    }
+                }
+            }
         })
     }
 
     fn local_addr(&self) -> io::Result<String> {
-        Ok(self.0.local_addr()?.to_string())
+        Ok(self.listener.local_addr()?.to_string())
     }
 }
 

@@ -8,7 +8,8 @@ use std::sync::Arc;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::net::{Listener, Net, Stream, Tcp};
 use kindred_wire::tls::{Error, ReloadOutcome, Tls};
-use support::{Authority, CertAndKey, TlsDir};
+use rcgen::ExtendedKeyUsagePurpose::{ClientAuth, ServerAuth};
+use support::{Authority, CertAndKey, TlsDir, expires_in};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 const NODE_A: &str = "spiffe://kindred/t/node/a";
@@ -80,7 +81,7 @@ async fn foreign_certificates_are_rejected() {
     let (server, _dir) = tls(&ca.issue(&[NODE_A]), &ca.pem).unwrap();
     let both = format!("{}{}", ca.pem, other.pem);
     let server_auth_only = |params: &mut rcgen::CertificateParams| {
-        params.extended_key_usages = vec![rcgen::ExtendedKeyUsagePurpose::ServerAuth];
+        params.extended_key_usages = vec![ServerAuth];
     };
     // These clients have valid configurations and trust the server.
     for (who, cert, trust) in [
@@ -228,5 +229,88 @@ async fn errors_do_not_leak_private_key() {
         let error = tls(&bad, &ca.pem).err().unwrap();
         let message = format!("{error} {error:?}");
         assert!(!message.contains(&secret), "{message}");
+    }
+}
+
+/// Issues a node certificate through `intermediate` and returns the chain.
+fn chain(intermediate: &Authority) -> CertAndKey {
+    let leaf = intermediate.issue(&[NODE_A]);
+    CertAndKey { pem: leaf.pem + &intermediate.pem, key: leaf.key }
+}
+
+#[tokio::test]
+async fn certificate_that_cannot_serve_is_rejected_with_file_and_cause() {
+    let ca = Authority::new("one");
+    let good = ca.issue(&[NODE_A]);
+    let past = |params: &mut rcgen::CertificateParams| params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+    let future = |params: &mut rcgen::CertificateParams| params.not_before = rcgen::date_time_ymd(2999, 1, 1);
+    let only = |usage| ca.issue_with(&[NODE_A], |params| params.extended_key_usages = vec![usage]);
+    let (server, dir) = tls(&good, &ca.pem).unwrap();
+    for (cert, trust, file, cause) in [
+        (ca.issue_with(&[NODE_A], past), ca.pem.clone(), "cert", "expired at 2020-01-01T00:00:00Z"),
+        (ca.issue_with(&[NODE_A], future), ca.pem.clone(), "cert", "not valid before 2999-01-01T00:00:00Z"),
+        (only(ClientAuth), ca.pem.clone(), "cert", "usage for server authentication"),
+        (only(ServerAuth), ca.pem.clone(), "cert", "usage for client authentication"),
+        (chain(&ca.intermediate(past)), ca.pem.clone(), "cert", "an intermediate expired at 2020"),
+        (ca.intermediate(|_| {}).issue(&[NODE_A]), ca.pem.clone(), "cert", "no trusted CA issued"),
+        (good.clone(), ca.reissue(past), "trust", "the CA certificate `CN=one` expired at 2020"),
+        (good.clone(), ca.reissue(future), "trust", "the CA certificate `CN=one` is not valid before 2999"),
+    ] {
+        dir.write(&cert, &trust);
+        for error in [server.reload().unwrap_err(), Tls::new(Arc::new(Tcp), dir.files()).err().unwrap()] {
+            let message = error.to_string();
+            assert!(message.starts_with(dir.path().join(file).to_str().unwrap()), "{message}");
+            assert!(message.contains(cause), "{message}");
+        }
+        assert_eq!(server.unready_reason(), None);
+    }
+    assert!(connect(&server, &server, Some("a")).await.1.is_ok());
+}
+
+#[test]
+fn expiry_is_that_of_the_longest_lived_path() {
+    let (ca, unrelated) = (Authority::new("one"), Authority::new("two"));
+    let (leaf, soon) = (ca.issue(&[NODE_A]), expires_in(3_600));
+    let warning = |cert: &CertAndKey, trust: &str| tls(cert, trust).unwrap().0.expiry_warning();
+    for (cert, trust, expected) in [
+        (ca.issue_with(&[NODE_A], soon), ca.pem.clone(), "cert: the certificate"),
+        (chain(&ca.intermediate(soon)), ca.pem.clone(), "cert: the intermediate certificate"),
+        (leaf.clone(), ca.reissue(soon), "trust: the CA certificate"),
+    ] {
+        let warning = warning(&cert, &trust).unwrap();
+        assert!(warning.contains(expected), "{warning}");
+    }
+    for unneeded in [unrelated.reissue(expires_in(-60)), ca.reissue(expires_in(-60)), ca.reissue(soon)] {
+        assert_eq!(warning(&leaf, &format!("{unneeded}{}", ca.pem)), None);
+        assert_eq!(warning(&leaf, &format!("{}{unneeded}", ca.pem)), None);
+    }
+}
+
+#[test]
+fn pem_files_are_accepted_as_editors_save_them() {
+    let ca = Authority::new("one");
+    let intermediate = ca.intermediate(|_| {});
+    let (leaf, unrelated) = (intermediate.issue(&[NODE_A]), Authority::new("two"));
+    let encodings: [fn(&str) -> Vec<u8>; 6] = [
+        |pem| format!("\u{feff}{pem}").into(),
+        |pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into(),
+        |pem| format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
+        |pem| format!("  {}", pem.replace('\n', " \n  ")).into(),
+        |pem| format!("# Zertifikat für a\n{pem}").into(),
+        |pem| pem.trim_end().into(),
+    ];
+    let dir = TlsDir::new(&leaf, "");
+    for (index, encode) in encodings.iter().enumerate() {
+        // Each part was saved on its own, and then the files were concatenated.
+        let files = [
+            ("cert", vec![&leaf.pem, &intermediate.pem]),
+            ("key", vec![&leaf.key]),
+            ("trust", vec![&unrelated.pem, &ca.pem]),
+        ];
+        for (name, parts) in files {
+            std::fs::write(dir.path().join(name), Vec::from_iter(parts.iter().flat_map(|pem| encode(pem)))).unwrap();
+        }
+        let loaded = Tls::new(Arc::new(Tcp), dir.files());
+        assert!(loaded.is_ok(), "encoding {index}: {:?}", loaded.err());
     }
 }

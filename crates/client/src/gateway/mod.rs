@@ -40,6 +40,7 @@ use kindred_core::limits::{FAILSTATIC_MS_MAX, REVOCATION_TTL_MS};
 use kindred_wire::convert::Invalid;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict as NodeVerdict;
+use kindred_wire::tasks::CriticalTasks;
 use kindred_wire::token::TokenError;
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
@@ -107,6 +108,7 @@ pub struct Gateway {
     options: Arc<Options>,
     confirms: Arc<Semaphore>,
     connections: Arc<Connections>,
+    critical: CriticalTasks,
     _tasks: Arc<JoinSet<()>>,
 }
 
@@ -146,19 +148,28 @@ impl Gateway {
         }
         let options = Arc::new(options);
         let connections = Arc::new(Connections::new(options.name.clone(), env));
-        let mut tasks = JoinSet::new();
-        tasks.spawn(connections::poll_takeovers(connections.clone(), client.clone()));
-        tasks.spawn(refresh_keys(state.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY)));
-        tasks.spawn(follow_revocations(state.clone(), connections.clone(), client.clone()));
-        tasks.spawn(save_periodically(state.clone(), options.clone()));
+        let (mut tasks, critical) = (JoinSet::new(), CriticalTasks::default());
+        let takeovers = connections::poll_takeovers(connections.clone(), client.clone());
+        let keys = refresh_keys(state.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY));
+        let revocations = follow_revocations(state.clone(), connections.clone(), client.clone());
+        tasks.spawn(critical.guard("takeover polling", takeovers));
+        tasks.spawn(critical.guard("key refresh", keys));
+        tasks.spawn(critical.guard("revocation feed", revocations));
+        tasks.spawn(critical.guard("state file writer", save_periodically(state.clone(), options.clone())));
         let (client, confirms) = (client.clone(), Arc::new(Semaphore::new(CONFIRMS_MAX)));
-        Ok(Self { state, client, options, confirms, connections, _tasks: Arc::new(tasks) })
+        Ok(Self { state, client, options, confirms, connections, critical, _tasks: Arc::new(tasks) })
     }
 
     /// Waits until the gateway has keys and revocations, from a node or from the state file.
     pub async fn ready(&self) {
         // Cannot fail: `self` owns the sender.
         let _ = self.state.is_ready().wait_for(|is_ready| *is_ready).await;
+    }
+
+    /// Completes with the name of a background task that has panicked. The gateway then no longer follows the cluster,
+    /// so start a new one or end the process.
+    pub async fn panicked(&self) -> &'static str {
+        self.critical.panicked().await
     }
 
     /// Checks a token locally. Gateways are not notified of account locks, so this returns [`Verdict::Suspended`] only

@@ -12,6 +12,7 @@ use anyhow::Context as _;
 use kindred_cli::connect::{self, ClusterArgs, RpcContext as _, refusal_error};
 use kindred_cli::keys::{KeyFile, account_id};
 use kindred_cli::output::{self, Exit, Output, fields};
+use kindred_cli::process::signals::{self, Hangup, unless_interrupted};
 use kindred_cli::records::{describe_tombstone, session_device, session_json};
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Client, Device, RetryPolicy, request_id};
@@ -55,19 +56,24 @@ pub struct Args {
 
 /// Links this device, or prints its session if it is already linked.
 pub async fn run(args: Args) -> anyhow::Result<()> {
+    signals::install(Hangup::Stops)?;
     // Waiting for the owner takes long enough that the client must outlast an election or a restart.
     let retry_policy = RetryPolicy { attempts: 60, ..RetryPolicy::default() };
 
     let account = args.account.as_deref().map(account_id).transpose().context("--account").map_err(Exit::usage)?;
     let client = args.nodes.client()?;
     let mut file = KeyFile::open_or_create(&args.keys)?;
-    let device = connect::device(&client, &mut file).await?;
+    let device = unless_interrupted(connect::device(&client, &mut file)).await.ok_or_else(cancelled)??;
     let mut companion = Companion { client: client.with_retry_policy(retry_policy), file, device, output: args.output };
-    if companion.is_linked().await? {
+    if unless_interrupted(companion.is_linked()).await.ok_or_else(cancelled)?? {
         return Ok(());
     }
     let info = connect::device_info("cli", args.name.as_deref(), &args.keys);
     companion.link(Requester { device: info, location: args.location }, account).await
+}
+
+fn cancelled() -> anyhow::Error {
+    Exit::failed("cancelled; nothing was linked")
 }
 
 /// Returns the account and session if an earlier ticket linked this key but the device missed the result.
@@ -129,21 +135,20 @@ impl Companion {
     /// Pairs by typed code if `account` is given, otherwise by QR code.
     async fn link(&mut self, requester: Requester, account: Option<AccountId>) -> anyhow::Result<()> {
         let env = kindred_client::env::real();
-        let opened = match &account {
-            Some(account) => self.client.open_code(&self.device, &requester, account, request_id(&env)).await,
-            None => self.client.open(&self.device, &requester, request_id(&env)).await,
+        let open = async {
+            match &account {
+                Some(account) => self.client.open_code(&self.device, &requester, account, request_id(&env)).await,
+                None => self.client.open(&self.device, &requester, request_id(&env)).await,
+            }
         };
-        let opened = opened.rpc_context("open a ticket")?;
+        // A ticket whose code was never shown cannot be approved, so it may be left to expire.
+        let opened = unless_interrupted(open).await.ok_or_else(cancelled)?.rpc_context("open a ticket")?;
         let ticket = TicketId::from_slice(&opened.ticket)
             .ok_or_else(|| Exit::failed("open a ticket: the reply has no ticket id"))?;
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env));
         let number = account.map(|_| MatchNumber::of(&self.device.key(), &ticket));
         let mut display = PairingDisplay::new(self.output, number);
-        let ended = tokio::select! {
-            biased;
-            _ = tokio::signal::ctrl_c() => None,
-            ended = follow(&mut watch, &mut display) => Some(ended?),
-        };
+        let ended = unless_interrupted(follow(&mut watch, &mut display)).await.transpose()?;
         display.clear();
         match ended {
             Some(Event::Linked(linked)) => self.finish_link(&linked).await,
@@ -166,7 +171,7 @@ impl Companion {
         match reply.rpc_context("cancel")?.outcome {
             Some(Outcome::Linked(linked)) => self.finish_link(&linked).await,
             Some(Outcome::Refused(refusal)) => Err(refusal_error("not linked", &refusal)),
-            Some(Outcome::Cancelled(_)) | None => Err(Exit::failed("cancelled; nothing was linked")),
+            Some(Outcome::Cancelled(_)) | None => Err(cancelled()),
         }
     }
 

@@ -2,13 +2,14 @@
 
 mod ports;
 
+use std::io::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
 use kindred_cli::cluster::{Cluster, Options, StoredLayout, Topology};
 use kindred_cli::launcher::NodeProcess;
-use kindred_cli::output::{Exit, Output, json, table};
-use kindred_cli::process::interrupted;
+use kindred_cli::output::{Exit, Output, table};
+use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::records::json_list;
 use serde_json::json;
 
@@ -36,6 +37,7 @@ pub struct Args {
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
+    signals::install(Hangup::Stops)?;
     let is_persistent = args.data.is_some();
     let stored = args.data.as_deref().map(StoredLayout::read).transpose()?.flatten();
     let shards_per_region = shards_per_region(args.shards, stored.as_ref())?;
@@ -51,53 +53,55 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         worker_threads: 1,
         topology: Topology::Addresses(ports.addresses.clone()),
     };
-    let mut cluster = Cluster::start(options, &kindred_client::env::real()).await?;
-    match args.output {
-        Output::Json => {
-            let node = |n: &NodeProcess| {
-                json!({
-                    "name": n.name, "region": n.region, "gateway": n.gateway, "operations": n.operations,
-                    "web": n.web, "pid": n.pid(), "dir": n.dir,
-                })
-            };
-            json(&json!({ "nodes": json_list(&cluster.nodes, node), "tls": cluster.tls }))?;
-        }
-        Output::Table => {
-            let mut rows = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);
-            for n in &cluster.nodes {
-                let pid = n.pid().map_or_else(String::new, |p| p.to_string());
-                rows.add_row([&n.name, &n.region, &n.gateway, &n.operations, &pid, &n.dir.display().to_string()]);
-            }
-            println!("{rows}");
-            let addresses = cluster.gateways().join(",");
-            println!("Try this in another terminal:");
-            println!("  export KINDRED_ADDRESS={addresses}");
-            let tls_flag = match &cluster.tls {
-                Some(dir) => {
-                    println!("  export KINDRED_TLS={}", dir.display());
-                    ""
-                }
-                None => " --plaintext",
-            };
-            println!("  kindred phone{tls_flag} --keys phone.json register alice");
-            println!("  kindred companion{tls_flag} --keys laptop.json            # shows a QR code and its text");
-            println!("  kindred phone{tls_flag} --keys phone.json pair '<text>'   # scans and approves it");
-            if let Some(node) = cluster.nodes.first() {
-                println!("  curl http://{}/readyz                 # also /livez, /startupz, /metrics", node.operations);
-                println!("  curl http://{}/.well-known/jwks.json  # public keys for verifying tokens", node.web);
-            }
-            println!(
-                "Ctrl-C stops the cluster{}.",
-                if is_persistent { "; restart it with the same --data to continue" } else { " and removes its data" }
-            );
-        }
-    }
-    interrupted().await;
+    let env = kindred_client::env::real();
+    let Some(started) = signals::unless_interrupted(Cluster::start(options, &env)).await else { return Ok(()) };
+    let mut cluster = started?;
+    let text = match args.output {
+        Output::Json => cluster_json(&cluster).to_string(),
+        Output::Table => instructions(&cluster, is_persistent),
+    };
+    // The cluster runs, and can be stopped, whether or not anyone reads this.
+    std::thread::spawn(move || std::io::stdout().write_all(format!("{text}\n").as_bytes()));
+    signals::interrupted().await;
     if is_persistent {
         cluster.stop(Duration::from_secs(15)).await;
     }
     // Temporary data needs no graceful shutdown: dropping the cluster kills the nodes and removes it.
     Ok(())
+}
+
+fn cluster_json(cluster: &Cluster) -> serde_json::Value {
+    let node = |n: &NodeProcess| {
+        json!({
+            "name": n.name, "region": n.region, "gateway": n.gateway, "operations": n.operations,
+            "web": n.web, "pid": n.pid(), "dir": n.dir,
+        })
+    };
+    json!({ "nodes": json_list(&cluster.nodes, node), "tls": cluster.tls })
+}
+
+fn instructions(cluster: &Cluster, is_persistent: bool) -> String {
+    let mut rows = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);
+    for n in &cluster.nodes {
+        let pid = n.pid().map_or_else(String::new, |p| p.to_string());
+        rows.add_row([&n.name, &n.region, &n.gateway, &n.operations, &pid, &n.dir.display().to_string()]);
+    }
+    let mut commands = vec![format!("export KINDRED_ADDRESS={}", cluster.gateways().join(","))];
+    commands.extend(cluster.tls.iter().map(|dir| format!("export KINDRED_TLS={}", dir.display())));
+    let tls_flag = if cluster.tls.is_some() { "" } else { " --plaintext" };
+    commands.extend([
+        format!("kindred phone{tls_flag} --keys phone.json register alice"),
+        format!("kindred companion{tls_flag} --keys laptop.json            # shows a QR code and its text"),
+        format!("kindred phone{tls_flag} --keys phone.json pair '<text>'   # scans and approves it"),
+    ]);
+    if let Some(node) = cluster.nodes.first() {
+        commands.extend([
+            format!("curl http://{}/readyz                 # also /livez, /startupz, /metrics", node.operations),
+            format!("curl http://{}/.well-known/jwks.json  # public keys for verifying tokens", node.web),
+        ]);
+    }
+    let data = if is_persistent { "; restart it with the same --data to continue" } else { " and removes its data" };
+    format!("{rows}\nTry this in another terminal:\n  {}\nCtrl-C stops the cluster{data}.", commands.join("\n  "))
 }
 
 fn shards_per_region(requested: Option<u32>, stored: Option<&StoredLayout>) -> anyhow::Result<u32> {

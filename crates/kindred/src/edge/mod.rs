@@ -11,6 +11,7 @@ mod envoy;
 mod http;
 pub(crate) mod metrics;
 mod oauth;
+mod operations;
 mod response;
 
 use std::path::PathBuf;
@@ -18,18 +19,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_cli::connect::ClusterArgs;
+use kindred_cli::connect::{ClusterArgs, RELOAD_INTERVAL};
 use kindred_cli::output::Exit;
-use kindred_cli::process;
+use kindred_cli::process::signals::{self, Hangup};
+use kindred_cli::process::{self, open_files};
 use kindred_client::gateway::{Gateway, Options};
 use kindred_core::env::Env;
 use kindred_node::listeners::plaintext;
-use kindred_wire::net::{Listener, Net as _, Tcp};
-use tokio::task::JoinSet;
+use kindred_wire::net::{Listener, Net, Tcp};
+use kindred_wire::tasks::CriticalTasks;
+use tokio::sync::Notify;
 use tonic::service::Routes;
 
+use self::operations::Readiness;
 use crate::telemetry;
 
+const HTTP_CONNECTIONS_MAX: usize = 4_096;
+const OAUTH_CONNECTIONS_MAX: usize = 256;
 /// Maximum gRPC connections. Each multiplexes many checks.
 const GRPC_CONNECTIONS_MAX: usize = 1_024;
 const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
@@ -74,45 +80,72 @@ pub struct Args {
 
 /// Serves until SIGTERM or SIGINT.
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    telemetry::init(&kindred_cli::config::Telemetry { log: args.log, ..Default::default() })
+    let reload = Arc::new(Notify::new());
+    signals::install(Hangup::Notifies(reload.clone()))?;
+    telemetry::init(&kindred_cli::config::Telemetry { log: args.log.clone(), ..Default::default() })
         .map_err(|error| Exit::usage(format!("--log: {error:#}")))?;
     if args.lifeline {
         process::watch_parent();
     }
+    let [http_max, grpc_max, _] = connection_limits(&args)?;
+    let (tasks, env) = (CriticalTasks::default(), kindred_client::env::real());
+    let render = args.listen_operations.as_ref().map(|_| telemetry::metrics(&tasks)).transpose()?;
+    let net: Arc<dyn Net> = match args.nodes.gateway_tls()?.map(Arc::new) {
+        Some(tls) => {
+            tasks.spawn("certificate reload", tls.clone().reload_loop(RELOAD_INTERVAL, reload));
+            tls
+        }
+        None => Arc::new(Tcp),
+    };
     let options = Options {
         name: None,
         file: args.file,
         failstatic: Duration::from_secs(args.failstatic),
         tokens_max: usize::try_from(args.tokens)?,
     };
-    let (nodes, env) = (args.nodes.client()?, kindred_client::env::real());
+    let nodes = args.nodes.client_over(net.clone())?;
     let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
-    let mut tasks = JoinSet::new();
     let checks = listen_unauthenticated(&args.listen).await?;
     tracing::info!(listen = %checks.local_addr()?, "serving token checks");
-    tasks.spawn(http::serve_checks(checks, gateway.clone(), env.clone()));
+    tasks.spawn("HTTP listener", http::serve_checks(checks, gateway.clone(), http_max, env.clone()));
     if let Some(address) = &args.listen_grpc {
-        tasks.spawn(serve_grpc(listen_unauthenticated(address).await?, gateway.clone(), env.clone()));
+        let listener = listen_unauthenticated(address).await?;
+        tasks.spawn("gRPC listener", serve_grpc(listener, gateway.clone(), grpc_max, env.clone()));
     }
     if let Some(address) = &args.listen_oauth {
-        tasks.spawn(oauth::serve(listen_unauthenticated(address).await?, gateway.clone(), nodes, env.clone()));
+        let listener = listen_unauthenticated(address).await?;
+        tasks.spawn("OAuth listener", oauth::serve(listener, gateway.clone(), nodes, env.clone()));
     }
-    if let Some(address) = &args.listen_operations {
-        let render = telemetry::render(telemetry::metrics()?);
+    let readiness = Readiness { gateway: gateway.clone(), net };
+    if let Some((address, render)) = args.listen_operations.zip(render) {
         metrics::describe();
-        tasks.spawn(http::serve_operations(listen(address).await?, (gateway.clone(), render), env));
+        tasks.spawn("operations listener", operations::serve(listen(&address).await?, readiness.clone(), render, env));
     }
-    let watched = gateway.clone();
-    tasks.spawn(async move {
-        watched.ready().await;
-        tracing::info!(status = ?watched.status(), "ready");
-        std::future::pending().await
-    });
-    process::stop_signal().await?;
+    tasks.spawn("readiness log", readiness.log_changes());
+    // After a panic the state may be inconsistent, so it is not saved.
+    tokio::select! {
+        biased;
+        task = tasks.panicked() => return Err(process::task_panicked(task)),
+        task = gateway.panicked() => return Err(process::task_panicked(task)),
+        () = signals::interrupted() => tracing::info!("not ready: shutting down"),
+    }
     gateway.save().await.context("--file")
 }
 
-async fn serve_grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
+/// The connection limits of the HTTP, gRPC and OAuth listeners, lowered to fit the limit on open files.
+fn connection_limits(args: &Args) -> anyhow::Result<[usize; 3]> {
+    let mut http = HTTP_CONNECTIONS_MAX;
+    let mut grpc = if args.listen_grpc.is_some() { GRPC_CONNECTIONS_MAX } else { 0 };
+    let mut oauth = if args.listen_oauth.is_some() { OAUTH_CONNECTIONS_MAX } else { 0 };
+    let mut listeners = [("--listen", &mut http), ("--listen-grpc", &mut grpc), ("--listen-oauth", &mut oauth)];
+    let fitted = open_files::fit(kindred_node::operations::CONNECTIONS_MAX, &mut listeners);
+    if let Some(warning) = fitted.map_err(Exit::usage)? {
+        tracing::warn!("{warning}");
+    }
+    Ok([http, grpc, oauth])
+}
+
+async fn serve_grpc(listener: Box<dyn Listener>, gateway: Gateway, connections_max: usize, env: Env) {
     let routes = Routes::new(envoy::service(gateway.clone())).add_service(check::service(gateway));
     let reflection = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
     let routes = match reflection.build_v1() {
@@ -122,7 +155,7 @@ async fn serve_grpc(listener: Box<dyn Listener>, gateway: Gateway, env: Env) {
             routes
         }
     };
-    plaintext::serve_grpc(listener, routes, GRPC_CONNECTIONS_MAX, &env).await;
+    plaintext::serve_grpc(listener, routes, connections_max, &env).await;
 }
 
 /// Binds a listener that does not authenticate callers, and warns unless it is on loopback.

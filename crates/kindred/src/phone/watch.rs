@@ -2,6 +2,7 @@
 
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Output};
+use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::records::{describe_device, device_json, json_list, printable, session_json, tombstone_json};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
@@ -15,6 +16,11 @@ impl Phone {
     /// Prints changes and link requests until Ctrl-C or account deletion. Fails on an event that is inconsistent with
     /// the local view.
     pub(super) async fn watch(&self) -> anyhow::Result<()> {
+        signals::install(Hangup::Stops)?;
+        signals::unless_interrupted(self.print_events()).await.unwrap_or(Ok(()))
+    }
+
+    async fn print_events(&self) -> anyhow::Result<()> {
         let (mut view, _) = self.verified_list().await?;
         let from = view.version();
         if self.output == Output::Table {
@@ -25,12 +31,7 @@ impl Phone {
         let watch = self.client.watch_account(&self.member.account, from, &self.member.home_region);
         let mut watch = watch.after_records(account.record_version);
         loop {
-            let next = tokio::select! {
-                biased;
-                _ = tokio::signal::ctrl_c() => return Ok(()),
-                next = watch.next() => next,
-            };
-            let event = next.rpc_context("watch the account")?;
+            let event = watch.next().await.rpc_context("watch the account")?;
             view.event(&event).map_err(|error| self.chain_error("watch the account", &error))?;
             if matches!(event, Event::Change(_) | Event::Snapshot(_)) {
                 self.save_view(&view)?;

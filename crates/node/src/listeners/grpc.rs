@@ -18,7 +18,7 @@ use kindred_wire::calls::DirectServer;
 use kindred_wire::net::{Listener, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::Semaphore;
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -46,11 +46,6 @@ pub(crate) struct GrpcServer {
     pub(crate) log_limiter: LogLimiter,
 }
 
-/// Serves until `stop` is cancelled, then drains the connections. Aborting the task cuts them.
-pub(crate) fn spawn(server: GrpcServer, listener: Box<dyn Listener>, stop: CancellationToken) -> JoinHandle<()> {
-    tokio::spawn(Arc::new(server).run(listener, stop))
-}
-
 impl GrpcServer {
     /// Creates a server for `routes`, with authorization and the gateway listener's limits.
     pub(crate) fn new(
@@ -73,6 +68,7 @@ impl GrpcServer {
         }
     }
 
+    /// Serves until `stop` is cancelled, then drains the connections. Dropping the future cuts them.
     pub(crate) async fn run(self: Arc<Self>, mut listener: Box<dyn Listener>, stop: CancellationToken) {
         if self.plaintext_role.is_some_and(|role| listener.serve_calls(self.calls(role))) {
             // This transport has no connections. Dropping the listener cancels in-flight calls.

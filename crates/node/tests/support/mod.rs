@@ -14,6 +14,7 @@ use kindred_store::simulated::SimEngine;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::net::{Listener, Net, Stream, Tcp, channel};
 use kindred_wire::shards::BoxFuture;
+use kindred_wire::tasks::CriticalTasks;
 use tokio::time::Instant;
 use tonic::transport::Channel;
 use tonic_health::pb::HealthCheckRequest;
@@ -47,6 +48,8 @@ pub enum Handshake {
     None,
     Authenticates(Caller),
     Stalls,
+    /// Panics in the accept loop.
+    Panics,
 }
 
 /// TCP with simulated handshakes and an accept counter.
@@ -84,11 +87,12 @@ impl Listener for TestListener {
     }
     fn secure(&self, stream: Stream) -> BoxFuture<'static, io::Result<Stream>> {
         let handshake = self.handshake.clone();
+        assert!(!matches!(handshake, Handshake::Panics), "on purpose");
         Box::pin(async move {
             match handshake {
                 Handshake::None => Ok(stream),
                 Handshake::Authenticates(caller) => Ok(stream.with_caller(caller)),
-                Handshake::Stalls => std::future::pending().await,
+                Handshake::Stalls | Handshake::Panics => std::future::pending().await,
             }
         })
     }
@@ -100,6 +104,7 @@ pub struct TestNode {
     pub peer: String,
     /// Number of `accept` calls on both listeners.
     pub accepted: Arc<AtomicU64>,
+    pub critical: CriticalTasks,
 }
 
 impl TestNode {
@@ -127,7 +132,7 @@ impl TestNode {
         handshake: Handshake,
         plaintext: Option<Plaintext>,
     ) -> Self {
-        let engine = SimEngine::new();
+        let (engine, critical) = (SimEngine::new(), CriticalTasks::default());
         let accepted = Arc::new(AtomicU64::new(0));
         let peer = format!("127.0.0.1:{}", free_port());
         let peers = others.iter().copied().chain([("a", peer.as_str())]);
@@ -161,11 +166,11 @@ impl TestNode {
             tokens: kindred_node::TokenOptions::default(),
             build: kindred_core::cluster::version::Build::current(""),
             cluster_id: None,
-            critical: kindred_wire::tasks::CriticalTasks::default(),
+            critical: critical.clone(),
         };
         let node = Node::start(options).await.unwrap();
         let gateway = node.gateway_address().to_owned();
-        Self { node, gateway, peer, accepted }
+        Self { node, gateway, peer, accepted, critical }
     }
 
     /// A client with its own connection.

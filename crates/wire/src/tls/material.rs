@@ -5,14 +5,16 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::Resumption;
+use rustls::client::danger::ServerCertVerifier as _;
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, WebPkiClientVerifier};
 use rustls::version::TLS13;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, NoIdentity};
+use super::validity::{self, Validity};
 use super::verify::{ClientVerifier, NodeVerifier};
 use crate::caller::Role;
 
@@ -59,7 +61,7 @@ pub enum Error {
         why: rustls::Error,
     },
     /// The certificate does not verify against the trust bundle, so peers would reject it too.
-    #[error("{} is not valid under {}: {why}", certificate.display(), trust.display())]
+    #[error("{} is not valid under {}: {}", certificate.display(), trust.display(), explain(why))]
     Untrusted {
         /// The certificate file.
         certificate: PathBuf,
@@ -80,6 +82,27 @@ pub enum Error {
     },
 }
 
+/// Restates the common verification errors with readable dates and a next step.
+fn explain(error: &rustls::Error) -> String {
+    let rustls::Error::InvalidCertificate(cause) = error else { return error.to_string() };
+    match cause {
+        CertificateError::ExpiredContext { not_after, .. } => {
+            format!("the certificate or an intermediate {}", validity::expired(not_after.as_secs()))
+        }
+        CertificateError::NotValidYetContext { not_before, .. } => {
+            format!("the certificate or an intermediate {}", validity::not_valid_yet(not_before.as_secs()))
+        }
+        CertificateError::InvalidPurposeContext { .. } => {
+            format!("{cause}; reissue it with the extended key usage clientAuth, and for a node also serverAuth")
+        }
+        CertificateError::UnknownIssuer | CertificateError::BadSignature => format!(
+            "no trusted CA issued the certificate ({cause}); add its CA to the trust file, or append the missing \
+             intermediates to the certificate file"
+        ),
+        _ => error.to_string(),
+    }
+}
+
 /// The raw file contents. Not `Debug`, because they include the private key.
 #[derive(PartialEq, Eq)]
 pub(super) struct FileContents {
@@ -93,6 +116,7 @@ pub(super) struct Material {
     pub(super) identity: Identity,
     pub(super) server: Arc<ServerConfig>,
     pub(super) client: Arc<ClientConfig>,
+    pub(super) validity: Validity,
     pub(super) bytes: FileContents,
 }
 
@@ -122,28 +146,39 @@ impl Files {
         };
         let identity = Identity::of(leaf).map_err(|why| Error::Identity { path: self.certificate.clone(), why })?;
         let mut roots = RootCertStore::empty();
-        for certificate in certificates(&bytes.trust, &self.trust)? {
-            roots.add(certificate).map_err(|error| file_error(&self.trust, error))?;
+        let authorities = certificates(&bytes.trust, &self.trust)?;
+        for certificate in &authorities {
+            roots.add(certificate.clone()).map_err(|error| file_error(&self.trust, error))?;
         }
         // Discard the parse error, which could quote the key.
-        let key = PrivateKeyDer::from_pem_slice(&bytes.key)
-            .map_err(|_| file_error(&self.key, "contains no PEM private key"))?;
+        let key = PrivateKeyDer::from_pem_slice(&normalize(&bytes.key))
+            .map_err(|_| file_error(&self.key, "contains no PEM private key, or only an encrypted one"))?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let parts = ParsedFiles { chain, key, roots: Arc::new(roots), identity, provider };
-        let verifier = self.client_verifier(&parts)?;
+        let now = UnixTime::now();
+        let verifier = self.verify(&parts, now)?;
+        let validity = Validity::of((&parts.chain, &authorities), self, &parts.provider, now);
+        validity.check(now.as_secs())?;
         let pair = |why| Error::Pair { certificate: self.certificate.clone(), key: self.key.clone(), why };
         let (server, client) = (parts.server(verifier).map_err(pair)?, parts.client().map_err(pair)?);
-        Ok(Material { identity: parts.identity, server: Arc::new(server), client: Arc::new(client), bytes })
+        Ok(Material { identity: parts.identity, server: Arc::new(server), client: Arc::new(client), validity, bytes })
     }
 
-    /// Builds the client certificate verifier. Fails if it would reject this process's own certificate.
-    fn client_verifier(&self, parts: &ParsedFiles) -> Result<Arc<ClientVerifier>, Error> {
+    /// Verifies this process's own certificate as its peers will, and returns the verifier of client certificates.
+    fn verify(&self, parts: &ParsedFiles, now: UnixTime) -> Result<Arc<ClientVerifier>, Error> {
         let untrusted =
             |why| Error::Untrusted { certificate: self.certificate.clone(), trust: self.trust.clone(), why };
         let inner = WebPkiClientVerifier::builder_with_provider(parts.roots.clone(), parts.provider.clone()).build();
         let inner = inner.map_err(|error| untrusted(rustls::Error::General(error.to_string())))?;
         if let Some((leaf, intermediates)) = parts.chain.split_first() {
-            inner.verify_client_cert(leaf, intermediates, UnixTime::now()).map_err(untrusted)?;
+            inner.verify_client_cert(leaf, intermediates, now).map_err(untrusted)?;
+            if parts.identity.role == Role::Node {
+                let any_host = super::server_name("");
+                parts
+                    .node_verifier()
+                    .verify_server_cert(leaf, intermediates, &any_host, &[], now)
+                    .map_err(untrusted)?;
+            }
         }
         Ok(Arc::new(ClientVerifier { inner, trust_domain: parts.identity.trust_domain.clone() }))
     }
@@ -161,8 +196,17 @@ fn file_error(path: &Path, why: impl ToString) -> Error {
     Error::File { path: path.to_owned(), why: why.to_string() }
 }
 
+/// Removes what editors and shells add to PEM, which is ASCII: byte-order marks, the zero bytes of UTF-16 and
+/// indentation. The parser would silently skip a section that does not start its line.
+fn normalize(pem: &[u8]) -> Vec<u8> {
+    let ascii: String = pem.iter().filter(|byte| (1..=127).contains(*byte)).map(|byte| char::from(*byte)).collect();
+    // Concatenating files that lack a final newline joins two markers.
+    let text = ascii.replace("----------BEGIN ", "-----\n-----BEGIN ");
+    text.split(['\r', '\n']).flat_map(|line| line.trim().bytes().chain([b'\n'])).collect()
+}
+
 fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(pem).collect();
+    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize(pem)).collect();
     let all = all.map_err(|error| file_error(path, format!("not PEM: {error}")))?;
     if all.is_empty() { Err(file_error(path, "contains no PEM certificate")) } else { Ok(all) }
 }
@@ -189,14 +233,16 @@ impl ParsedFiles {
         Ok(server)
     }
 
-    fn client(&self) -> Result<ClientConfig, rustls::Error> {
+    fn node_verifier(&self) -> NodeVerifier {
         let (roots, provider) = (self.roots.clone(), self.provider.clone());
-        let verifier =
-            NodeVerifier { roots, provider: provider.clone(), trust_domain: self.identity.trust_domain.clone() };
-        let mut client = ClientConfig::builder_with_provider(provider)
+        NodeVerifier { roots, provider, trust_domain: self.identity.trust_domain.clone() }
+    }
+
+    fn client(&self) -> Result<ClientConfig, rustls::Error> {
+        let mut client = ClientConfig::builder_with_provider(self.provider.clone())
             .with_protocol_versions(&[&TLS13])?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier))
+            .with_custom_certificate_verifier(Arc::new(self.node_verifier()))
             .with_client_auth_cert(self.chain.clone(), self.key.clone_key())?;
         client.alpn_protocols = vec![b"h2".to_vec()];
         client.resumption = Resumption::disabled();

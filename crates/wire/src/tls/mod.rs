@@ -5,10 +5,11 @@
 //!
 //! Invariants:
 //! - Session resumption is off, so every connection is verified against the trust bundle in use when it opens.
-//! - Invalid or mismatched files never replace a working configuration.
+//! - Invalid, expired or mismatched files never replace a working configuration.
 
 mod identity;
 mod material;
+mod validity;
 mod verify;
 
 use std::io;
@@ -16,13 +17,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use rustls::pki_types::ServerName;
+use rustls::pki_types::{ServerName, UnixTime};
 use tokio::sync::Notify;
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::identity::{Identity, NoIdentity, PART_BYTES_MAX};
 use self::material::Material;
 pub use self::material::{Error, Files};
+use self::validity::ExpiryWarning;
 use crate::net::{Listener, Net, Stream};
 use crate::shards::BoxFuture;
 
@@ -50,7 +52,7 @@ pub struct Tls {
 }
 
 impl Tls {
-    /// Loads `files` and wraps `inner`.
+    /// Loads `files` and wraps `inner`. Fails if peers would reject the certificate now.
     pub fn new(inner: Arc<dyn Net>, files: Files) -> Result<Self, Error> {
         let material = files.build(files.read()?)?;
         Ok(Self { inner, files, material: Arc::new(ArcSwap::from_pointee(material)) })
@@ -64,6 +66,24 @@ impl Tls {
     /// Fails unless this process's certificate is for the node `name`.
     pub fn for_node(&self, name: &str) -> Result<(), Error> {
         self.files.for_node(&self.identity(), name)
+    }
+
+    /// A warning if the certificate in use, one of its intermediates or its CA expires soon.
+    pub fn expiry_warning(&self) -> Option<String> {
+        self.material.load().validity.warning(UnixTime::now().as_secs()).map(|warning| warning.message)
+    }
+
+    /// Exports the expiry, and logs a warning unless it equals the `last` one.
+    fn report_expiry(&self, last: &mut Option<ExpiryWarning>) {
+        let material = self.material.load();
+        if let Some(not_after) = material.validity.not_after() {
+            metrics::gauge!(crate::metrics::TLS_EXPIRY).set(not_after as f64);
+        }
+        let warning = material.validity.warning(UnixTime::now().as_secs());
+        if let Some(warning) = warning.as_ref().filter(|warning| last.as_ref() != Some(warning)) {
+            tracing::warn!("{}", warning.message);
+        }
+        *last = warning;
     }
 
     /// Reads the files again. Existing connections are not affected.
@@ -82,11 +102,12 @@ impl Tls {
         Ok(ReloadOutcome::Taken)
     }
 
-    /// Reloads the files every `interval` and whenever `trigger` is notified. Never returns. A repeated error is logged
-    /// once.
+    /// Reloads the files every `interval` and whenever `trigger` is notified, and warns before the certificate
+    /// expires. Never returns. A repeated error is logged once.
     pub async fn reload_loop(self: Arc<Self>, interval: Duration, trigger: Arc<Notify>) {
-        let mut last_logged = None;
+        let (mut last_logged, mut last_warning) = (None, None);
         loop {
+            self.report_expiry(&mut last_warning);
             tokio::select! {
                 biased;
                 () = trigger.notified() => last_logged = None,
@@ -146,6 +167,10 @@ impl Net for Tls {
 
     fn dial_node(&self, address: String, name: &str) -> BoxFuture<'static, io::Result<Stream>> {
         self.connect(address, Some(name))
+    }
+
+    fn unready_reason(&self) -> Option<String> {
+        self.material.load().validity.check(UnixTime::now().as_secs()).err().map(|error| error.to_string())
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {

@@ -8,17 +8,42 @@ use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose
 
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
+    params: CertificateParams,
     pub pem: String,
+}
+
+fn authority_params(name: &str) -> CertificateParams {
+    let mut params = CertificateParams::default();
+    params.distinguished_name.push(DnType::CommonName, name);
+    params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
+    params
+}
+
+/// Makes a certificate expire this many seconds from now.
+pub fn expires_in(seconds: i64) -> impl Fn(&mut CertificateParams) + Copy {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap().as_secs() as i64;
+    move |params| params.not_after = time::OffsetDateTime::from_unix_timestamp(now + seconds).unwrap()
 }
 
 impl Authority {
     pub fn new(name: &str) -> Self {
-        let mut params = CertificateParams::default();
-        params.distinguished_name.push(DnType::CommonName, name);
-        params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-        let pair = KeyPair::generate().unwrap();
+        let (params, pair) = (authority_params(name), KeyPair::generate().unwrap());
         let pem = params.self_signed(&pair).unwrap().pem();
-        Self { issuer: Issuer::new(params, pair), pem }
+        Self { issuer: Issuer::new(params.clone(), pair), params, pem }
+    }
+
+    /// Returns another certificate for the same name and key, as when a CA is renewed.
+    pub fn reissue(&self, change: impl FnOnce(&mut CertificateParams)) -> String {
+        let mut params = self.params.clone();
+        change(&mut params);
+        params.self_signed(self.issuer.key()).unwrap().pem()
+    }
+
+    pub fn intermediate(&self, change: impl FnOnce(&mut CertificateParams)) -> Self {
+        let (mut params, pair) = (authority_params("intermediate"), KeyPair::generate().unwrap());
+        change(&mut params);
+        let pem = params.signed_by(&pair, &self.issuer).unwrap().pem();
+        Self { issuer: Issuer::new(params.clone(), pair), params, pem }
     }
 
     /// Issues a certificate with these URI SANs.
