@@ -58,11 +58,10 @@ impl KeyFile {
     }
 
     pub fn open(path: &Path) -> anyhow::Result<Self> {
-        let text = std::fs::read_to_string(path).with_context(|| {
-            format!(
-                "cannot read key file {} (create one with `kindred phone --keys FILE register ACCOUNT`)",
-                path.display()
-            )
+        let text = crate::text_file::read(path).map_err(|error| {
+            let hint = " (create one with `kindred phone --keys FILE register ACCOUNT`)";
+            let hint = if error.kind() == std::io::ErrorKind::NotFound { hint } else { "" };
+            anyhow::Error::new(error).context(format!("cannot read key file {}{hint}", path.display()))
         })?;
         let mut file: Self = serde_json::from_str(&text).with_context(|| format!("key file {}", path.display()))?;
         file.path = path.to_owned();
@@ -77,7 +76,7 @@ impl KeyFile {
     pub fn save(&self) -> anyhow::Result<()> {
         let next = self.path.with_extension("new");
         if next.exists() {
-            std::fs::remove_file(&next)?;
+            std::fs::remove_file(&next).with_context(|| format!("remove {}", next.display()))?;
         }
         write_secret(&next, &serde_json::to_string_pretty(self)?)?;
         std::fs::rename(&next, &self.path).with_context(|| format!("write {}", self.path.display()))
@@ -159,9 +158,9 @@ pub fn session_id(text: &str) -> anyhow::Result<SessionId> {
 
 /// Creates a file that only its owner can read, and syncs it.
 pub(crate) fn write_secret(path: &Path, text: &str) -> anyhow::Result<()> {
-    let mut file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all().with_context(|| format!("write {}", path.display()))
+    let file = std::fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
+    let written = file.and_then(|mut file| file.write_all(text.as_bytes()).and_then(|()| file.sync_all()));
+    written.with_context(|| format!("cannot create {}", path.display()))
 }
 
 #[cfg(test)]
@@ -190,6 +189,19 @@ mod tests {
         reopened.promote_next_secret().unwrap();
         assert_eq!(KeyFile::open(&path).unwrap().secret().unwrap(), next);
         assert!(!std::fs::read_to_string(&path).unwrap().contains("next_secret"));
+    }
+
+    #[test]
+    fn file_is_read_however_it_was_saved() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("phone.json");
+        let secret = KeyFile::open_or_create(&path).unwrap().secret().unwrap();
+        for bytes in crate::text_file::saved_forms(&std::fs::read_to_string(&path).unwrap()) {
+            std::fs::write(&path, bytes).unwrap();
+            assert_eq!(KeyFile::open(&path).unwrap().secret().unwrap(), secret);
+        }
+        let error = KeyFile::open_or_create(&dir.path().join("missing/phone.json")).err().unwrap();
+        assert!(error.to_string().contains("missing/phone.json"), "{error}");
     }
 
     #[test]

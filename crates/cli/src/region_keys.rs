@@ -165,7 +165,7 @@ impl KekFile {
 
     /// Writes a new, owner-only file. Fails if `path` exists.
     pub fn write(&self, path: &Path) -> anyhow::Result<()> {
-        crate::keys::write_secret(path, &self.text()).with_context(|| path.display().to_string())
+        crate::keys::write_secret(path, &self.text())
     }
 
     /// Returns the distinct region names, sorted.
