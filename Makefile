@@ -10,7 +10,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/kindred/target
 
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-SETUP := $(if $(filter test check region-loss,$(MAKECMDGOALS)),tests)
+SETUP := $(if $(filter test check region-loss upgrade-test,$(MAKECMDGOALS)),tests)
 ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
 $(error scripts/setup failed)
 endif
@@ -28,7 +28,10 @@ DEBUG_DIR := $(CARGO_TARGET_DIR)/debug
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 KINDRED := $(DEBUG_DIR)/kindred
 SIM := $(DEBUG_DIR)/sim
-LINTED_SCRIPTS := scripts/dist scripts/package scripts/release scripts/rocksdb
+LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixtures \
+	scripts/dist scripts/package scripts/release scripts/rocksdb
+# Release 0.1.0, with which every later commit stays compatible.
+FIRST_RELEASE := f484e6e
 RUNS ?= 20
 KILLS ?= 1000
 LOSSES ?= 20
@@ -39,7 +42,7 @@ NETWORK ?= messages
 SCENARIO ?= default
 
 .PHONY: help setup env demo kindred programs build release dist package test test-crate check tidy fix fuzz demo-soak \
-	kill-loops region-loss sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare
+	kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 22
@@ -81,10 +84,11 @@ test: sim-smoke check ## run the simulation smoke test, the lints and all tests
 test-crate: ## run the tests of one crate: CRATE=core [FILTER=name]
 	@cargo test --package $(if $(filter kindred,$(CRATE)),kindred,kindred-$(or $(CRATE),$(error set CRATE, as in CRATE=core))) $(FILTER)
 
-check: tidy ## run rustfmt, clippy, shellcheck and the repository lints without changing files
+check: tidy ## run rustfmt, clippy, shellcheck, buf breaking and the repository lints without changing files
 	@cargo fmt --all --check
 	@cargo clippy --workspace --all-targets -- -D warnings
 	@shellcheck $(LINTED_SCRIPTS)
+	@scripts/check-protos
 
 tidy: ## run the repository lints
 	@cargo test --quiet --workspace --test tidy
@@ -105,6 +109,12 @@ region-loss: programs ## take down one of three distant regions LOSSES (20) time
 	@mkdir -p histories
 	@"$(KINDRED)" chaos regions --losses "$(LOSSES)" --history histories/region-loss.jsonl --output json \
 		| tee histories/region-loss.json
+
+upgrade-test: programs ## upgrade a cluster from release 0.1.0 under load, roll back, upgrade again and finalize
+	@mkdir -p histories
+	@previous=$$(scripts/build-previous $(FIRST_RELEASE)); \
+		scripts/check-protos verify "$$(dirname "$$previous")/source"; \
+		"$(KINDRED)" chaos upgrade --from "$$previous" --seed "$(SEED)" --history histories/upgrade-test.jsonl
 
 sim-smoke: build ## check that simulations are deterministic, then run 48 seeds
 	@"$(SIM)" twice --seeds 1..2 --network messages

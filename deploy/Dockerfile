@@ -2,11 +2,13 @@
 # Build from the repository root:
 #   docker build -f deploy/Dockerfile -t kindred .                        the server
 #   docker build -f deploy/Dockerfile -t kindred-tools --target tools .   also demo, chaos, bench and sim
+# Add --build-arg KINDRED_COMMIT=$(git rev-parse --short=7 HEAD), or `kindred --version` shows no commit.
 FROM rust:1.95-bookworm AS build
 RUN apt-get update && apt-get install -y --no-install-recommends libclang-dev && rm -rf /var/lib/apt/lists/*
 WORKDIR /kindred
 COPY . .
 ENV CARGO_TARGET_DIR=/target
+ARG KINDRED_COMMIT=
 # The first build compiles RocksDB (about 20 minutes on two cores); the cache mounts keep it.
 # With --workspace, Cargo would give the server the simulator's features, such as tokio's test-util.
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
@@ -14,6 +16,7 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     && install -D -t /out /target/release/kindred
 
 FROM build AS build-tools
+ARG KINDRED_COMMIT=
 RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,target=/target \
     cargo build --release --locked -p kindred --bin kindred-bench --bin kindred-chaos --bin kindred-demo \
     && cargo build --release --locked -p kindred-simulations --bin sim \

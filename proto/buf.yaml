@@ -1,4 +1,4 @@
-# Configuration for `buf lint` and `buf breaking` (npm package @bufbuild/buf). Run both after changing a protocol.
+# Configuration for `buf lint`, and for `buf breaking`, which `make check` runs through scripts/check-protos.
 version: v2
 lint:
   use: [STANDARD]
@@ -13,4 +13,11 @@ lint:
     RPC_REQUEST_RESPONSE_UNIQUE: [kindred/raft]
     RPC_REQUEST_STANDARD_NAME: [kindred/raft]
 breaking:
-  use: [WIRE]
+  # The strictest category: generated code keeps compiling, and the binary and JSON encodings stay the same.
+  use: [FILE]
+  except:
+    # Release 0.1.0 had none of these options.
+    - FILE_SAME_GO_PACKAGE
+    - FILE_SAME_JAVA_MULTIPLE_FILES
+    - FILE_SAME_JAVA_OUTER_CLASSNAME
+    - FILE_SAME_JAVA_PACKAGE

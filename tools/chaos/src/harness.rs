@@ -43,6 +43,8 @@ pub(crate) struct Run<'a> {
     args: &'a RunArgs,
     root: PathBuf,
     temporary: Option<tempfile::TempDir>,
+    /// The binary that the nodes start with, if it is not the server beside this program.
+    pub(crate) binary: Option<PathBuf>,
     pub(crate) history: PathBuf,
     pub(crate) recorder: Arc<Recorder>,
     pub(crate) started: Instant,
@@ -63,7 +65,7 @@ impl<'a> Run<'a> {
         let started = Instant::now();
         let now_us = move || u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX);
         let recorder = Arc::new(Recorder::to_file(&history, now_us)?);
-        Ok(Self { args, root, temporary, history, recorder, started })
+        Ok(Self { args, root, temporary, binary: None, history, recorder, started })
     }
 
     pub(crate) async fn start(
@@ -74,7 +76,7 @@ impl<'a> Run<'a> {
     ) -> anyhow::Result<(Cluster, FailpointClients, Harness)> {
         let env = kindred_client::env::real();
         let options = Options {
-            binary: server_binary()?,
+            binary: self.binary.clone().map_or_else(server_binary, Ok)?,
             data: Some(self.root.clone()),
             failpoints: true,
             log: self.args.log.clone(),

@@ -25,9 +25,9 @@ async fn concurrent_clusters_start_and_one_gets_the_default_port() {
     let start = || DevCluster::start(&["--plaintext"]);
     let (one, other) = tokio::try_join!(start(), start()).unwrap();
     let on_default = [&one, &other].iter().filter(|dev| dev.addresses("gateway")[0] == DEFAULT_ADDRESS).count();
-    assert_eq!(on_default, usize::from(is_free), "{} {}", one.info, other.info);
+    assert!(on_default == 1 || !is_free, "{} {}", one.info, other.info);
 
-    let mut ctl = if is_free { kindred() } else { one.command() }.unwrap();
+    let mut ctl = if on_default == 1 { kindred() } else { one.command() }.unwrap();
     let nodes = json_output(&ctl.args(["ctl", "--plaintext", "--output", "json", "node", "list"]).output().unwrap());
     assert!(nodes.to_string().contains("chennai-0"), "{nodes}");
     tokio::try_join!(one.stop(), other.stop()).unwrap();

@@ -189,7 +189,7 @@ impl<'w, 'c> Injector<'w, 'c> {
         self.start(node)
     }
 
-    fn start(&mut self, node: usize) -> anyhow::Result<()> {
+    pub(super) fn start(&mut self, node: usize) -> anyhow::Result<()> {
         self.cluster.nodes[node].spawn()?;
         self.world.recorder.note("chaos", Note::Restart { node: self.cluster.nodes[node].name.clone() });
         Ok(())

@@ -1,5 +1,5 @@
 //! `kindred chaos`: kills and freezes nodes under load, at random moments and at the pairing saga's failpoints, then
-//! checks the client history. `chaos regions` takes out whole regions instead.
+//! checks the client history. `chaos regions` takes out whole regions instead, and `chaos upgrade` changes binaries.
 //!
 //! ```text
 //!  plan ──► injector ──SIGKILL, SIGSTOP──► three node processes ◄──calls── workload
@@ -15,6 +15,7 @@ mod plan;
 mod progress;
 mod regions;
 mod report;
+mod upgrade;
 mod workload;
 mod world;
 
@@ -72,6 +73,10 @@ enum Mode {
     /// Exit codes: 0 passed; 1 a guarantee was violated or clients waited too long; 2 invalid arguments, or network
     /// namespaces are unavailable.
     Regions(regions::Args),
+    /// Upgrade a cluster of an earlier release node by node under load, roll it back, upgrade it again and finalize.
+    ///
+    /// The earlier release's CLI is one of the clients.
+    Upgrade(upgrade::Args),
 }
 
 pub fn main() -> std::process::ExitCode {
@@ -79,8 +84,10 @@ pub fn main() -> std::process::ExitCode {
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
-    if let Some(Mode::Regions(regions)) = &args.what {
-        return regions::run(regions).await;
+    match &args.what {
+        Some(Mode::Regions(regions)) => return regions::run(regions).await,
+        Some(Mode::Upgrade(upgrade)) => return upgrade::run(upgrade).await,
+        None => {}
     }
     let run = Run::new(&args.run, "kindred-chaos-")?;
     let (progress, mut stats) = (Progress::new(args.kills), RunStats::default());

@@ -70,7 +70,7 @@ struct FaultCounts {
 
 /// Counts of attempts, not requests, for one kind of operation.
 #[derive(Debug, Default, Serialize)]
-struct OperationCounts {
+pub(super) struct OperationCounts {
     op: String,
     answered: u64,
     refused: u64,
@@ -139,10 +139,7 @@ impl Outcome {
     fn coverage_gaps(&self, kills_wanted: u64) -> Vec<String> {
         let mut missing: Vec<String> = Vec::new();
         missing.extend(self.faults.iter().filter(|f| f.strikes == 0).map(|f| format!("no {}", f.fault)));
-        let answered =
-            |op: &str| self.operations.iter().find(|counts| counts.op == op).map_or(0, |counts| counts.answered);
-        missing
-            .extend(REQUIRED_OPERATIONS.iter().filter(|op| answered(op) == 0).map(|op| format!("no answer to {op}")));
+        missing.extend(unanswered_operations(&self.operations));
         let mut conditions = vec![
             (self.kills < kills_wanted, "fewer kills than requested"),
             (self.answered_per_mille < 500, "fewer than half of the attempts were answered"),
@@ -219,8 +216,14 @@ impl Outcome {
     }
 }
 
+/// A coverage gap for each kind of operation in the workload that was never answered.
+pub(super) fn unanswered_operations(operations: &[OperationCounts]) -> Vec<String> {
+    let is_answered = |op: &str| operations.iter().any(|counts| counts.op == op && counts.answered > 0);
+    REQUIRED_OPERATIONS.iter().filter(|op| !is_answered(op)).map(|op| format!("no answer to {op}")).collect()
+}
+
 /// Counts attempts by operation and outcome. A call without a return counts as unknown.
-fn count_operations(events: &[Event]) -> Vec<OperationCounts> {
+pub(super) fn count_operations(events: &[Event]) -> Vec<OperationCounts> {
     let mut by_op: BTreeMap<&str, OperationCounts> = BTreeMap::new();
     let mut called: BTreeMap<u64, &str> = BTreeMap::new();
     for event in events {
