@@ -147,7 +147,7 @@ impl Cluster {
         for (index, (region, listen)) in REGIONS.iter().zip(listens).enumerate() {
             let name = format!("{region}-0");
             let dir = root.join(&name);
-            std::fs::create_dir_all(&dir)?;
+            std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
             let config = config::Config {
                 node: config::Node {
                     name: name.clone(),
@@ -178,7 +178,8 @@ impl Cluster {
                 testing: config::Testing { points: options.failpoints },
             };
             config.check().map_err(Exit::usage)?;
-            std::fs::write(dir.join("kindred.toml"), toml_text(&config))?;
+            let path = dir.join("kindred.toml");
+            std::fs::write(&path, toml_text(&config)).with_context(|| format!("write {}", path.display()))?;
             let command = launcher::command(&options.binary, options.topology.namespace(index));
             nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
         }

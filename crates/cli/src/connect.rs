@@ -6,15 +6,19 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_client::{Client, Device, Error, RetryPolicy};
+use kindred_core::id::{AccountId, SessionId};
 use kindred_core::model;
 use kindred_wire::caller::Role;
+use kindred_wire::convert::raw;
 use kindred_wire::net::{Net, Tcp};
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::{Reason, Retry};
-use kindred_wire::status::{metadata, tombstone};
+use kindred_wire::status::{EXPECTED, WHY, metadata, tombstone};
 use kindred_wire::tls::Tls;
 
 use crate::keys::KeyFile;
 use crate::output::{Exit, exit};
+use crate::records::{describe_tombstone, printable};
 
 /// How often a client checks its TLS files for changes.
 pub const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
@@ -137,7 +141,29 @@ pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Devic
             )));
         }
     }
+    repair_account(client, file).await?;
     Ok(Device::new(&file.secret()?, cluster))
+}
+
+/// Like [`device`], for a key file that must hold a session.
+pub async fn linked_device(client: &Client, file: &mut KeyFile) -> anyhow::Result<(Device, AccountId, SessionId)> {
+    let session = file.account().and_then(|_| file.session()).map_err(Exit::usage)?;
+    let device = device(client, file).await?;
+    Ok((device, file.account()?, session))
+}
+
+/// Release 0.1.0 wrote both the bytes `ab` and the text `0xab` as `0xab`. Session ids are unique, so the file's account
+/// is the one that has its session. Without a definite answer, the file stays as it is.
+async fn repair_account(client: &Client, file: &mut KeyFile) -> anyhow::Result<()> {
+    let literal = file.account.as_ref().and_then(|text| AccountId::new(text.as_bytes()));
+    let (Some(literal), Ok(session)) = (literal, file.session()) else { return Ok(()) };
+    let Some(parsed) = file.account().ok().filter(|parsed| *parsed != literal) else { return Ok(()) };
+    let find = async |account| client.why(account, Which::Session(raw(session.as_bytes())), "").await;
+    let is_absent = |error: Error| matches!(error.reason(), Some(Reason::AccountNotFound | Reason::SessionUnknown));
+    if find(&parsed).await.is_err_and(is_absent) && find(&literal).await.is_ok() {
+        file.save_session(&literal, session)?;
+    }
+    Ok(())
 }
 
 /// Returns the self-reported description of a device created by the CLI.
@@ -177,11 +203,15 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
         };
     };
     let code = if is_retryable(reason) { exit::UNAVAILABLE } else { exit::REFUSED };
-    // Prefer the node's specific explanation to the generic advice for the reason.
-    if let Some(explanation) = error.status().and_then(|status| metadata(status).remove("why")) {
-        return Exit::error(code, format!("{operation}: {}: {explanation}", reason.name()));
-    }
-    Exit::error(code, format!("{operation}: {}{}: {}", reason.name(), details(error), reason.advice()))
+    let metadata = error.status().map(metadata).unwrap_or_default();
+    let sent = error.status().map_or(reason.advice(), tonic::Status::message);
+    // A node of release 0.1.0 sends its explanation only in the metadata.
+    let (details, explanation) = match metadata.get(WHY) {
+        Some(why) => (String::new(), if sent == reason.advice() { why.as_str() } else { sent }),
+        None => (details(error), sent),
+    };
+    let message = printable(&format!("{operation}: {}{details}: {explanation}", reason.name()));
+    Exit::from_cluster(code, message, reason.name(), metadata)
 }
 
 /// Returns the innermost error message, such as a TLS failure.
@@ -196,7 +226,9 @@ fn root_cause(status: &tonic::Status) -> String {
 }
 
 pub fn refusal_error(operation: &str, refusal: &kindred_wire::pb::error::v1::Refusal) -> anyhow::Error {
-    Exit::refused(format!("{operation}: {}: {}", refusal.reason().as_str_name(), refusal.advice))
+    let reason = refusal.reason().as_str_name();
+    let message = printable(&format!("{operation}: {reason}: {}", refusal.advice));
+    Exit::from_cluster(exit::REFUSED, message, reason, refusal.metadata.clone())
 }
 
 /// Whether the call's outcome is definite, so that the next attempt needs a new request id.
@@ -211,10 +243,14 @@ pub(crate) fn is_retryable(reason: Reason) -> bool {
 fn details(error: &Error) -> String {
     let Some(status) = error.status() else { return String::new() };
     if error.reason() == Some(Reason::SignedOut) {
-        return tombstone(status)
-            .map_or_else(String::new, |t| format!(" ({})", crate::records::describe_tombstone(&t)));
+        return tombstone(status).map_or_else(String::new, |t| format!(" ({})", describe_tombstone(&t)));
     }
-    let pairs: Vec<_> = metadata(status).iter().map(|(key, value)| format!("{key} {value}")).collect();
+    // The status message already gives the expected values.
+    let pairs: Vec<_> = metadata(status)
+        .iter()
+        .filter(|(key, _)| *key != EXPECTED)
+        .map(|(key, value)| format!("{key} {value}"))
+        .collect();
     if pairs.is_empty() { String::new() } else { format!(" ({})", pairs.join(", ")) }
 }
 

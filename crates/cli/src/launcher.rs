@@ -62,7 +62,8 @@ impl NodeProcess {
     }
 
     pub fn spawn(&mut self) -> anyhow::Result<()> {
-        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log())?;
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log());
+        let log = log.with_context(|| format!("open {}", self.log().display()))?;
         let child = self.command.stdout(log.try_clone()?).stderr(log).spawn();
         self.child = Some(child.with_context(|| format!("start node {}", self.name))?);
         Ok(())

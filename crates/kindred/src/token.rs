@@ -30,8 +30,7 @@ pub struct Args {
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client()?;
     let mut file = KeyFile::open(&args.keys).map_err(Exit::usage)?;
-    let (account, session) = (file.account().map_err(Exit::usage)?, file.session().map_err(Exit::usage)?);
-    let device = connect::device(&client, &mut file).await?;
+    let (device, account, session) = connect::linked_device(&client, &mut file).await?;
     // Renewal does not check the auth epoch, and any node can find the home region.
     let member = LinkedDevice { device, account, session, auth_epoch: 0, home_region: String::new() };
     let audience = if args.jwt_only { Audience::JwtOnly } else { Audience::Edge };

@@ -16,6 +16,9 @@ use crate::pb::session::v1::{Audience, EndReason, Level, Role};
 /// Length at which a list of valid values is cut. It is sent in a header, and gRPC clients accept only 8 KiB of those.
 const LIST_BYTES_MAX: usize = 512;
 
+/// The start of every list of valid values.
+pub(crate) const ONE_OF: &str = "one of: ";
+
 /// Describes the valid values of `field`, as a phrase that follows "expected". A nested field such as `proof.account`
 /// has the rule of its last component, unless it has its own.
 pub fn for_field(field: &str) -> Option<String> {
@@ -32,8 +35,8 @@ pub fn one_of(values: impl IntoIterator<Item = impl Display>) -> String {
         list += &format!("{}{value}", if list.is_empty() { "" } else { ", " });
     }
     match values.count() {
-        0 => format!("one of: {list}"),
-        more => format!("one of: {list} and {more} more"),
+        0 => format!("{ONE_OF}{list}"),
+        more => format!("{ONE_OF}{list} and {more} more"),
     }
 }
 

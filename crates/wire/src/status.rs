@@ -101,6 +101,9 @@ impl Failure {
     /// The status message: the most specific explanation available.
     pub fn message(&self) -> String {
         match [WHY, FIELD, EXPECTED].map(|key| self.metadata.get(key)) {
+            [Some(why), _, Some(expected)] if expected.starts_with(expected::ONE_OF) => {
+                format!("{why}; expected {expected}")
+            }
             [Some(why), ..] => why.clone(),
             [None, Some(field), Some(expected)] => format!("invalid {field}: expected {expected}"),
             _ => self.reason.advice().to_owned(),

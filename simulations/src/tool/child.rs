@@ -127,7 +127,9 @@ impl RunResult {
 
 /// Runs `program` with the job's arguments and `--out dir`, and kills it after `limit`. A failing run is not an error.
 pub async fn run(program: &Path, job: Job, dir: PathBuf, limit: Duration) -> anyhow::Result<RunResult> {
-    std::fs::create_dir_all(&dir)?;
+    let cannot_create = |path: &Path, error| anyhow::anyhow!("cannot create {}: {error}", path.display());
+    std::fs::create_dir_all(&dir).map_err(|error| cannot_create(&dir, error))?;
+    let create = |name| File::create(dir.join(name)).map_err(|error| cannot_create(&dir.join(name), error));
     let start = Instant::now();
     let mut child = tokio::process::Command::new(program)
         .args(job.arguments())
@@ -135,8 +137,8 @@ pub async fn run(program: &Path, job: Job, dir: PathBuf, limit: Duration) -> any
         .arg(&dir)
         .env("RUST_BACKTRACE", "1")
         .stdin(Stdio::null())
-        .stdout(File::create(dir.join(TRACE_FILE))?)
-        .stderr(File::create(dir.join(ERRORS_FILE))?)
+        .stdout(create(TRACE_FILE)?)
+        .stderr(create(ERRORS_FILE)?)
         .kill_on_drop(true)
         .spawn()
         .map_err(|error| anyhow::anyhow!("cannot start {}: {error}", program.display()))?;

@@ -249,8 +249,8 @@ impl ExampleGateway {
         let mut command = Command::new(program);
         command.env("KINDRED_ADDRESS", harness.cluster.gateways().join(","));
         command.envs(harness.cluster.tls.iter().map(|dir| ("KINDRED_TLS", dir)));
-        let mut child =
-            command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().context("start the example gateway")?;
+        let child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
+        let mut child = child.with_context(|| format!("start the example gateway {}", program.display()))?;
         let (tokens, lines) =
             child.stdin.take().zip(child.stdout.take()).context("open the pipes of the example gateway")?;
         let mut example = Self { _child: KillOnDrop(child), tokens, lines: io::BufReader::new(lines).lines() };

@@ -12,10 +12,10 @@ use kindred_wire::convert;
 use kindred_wire::convert::audit;
 use kindred_wire::pb::account::v1 as pb;
 use kindred_wire::reason::Reason;
-use kindred_wire::status::Failure;
+use kindred_wire::status::{DELETED, Failure};
 use tonic::{Request, Response, Status};
 
-use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid, reply, trusted_submission, unexpected};
+use crate::context::{NonceResult, ServiceContext, SignedRequest, reply, trusted_submission, unexpected};
 use crate::principal::require_operator;
 use crate::session::suspensions::without_request;
 
@@ -100,7 +100,7 @@ impl ServiceContext {
         }
         let home = match request.home_region.as_str() {
             "" => self.shards().region(),
-            name => self.shards().map().region(name).ok_or_else(|| invalid("home_region"))?,
+            name => self.known_region(name, "home_region")?,
         };
         let claim = derive_claim_id(&proof.request, &device_key);
         let (claim, home) = match self.claim_if_fresh(&account, claim, home, &proof).await {
@@ -163,10 +163,12 @@ impl ServiceContext {
         let entry = self.directory_entry(account).await?;
         let exists = || Failure::new(Reason::AccountExists);
         if entry.state == DirectoryState::Deleted {
-            return Err(exists());
+            return Err(exists().deleted());
         }
         match self.account(account, &self.region_name(entry.home)).await {
             Ok((_, found, _)) if found.sessions.iter().all(|s| s.device_key != *device_key) => Err(exists()),
+            // The deletion has not reached the directory shard yet.
+            Err(failure) if failure.metadata.contains_key(DELETED) => Err(exists().deleted()),
             Err(failure) if failure.reason != Reason::AccountNotFound => Err(failure),
             _ => Ok((entry.claim, entry.home)),
         }

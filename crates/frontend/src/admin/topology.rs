@@ -9,11 +9,12 @@ use kindred_core::cluster::membership::{LEADER_LAG_MAX, Member, ShardStatus};
 use kindred_core::cluster::registry::{DesiredState, NodeState, Policy, Registry, RegistryStep, Survival};
 use kindred_core::cluster::shard_map::{ShardMap, SlotMigration};
 use kindred_core::id::{RegionIndex, RequestId, ShardId};
-use kindred_core::limits::{NODE_NAME_BYTES_MAX, VOTERS_MAX};
+use kindred_core::limits::{NODE_NAME_BYTES_MAX, VOTERS_DEFAULT, VOTERS_MAX};
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::query::{Answer, Query};
+use kindred_wire::expected::one_of;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
@@ -80,7 +81,18 @@ impl ServiceContext {
             pb::NodeState::Unspecified | pb::NodeState::Gone => return Err(invalid("state")),
         };
         let step = RegistryStep::SetState { name: valid_node_name(request.node, "node")?, desired };
-        self.submit_directory(operator, Command::Registry(step)).await
+        match self.submit_directory(operator, Command::Registry(step)).await {
+            Err(failure) if failure.is_invalid("node") => {
+                Err(failure.expecting(self.node_names(|state| state != NodeState::Gone).await?))
+            }
+            result => result,
+        }
+    }
+
+    /// Lists the nodes in the given states, as the valid values of a field.
+    async fn node_names(&self, is_valid: fn(NodeState) -> bool) -> Result<String, Failure> {
+        let nodes = self.registry().await?.nodes;
+        Ok(one_of(nodes.iter().filter(|(_, record)| is_valid(record.state)).map(|(name, _)| name)))
     }
 
     pub(crate) async fn place_shard(&self, operator: &str, request: pb::MoveShardRequest) -> Result<(), Failure> {
@@ -90,17 +102,25 @@ impl ServiceContext {
         }
         let voters =
             request.voters.into_iter().map(|name| valid_node_name(name, "voters")).collect::<Result<_, _>>()?;
-        self.submit_directory(operator, Command::Registry(RegistryStep::Place { shard, voters })).await
+        match self.submit_directory(operator, Command::Registry(RegistryStep::Place { shard, voters })).await {
+            Err(failure) if failure.is_invalid("voters") => {
+                let active = self.node_names(|state| state == NodeState::Active).await?;
+                Err(failure.expecting(format!("different active nodes, each {active}")))
+            }
+            result => result,
+        }
     }
 
     pub(crate) async fn set_policy(&self, operator: &str, request: pb::SetRegionPolicyRequest) -> Result<(), Failure> {
-        let region = self.shards().map().region(&request.region).ok_or_else(|| invalid("region"))?;
+        let region = self.known_region(&request.region, "region")?;
         let survives = match request.survives() {
             pb::Survival::Region => Survival::Region,
             pb::Survival::Zone => Survival::Zone,
             pb::Survival::Unspecified => return Err(invalid("survives")),
         };
-        let voters = u8::try_from(request.voters).map_err(|_| invalid("voters"))?;
+        let counts = [VOTERS_DEFAULT, VOTERS_MAX];
+        let voters = counts.into_iter().find(|count| u32::from(*count) == request.voters);
+        let voters = voters.ok_or_else(|| invalid("voters").expecting(one_of(counts)))?;
         let step = RegistryStep::Policy { region, policy: Policy { survives, voters } };
         self.submit_directory(operator, Command::Registry(step)).await
     }
@@ -114,7 +134,8 @@ impl ServiceContext {
             return Ok(());
         }
         if !status.may_lead.contains(&node) {
-            return Err(invalid("node").with("why", ineligibility_reason(&status, &node)));
+            let failure = invalid("node").with("why", ineligibility_reason(&status, &node));
+            return Err(if status.may_lead.is_empty() { failure } else { failure.expecting(one_of(&status.may_lead)) });
         }
         if self.shards().transfer_leader(shard, node).await { Ok(()) } else { Err(unavailable()) }
     }
@@ -136,7 +157,10 @@ impl ServiceContext {
             return if map.transfer.is_some_and(is_same_request) { Ok(()) } else { Err(changed()) };
         }
         let next = if into.0 == 0 { map.split(from) } else { map.merge(from, into) };
-        let next = next.map_err(|error| invalid("shard").with("why", error.to_string()))?;
+        let next = next.map_err(|error| {
+            let shards = map.shards().into_iter().filter(|(_, home)| home.is_some()).map(|(id, _)| id);
+            invalid("shard").with("why", error.to_string()).expecting(one_of(shards))
+        })?;
         tracing::info!(operator, shard = from.0, into = into.0, "starting slot migration");
         let command = Command::Transfer(SlotMigrationStep::Decide(Box::new(next)));
         let submission = trusted_submission(RequestId([0; 16]), Principal::Cluster, command);
@@ -167,8 +191,8 @@ impl ServiceContext {
     }
 
     fn known_shard(&self, shard: u32) -> Result<ShardId, Failure> {
-        let all = self.shards().map().shards();
-        all.into_iter().map(|(id, _)| id).find(|id| id.0 == shard).ok_or_else(|| invalid("shard"))
+        let all: Vec<_> = self.shards().map().shards().into_iter().map(|(id, _)| id).collect();
+        all.iter().copied().find(|id| id.0 == shard).ok_or_else(|| invalid("shard").expecting(one_of(all)))
     }
 
     /// Submits an operator's command to the directory shard. The command must be idempotent: it gets no request id.

@@ -261,7 +261,9 @@ impl ServiceContext {
             }
         };
         let Answer::Session { status, set_version } = observed.answer else { return Err(unexpected()) };
-        let set_version = set_version.ok_or_else(|| Failure::new(Reason::AccountNotFound))?;
+        let Some(set_version) = set_version else {
+            return Err(self.or_deleted(Failure::new(Reason::AccountNotFound), &account).await);
+        };
         let answer = match status {
             SessionStatus::Ended(tombstone) => Why::Ended(convert::tombstone(&tombstone)),
             SessionStatus::Stub(stub) => Why::Ended(convert::stub(&stub)),
@@ -271,7 +273,9 @@ impl ServiceContext {
                     None => Why::Active(convert::session(&session)),
                 }
             }
-            SessionStatus::Unknown => return Err(Failure::new(Reason::SessionUnknown)),
+            SessionStatus::Unknown => {
+                return Err(self.or_deleted(Failure::new(Reason::SessionUnknown), &account).await);
+            }
         };
         let advice = match &answer {
             Why::Ended(tombstone) => convert::end_reason_advice(tombstone.reason()),

@@ -25,10 +25,11 @@ use crate::session::why::{self, SessionSelector};
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     /// Account id: text, or hex with a 0x prefix.
-    account: String,
-    /// Read ACCOUNT as a token's `sub` claim or the x-kindred-account header: percent-encoded text, never hex.
-    #[arg(long, global = true)]
-    subject: bool,
+    #[arg(required_unless_present = "subject")]
+    account: Option<String>,
+    /// Name the account as a token's `sub` claim and the x-kindred-account header do: percent-encoded, never hex.
+    #[arg(long, value_name = "SUB", conflicts_with = "account", allow_hyphen_values = true)]
+    subject: Option<String>,
     /// Idempotency key (32 hex digits). Reuse it to retry an operation whose outcome is unknown.
     #[arg(long, value_name = "ID", global = true)]
     request: Option<String>,
@@ -108,7 +109,6 @@ pub(crate) fn arguments() -> Vec<OsString> {
     let mut words: Vec<_> = std::env::args_os().collect();
     let is_command = |word: &OsString| word != "help" && word.to_str().is_some_and(Command::has_subcommand);
     if words.get(1).is_some_and(|word| word == "ctl")
-        && !words.iter().any(|word| word == "--subject")
         && let Some(at) = words.iter().position(|word| word == "account")
         && let [id, rest @ ..] = &mut words[at + 1..]
         && is_command(id)
@@ -121,9 +121,9 @@ pub(crate) fn arguments() -> Vec<OsString> {
 
 pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::Result<()> {
     let not_a_subject = || Exit::usage("--subject: the id must be 1 to 64 bytes, percent-encoded as in a token");
-    let account = match args.subject {
-        true => token::account(&args.account).ok_or_else(not_a_subject)?,
-        false => account_id(&args.account).map_err(Exit::usage)?,
+    let account = match &args.subject {
+        Some(subject) => token::account(subject).ok_or_else(not_a_subject)?,
+        None => account_id(&args.account.unwrap_or_default()).map_err(Exit::usage)?,
     };
     let request = match &args.request {
         Some(text) => request_id(text)?,

@@ -71,8 +71,10 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         Command::Decommission(args) => (args, NodeState::Leaving, "decommission"),
     };
     let NodeArgs { node, wait_args } = args;
-    if find(&topology(client).await?, &node).is_none() {
-        return Err(Exit::usage(format!("unknown node `{node}`; see `kindred ctl node list`")));
+    let before = topology(client).await?;
+    if find(&before, &node).is_none() {
+        let valid = kindred_wire::expected::one_of(before.nodes.iter().map(|known| &known.name));
+        return Err(Exit::usage(format!("unknown node `{node}`; expected {valid}")));
     }
     client.set_node_state(&node, state).await.rpc_context(operation)?;
     let topology = wait_args.wait(client, |topology| remaining_work(topology, &node, state)).await?;

@@ -137,8 +137,8 @@ pub(super) async fn run_region(client: &Client, command: RegionCommand, output: 
     };
     let before = topology(client).await?;
     let Some(known) = before.regions.iter().find(|known| known.region == region) else {
-        let message = format!("unknown region `{region}`; see `kindred ctl region list`");
-        return Err(Exit::usage(message));
+        let valid = kindred_wire::expected::one_of(before.regions.iter().map(|known| &known.region));
+        return Err(Exit::usage(format!("unknown region `{region}`; expected {valid}")));
     };
     let survives = match survives {
         Some(FailureDomain::Region) => Survival::Region,

@@ -259,8 +259,7 @@ impl Phone {
     /// Loads the key file and fetches the account's current auth epoch and home region.
     async fn open(client: Client, args: &Args) -> anyhow::Result<Self> {
         let mut file = KeyFile::open(&args.keys).map_err(Exit::usage)?;
-        let (account, session) = (file.account().map_err(Exit::usage)?, file.session().map_err(Exit::usage)?);
-        let device = connect::device(&client, &mut file).await?;
+        let (device, account, session) = connect::linked_device(&client, &mut file).await?;
         let (auth_epoch, home_region) = match client.account(&account, "").await {
             Ok(found) => (found.auth_epoch, found.home_region),
             // The account may be deleted. Its sessions and the deletion's outcome can still be queried.

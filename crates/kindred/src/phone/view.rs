@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use anyhow::Context as _;
 use kindred_cli::connect::RpcContext as _;
-use kindred_cli::keys::session_id;
+use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::Exit;
 use kindred_client::{ChainError, View};
 use kindred_core::id::{Digest, unhex};
@@ -37,7 +37,7 @@ impl Phone {
             Err(error) => return Err(error).with_context(|| format!("view file {}", self.view.display())),
         };
         let parsed = parse(&text).and_then(|(account, view)| {
-            anyhow::ensure!(account == self.member.account.to_string(), "it belongs to account {account}");
+            anyhow::ensure!(account_id(&account)? == self.member.account, "it belongs to account {account}");
             Ok(View::from_parts(&self.member.account, view.0, view.1, view.2))
         });
         parsed.map_err(|error| {
@@ -53,9 +53,9 @@ impl Phone {
             sessions: view.sessions().iter().map(|(id, seq)| (id.to_string(), *seq)).collect(),
         };
         let next = self.view.with_extension(format!("new{}", std::process::id()));
-        std::fs::write(&next, serde_json::to_string_pretty(&saved)?)
-            .with_context(|| format!("write {}", next.display()))?;
-        std::fs::rename(&next, &self.view).with_context(|| format!("write {}", self.view.display()))
+        let written = std::fs::write(&next, serde_json::to_string_pretty(&saved)?);
+        let replaced = written.and_then(|()| std::fs::rename(&next, &self.view));
+        replaced.with_context(|| format!("cannot write view file {}", self.view.display()))
     }
 
     /// Lists the sessions, verifies every change since the stored view, and saves the new view if all are consistent.

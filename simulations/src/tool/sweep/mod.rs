@@ -6,6 +6,7 @@ pub mod totals;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use futures::StreamExt as _;
 use serde::Serialize;
 use tokio::time::Instant;
@@ -155,8 +156,9 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         }
     }
     if let Some(dir) = &args.out {
-        std::fs::create_dir_all(dir)?;
-        std::fs::write(dir.join(REPORT_FILE), format!("{}\n", serde_json::to_string_pretty(&report)?))?;
+        let (path, text) = (dir.join(REPORT_FILE), serde_json::to_string_pretty(&report)? + "\n");
+        let written = std::fs::create_dir_all(dir).and_then(|()| std::fs::write(&path, text));
+        written.with_context(|| format!("cannot write {}", path.display()))?;
     }
     match output {
         Output::Json => output::json(&report)?,
@@ -281,11 +283,12 @@ fn record_failure(result: &RunResult, keep: Option<&Path>) -> anyhow::Result<Fai
 
 /// Copies the files in a directory, skipping subdirectories.
 pub fn copy_dir(from: &Path, to: &Path) -> anyhow::Result<()> {
-    std::fs::create_dir_all(to)?;
+    std::fs::create_dir_all(to).with_context(|| format!("cannot create {}", to.display()))?;
     for entry in std::fs::read_dir(from)? {
         let entry = entry?;
         if entry.file_type()?.is_file() {
-            std::fs::copy(entry.path(), to.join(entry.file_name()))?;
+            let copy = to.join(entry.file_name());
+            std::fs::copy(entry.path(), &copy).with_context(|| format!("cannot write {}", copy.display()))?;
         }
     }
     Ok(())

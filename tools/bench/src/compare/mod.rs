@@ -21,6 +21,7 @@ mod targets;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use anyhow::Context as _;
 use kindred_cli::failpoints::Replicas;
 use kindred_cli::output::{Exit, Output};
 use kindred_core::env::Env;
@@ -124,7 +125,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
         if is_used {
             return Err(Exit::usage(format!("{} is not empty; pass a different --data directory", dir.display())));
         }
-        std::fs::create_dir_all(&dir)?;
+        std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
         // PostgreSQL may run as another user, which must be able to traverse this directory.
         std::fs::set_permissions(&dir, std::os::unix::fs::PermissionsExt::from_mode(0o755))?;
         let mut harness = Harness::start(&env, &args.local, "one-group", 1, 1).await?;
@@ -152,7 +153,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let report = Report::new(args, &programs, &env, (results, gaps, stability));
     report.print(args.output)?;
     if let Some(file) = &args.report {
-        std::fs::write(file, markdown::render(&report))?;
+        std::fs::write(file, markdown::render(&report)).with_context(|| format!("write {}", file.display()))?;
         print_status(&format!("wrote {}", file.display()));
     }
     match report.rejected() {
