@@ -26,6 +26,7 @@ pub mod middleware;
 mod pairing;
 mod principal;
 mod recovery;
+pub mod reflection;
 mod session;
 
 use std::sync::{Arc, LazyLock};
@@ -39,9 +40,11 @@ use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
 use kindred_wire::pb::session::v1::session_server::SessionServer;
 use kindred_wire::shards::{FailpointHook, Shards};
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 
 use crate::edge::signing::{NoVault, TokenSigner};
+use crate::middleware::operator_log::Logged;
 
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -77,26 +80,21 @@ pub fn services_with(
 ) -> Routes {
     metrics::describe();
     let ctx = context::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
+    let (logged, bytes_max) = (Logged(ctx.clone()), limits.request_bytes_max);
+    // tonic applies the size limit both before and after decompression.
     let routes = REFLECTION
         .clone()
-        .add_service(AdminServer::new(ctx.clone()).max_decoding_message_size(IMPORT_BYTES_MAX))
-        .add_service(AccountServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
-        .add_service(PairingServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
-        .add_service(KeysServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
-        .add_service(RevocationsServer::new(ctx.clone()).max_decoding_message_size(limits.request_bytes_max))
-        .add_service(SessionServer::new(ctx).max_decoding_message_size(limits.request_bytes_max));
+        .add_service(
+            AdminServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(IMPORT_BYTES_MAX),
+        )
+        .add_service(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .add_service(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .add_service(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .add_service(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .add_service(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
     middleware::error_details::with_error_details(middleware::deadline::with_deadline(routes, limits.call_timeout))
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.
-static REFLECTION: LazyLock<Routes> = LazyLock::new(|| {
-    let reflection = tonic_reflection::server::Builder::configure()
-        .register_encoded_file_descriptor_set(kindred_wire::pb::FILE_DESCRIPTOR_SET);
-    match reflection.build_v1() {
-        Ok(service) => Routes::default().add_service(service.max_decoding_message_size(REQUEST_BYTES_MAX)),
-        Err(error) => {
-            tracing::error!(%error, "gRPC reflection is disabled: cannot read the file descriptors");
-            Routes::default()
-        }
-    }
-});
+static REFLECTION: LazyLock<Routes> =
+    LazyLock::new(|| reflection::reflection_routes(kindred_wire::pb::FILE_DESCRIPTOR_SET));

@@ -6,8 +6,10 @@ use std::sync::Arc;
 use axum::Router;
 use axum::extract::State;
 use axum::response::{IntoResponse as _, Response};
+use axum::routing::post;
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use kindred_core::env::Env;
+use kindred_frontend::edge::keys::TOKEN_PATH;
 use kindred_frontend::edge::signing::TokenSigner;
 use kindred_wire::net::{Listener, Net};
 
@@ -22,8 +24,18 @@ pub struct Options {
 
 /// Serves public keys, issuer metadata and status lists until dropped.
 pub(crate) async fn run(listener: Box<dyn Listener>, signer: Arc<TokenSigner>, env: Env) {
-    let router = Router::new().fallback(document).with_state(signer);
+    let router = Router::new().route(TOKEN_PATH, post(refuse_grant)).fallback(document).with_state(signer);
     crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env).await;
+}
+
+/// The token endpoint, which the issuer metadata must name (RFC 6749 §5.2).
+async fn refuse_grant() -> Response {
+    let body = serde_json::json!({
+        "error": "unsupported_grant_type",
+        "error_description": "devices get tokens over gRPC, from kindred.session.v1.Session/RenewToken",
+    });
+    let headers = [(header::CONTENT_TYPE, "application/json"), (header::CACHE_CONTROL, "no-store")];
+    (StatusCode::BAD_REQUEST, headers, body.to_string()).into_response()
 }
 
 async fn document(State(signer): State<Arc<TokenSigner>>, method: Method, uri: Uri, headers: HeaderMap) -> Response {

@@ -125,8 +125,8 @@ impl pb::admin_server::Admin for ServiceContext {
     }
 
     async fn move_slots(&self, request: Request<pb::MoveSlotsRequest>) -> Result<Response<pb::MoveSlotsReply>, Status> {
-        let operator = require_operator(request.extensions())?;
-        self.start_slot_migration(&operator, request.into_inner()).await?;
+        require_operator(request.extensions())?;
+        self.start_slot_migration(request.into_inner()).await?;
         Ok(Response::new(pb::MoveSlotsReply {}))
     }
 

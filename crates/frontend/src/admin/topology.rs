@@ -140,11 +140,7 @@ impl ServiceContext {
         if self.shards().transfer_leader(shard, node).await { Ok(()) } else { Err(unavailable()) }
     }
 
-    pub(crate) async fn start_slot_migration(
-        &self,
-        operator: &str,
-        request: pb::MoveSlotsRequest,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn start_slot_migration(&self, request: pb::MoveSlotsRequest) -> Result<(), Failure> {
         let (map, from, into) = (self.authoritative_map().await?, ShardId(request.shard), ShardId(request.into));
         let changed = || invalid("map_epoch").with("why", "the shard map has changed; read the topology again");
         if request.map_epoch != map.epoch {
@@ -161,7 +157,6 @@ impl ServiceContext {
             let shards = map.shards().into_iter().filter(|(_, home)| home.is_some()).map(|(id, _)| id);
             invalid("shard").with("why", error.to_string()).expecting(one_of(shards))
         })?;
-        tracing::info!(operator, shard = from.0, into = into.0, "starting slot migration");
         let command = Command::Transfer(SlotMigrationStep::Decide(Box::new(next)));
         let submission = trusted_submission(RequestId([0; 16]), Principal::Cluster, command);
         match self.submit(self.directory_shard()?, submission).await?.reply {

@@ -22,6 +22,10 @@ const NAME_BYTES_MAX: usize = 128;
 pub const JWKS_PATH: &str = "/.well-known/jwks.json";
 /// The URL path of the authorization server metadata (RFC 8414 §3).
 pub const METADATA_PATH: &str = "/.well-known/oauth-authorization-server";
+/// The URL path of the token endpoint in the metadata. It refuses every request.
+pub const TOKEN_PATH: &str = "/token";
+/// Names the only way to get a token: a device proof, sent over gRPC.
+const GRANT_TYPE: &str = "urn:kindred:grant-type:device-proof";
 
 #[tonic::async_trait]
 impl pb::keys_server::Keys for ServiceContext {
@@ -148,13 +152,15 @@ impl TokenSigner {
     }
 }
 
-/// Builds the RFC 8414 server metadata. It lists no token endpoint, because devices obtain tokens over gRPC.
+/// Builds the server metadata. Verifiers use only `issuer` and `jwks_uri`, but RFC 8414 also requires response types
+/// and a token endpoint, forbids empty arrays, and takes absent grant types to mean the authorization code flow.
 fn metadata(issuer: &str) -> String {
     let metadata = serde_json::json!({
         "issuer": issuer,
         "jwks_uri": format!("{issuer}{JWKS_PATH}"),
-        "response_types_supported": [],
-        "grant_types_supported": [],
+        "token_endpoint": format!("{issuer}{TOKEN_PATH}"),
+        "response_types_supported": ["none"],
+        "grant_types_supported": [GRANT_TYPE],
     });
     metadata.to_string()
 }

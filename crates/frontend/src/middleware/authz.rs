@@ -34,6 +34,7 @@ pub const METHODS: &[MethodRule] = &[
     MethodRule("grpc.health.v1.Health/List", ALL),
     MethodRule("grpc.health.v1.Health/Watch", ALL),
     MethodRule("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", DEVICES),
+    MethodRule("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", DEVICES),
     MethodRule("kindred.account.v1.Account/Delete", DEVICES),
     MethodRule("kindred.account.v1.Account/GetAccount", DEVICES),
     MethodRule("kindred.account.v1.Account/GetCluster", DEVICES),

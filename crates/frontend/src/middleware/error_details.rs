@@ -93,7 +93,7 @@ fn add_details(headers: &mut HeaderMap) {
     }
     let Some(mut status) = Status::from_header_map(headers) else { return };
     if !headers.contains_key(GRPC_DETAILS) {
-        let (code, reason) = classify(status.code());
+        let (code, reason) = classify(&status);
         status = with_reason(&status, code, reason);
         // Cannot fail: the message came from a header, and the details are base64.
         let _ = status.add_header(headers);
@@ -102,8 +102,13 @@ fn add_details(headers: &mut HeaderMap) {
     ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
 }
 
-fn classify(code: Code) -> (Code, Reason) {
+fn classify(status: &Status) -> (Code, Reason) {
+    let code = status.code();
     match code {
+        // The message exceeds the size limit once it is decompressed, so a retry cannot succeed.
+        Code::ResourceExhausted if status.message().starts_with("Error decompressing") => {
+            (Code::InvalidArgument, Reason::InvalidRequest)
+        }
         // Tools that probe for methods expect UNIMPLEMENTED.
         Code::Unimplemented => (code, Reason::InvalidRequest),
         // tonic returns INTERNAL for an undecodable body and OUT_OF_RANGE for an oversized one.

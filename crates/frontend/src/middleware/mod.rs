@@ -1,5 +1,6 @@
-//! Tower layers around every service: authorization, deadlines and error details.
+//! What wraps the services: authorization, deadlines, error details and the log of operator actions.
 
 pub mod authz;
 pub(crate) mod deadline;
 pub mod error_details;
+pub(crate) mod operator_log;

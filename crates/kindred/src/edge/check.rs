@@ -4,9 +4,13 @@ use kindred_client::Verdict;
 use kindred_client::gateway::Gateway;
 use kindred_core::id::DeviceKey;
 use kindred_wire::convert::raw;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::with_reason;
 use kindred_wire::token::TOKEN_BYTES_MAX;
-use tonic::{Request, Response, Status};
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic::{Code, Request, Response, Status};
 
+pub(super) use self::pb::checks_server::SERVICE_NAME;
 use self::pb::checks_server::{Checks, ChecksServer};
 use super::metrics;
 use super::response::VerdictText;
@@ -22,7 +26,7 @@ const REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 pub(super) struct ChecksService(Gateway);
 
 pub(super) fn service(gateway: Gateway) -> ChecksServer<ChecksService> {
-    ChecksServer::new(ChecksService(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
+    ChecksServer::new(ChecksService(gateway)).accept_compressed(Gzip).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
 
 #[tonic::async_trait]
@@ -32,7 +36,10 @@ impl Checks for ChecksService {
         let verdict = if holder.is_empty() {
             self.0.check(&token)
         } else {
-            let invalid = || Status::invalid_argument("holder must be 32 bytes or empty");
+            let invalid = || {
+                let status = Status::invalid_argument("holder must be 32 bytes or empty");
+                with_reason(&status, Code::InvalidArgument, Reason::InvalidRequest)
+            };
             self.0.check_with_key(&token, &DeviceKey::from_slice(&holder).ok_or_else(invalid)?)
         };
         Ok(Response::new(to_reply(&verdict)))

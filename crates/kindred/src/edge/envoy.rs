@@ -3,8 +3,10 @@
 use http::StatusCode;
 use http::header::AUTHORIZATION;
 use kindred_client::gateway::Gateway;
+use tonic::codec::CompressionEncoding::Gzip;
 use tonic::{Code, Request, Response, Status};
 
+pub(super) use self::pb::authorization_server::SERVICE_NAME;
 use self::pb::authorization_server::{Authorization, AuthorizationServer};
 use self::pb::check_response::HttpResponse;
 use super::response::{AuthResponse, authorize};
@@ -20,7 +22,9 @@ const REQUEST_BYTES_MAX: usize = 128 * 1024;
 pub(super) struct AuthorizationService(Gateway);
 
 pub(super) fn service(gateway: Gateway) -> AuthorizationServer<AuthorizationService> {
-    AuthorizationServer::new(AuthorizationService(gateway)).max_decoding_message_size(REQUEST_BYTES_MAX)
+    AuthorizationServer::new(AuthorizationService(gateway))
+        .accept_compressed(Gzip)
+        .max_decoding_message_size(REQUEST_BYTES_MAX)
 }
 
 #[tonic::async_trait]

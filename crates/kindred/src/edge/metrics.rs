@@ -1,6 +1,7 @@
 //! Names and help texts of the sidecar's metrics.
 
 use kindred_client::gateway::Status;
+use kindred_node::metrics::CONNECTIONS;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 
 pub const CHECKS: &str = "kindred_edge_checks_total";
@@ -26,7 +27,9 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
 ];
 
 pub(super) fn describe() {
-    for (name, kind, _, help) in ALL {
+    // The gRPC port runs the node's accept loop, which counts its connections.
+    let connections = kindred_node::metrics::ALL.iter().filter(|(name, ..)| name.starts_with(CONNECTIONS));
+    for (name, kind, _, help) in ALL.iter().chain(connections) {
         let unit = if name.ends_with("_seconds") { Unit::Seconds } else { Unit::Count };
         match *kind {
             "counter" => describe_counter!(*name, unit, *help),

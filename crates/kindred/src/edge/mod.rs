@@ -8,6 +8,7 @@
 
 mod check;
 mod envoy;
+mod grpc;
 mod http;
 pub(crate) mod metrics;
 mod oauth;
@@ -25,11 +26,9 @@ use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::process::{self, open_files};
 use kindred_client::gateway::{Gateway, Options};
 use kindred_core::env::Env;
-use kindred_node::listeners::plaintext;
 use kindred_wire::net::{Listener, Net, Tcp};
 use kindred_wire::tasks::CriticalTasks;
 use tokio::sync::Notify;
-use tonic::service::Routes;
 
 use self::operations::Readiness;
 use crate::telemetry;
@@ -38,7 +37,6 @@ const HTTP_CONNECTIONS_MAX: usize = 4_096;
 const OAUTH_CONNECTIONS_MAX: usize = 256;
 /// Maximum gRPC connections. Each multiplexes many checks.
 const GRPC_CONNECTIONS_MAX: usize = 1_024;
-const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -87,7 +85,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if args.lifeline {
         process::watch_parent();
     }
-    let [http_max, grpc_max, _] = connection_limits(&args)?;
+    let [http_max, grpc_max, oauth_max] = connection_limits(&args)?;
     let (tasks, env) = (CriticalTasks::default(), kindred_client::env::real());
     let render = args.listen_operations.as_ref().map(|_| telemetry::metrics(&tasks)).transpose()?;
     let net: Arc<dyn Net> = match args.nodes.gateway_tls()?.map(Arc::new) {
@@ -105,18 +103,18 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     };
     let nodes = args.nodes.client_over(net.clone())?;
     let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
+    let readiness = Readiness { gateway: gateway.clone(), net };
     let checks = listen_unauthenticated(&args.listen).await?;
     tracing::info!(listen = %checks.local_addr()?, "serving token checks");
     tasks.spawn("HTTP listener", http::serve_checks(checks, gateway.clone(), http_max, env.clone()));
     if let Some(address) = &args.listen_grpc {
         let listener = listen_unauthenticated(address).await?;
-        tasks.spawn("gRPC listener", serve_grpc(listener, gateway.clone(), grpc_max, env.clone()));
+        tasks.spawn("gRPC listener", grpc::serve(listener, readiness.clone(), grpc_max, env.clone()));
     }
     if let Some(address) = &args.listen_oauth {
         let listener = listen_unauthenticated(address).await?;
-        tasks.spawn("OAuth listener", oauth::serve(listener, gateway.clone(), nodes, env.clone()));
+        tasks.spawn("OAuth listener", oauth::serve(listener, gateway.clone(), nodes, oauth_max, env.clone()));
     }
-    let readiness = Readiness { gateway: gateway.clone(), net };
     if let Some((address, render)) = args.listen_operations.zip(render) {
         metrics::describe();
         tasks.spawn("operations listener", operations::serve(listen(&address).await?, readiness.clone(), render, env));
@@ -143,19 +141,6 @@ fn connection_limits(args: &Args) -> anyhow::Result<[usize; 3]> {
         tracing::warn!("{warning}");
     }
     Ok([http, grpc, oauth])
-}
-
-async fn serve_grpc(listener: Box<dyn Listener>, gateway: Gateway, connections_max: usize, env: Env) {
-    let routes = Routes::new(envoy::service(gateway.clone())).add_service(check::service(gateway));
-    let reflection = tonic_reflection::server::Builder::configure().register_encoded_file_descriptor_set(DESCRIPTORS);
-    let routes = match reflection.build_v1() {
-        Ok(reflection) => routes.add_service(reflection),
-        Err(error) => {
-            tracing::error!(%error, "gRPC reflection disabled: cannot read the descriptors");
-            routes
-        }
-    };
-    plaintext::serve_grpc(listener, routes, connections_max, &env).await;
 }
 
 /// Binds a listener that does not authenticate callers, and warns unless it is on loopback.

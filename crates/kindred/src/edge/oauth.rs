@@ -20,7 +20,6 @@ use kindred_wire::reason::Reason;
 use kindred_wire::token::{TOKEN_BYTES_MAX, subject};
 use serde_json::{Value, json};
 
-const CONNECTIONS_MAX: usize = 256;
 /// Maximum body size: room for a token, a type hint and client credentials.
 const BODY_BYTES_MAX: usize = 4 * TOKEN_BYTES_MAX;
 
@@ -36,15 +35,22 @@ struct OauthState {
     nodes: Client,
 }
 
-pub(super) async fn serve(listener: Box<dyn Listener>, gateway: Gateway, nodes: Client, env: Env) {
+pub(super) async fn serve(
+    listener: Box<dyn Listener>,
+    gateway: Gateway,
+    nodes: Client,
+    connections_max: usize,
+    env: Env,
+) {
     let router = Router::new().route("/introspect", post(introspect)).route("/revoke", post(revoke));
     let router = router.with_state(OauthState { gateway, nodes });
-    plaintext::serve(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), CONNECTIONS_MAX, &env).await;
+    plaintext::serve(listener, router.layer(DefaultBodyLimit::max(BODY_BYTES_MAX)), connections_max, &env).await;
 }
 
-/// Returns the form's `token` parameter if there is exactly one. Other parameters are ignored.
+/// Returns the form's `token` parameter if there is exactly one. Other parameters are ignored, and so is one
+/// without a value (RFC 6749 §3.2).
 fn token(form: &[u8]) -> Option<Cow<'_, str>> {
-    let mut tokens = form_urlencoded::parse(form).filter(|(name, _)| name == "token");
+    let mut tokens = form_urlencoded::parse(form).filter(|(name, value)| name == "token" && !value.is_empty());
     let (_, token) = tokens.next()?;
     tokens.next().is_none().then_some(token)
 }
@@ -59,7 +65,10 @@ fn no_token() -> Response {
 }
 
 fn unavailable() -> Response {
-    (StatusCode::SERVICE_UNAVAILABLE, [(header::RETRY_AFTER, "1")]).into_response()
+    // OAuth clients parse the body whatever the status is.
+    let description = "the session cannot be checked or ended right now; keep the credentials and retry";
+    let body = json!({ "error": "temporarily_unavailable", "error_description": description });
+    (StatusCode::SERVICE_UNAVAILABLE, JSON, [(header::RETRY_AFTER, "1")], body.to_string()).into_response()
 }
 
 async fn introspect(State(state): State<OauthState>, form: Bytes) -> Response {
@@ -117,7 +126,7 @@ mod tests {
         let read = |form: &str| token(form.as_bytes()).map(Cow::into_owned);
         assert_eq!(read("token=a.b.c&token_type_hint=access_token").as_deref(), Some("a.b.c"));
         assert_eq!(read("client_id=x&token=a%2Eb").as_deref(), Some("a.b"));
-        assert_eq!([read("token=a&token=b"), read("tokens=a"), read("")], [None, None, None]);
+        assert_eq!([read("token=a&token=b"), read("tokens=a"), read("token="), read("")], [None, None, None, None]);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub(super) struct Readiness {
 }
 
 impl Readiness {
-    fn unready_reasons(&self) -> Vec<String> {
+    pub(super) fn unready_reasons(&self) -> Vec<String> {
         let stale =
             "keys and revocations are not loaded yet, or no node has been reachable for longer than --failstatic";
         let stale = (!self.gateway.status().is_ready).then(|| stale.to_owned());

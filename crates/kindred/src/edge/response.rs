@@ -41,7 +41,7 @@ pub(super) struct VerdictText {
     pub(super) verdict: &'static str,
     /// The reason for the verdict, such as `SELF_LOGOUT`; empty if it has none.
     pub(super) reason: &'static str,
-    /// The client's next step; empty if the request is allowed.
+    /// The client's next step; empty if the request is allowed. It is quoted without escaping, here and by NGINX.
     pub(super) advice: Cow<'static, str>,
 }
 
@@ -102,6 +102,9 @@ fn deny(code: StatusCode, VerdictText { verdict, reason, advice }: &VerdictText)
     let body = json!({ "verdict": verdict, "reason": reason, "credentials": credentials, "advice": advice });
     let headers = vec![
         ("x-kindred-verdict", (*verdict).to_owned()),
+        // NGINX discards the body of an auth subrequest and rebuilds it from the headers.
+        ("x-kindred-credentials", credentials.to_owned()),
+        ("x-kindred-advice", advice.to_string()),
         ("content-type", "application/json".to_owned()),
         ("cache-control", "no-store".to_owned()),
     ];
@@ -138,6 +141,8 @@ mod tests {
         let problems = TokenError::ALL.iter().flat_map(responses);
         for other in problems.chain([undetermined, from_verdict(&Verdict::Suspended { since_ms: 1 })]) {
             assert!(other.body.contains("KEEP") && !other.body.contains("SIGNED_OUT"), "{}", other.body);
+            let (_, advice) = other.headers.iter().find(|(name, _)| *name == "x-kindred-advice").unwrap();
+            assert!(advice.bytes().all(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte)), "{advice}");
         }
     }
 

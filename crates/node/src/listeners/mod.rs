@@ -2,4 +2,5 @@
 
 mod date_header;
 pub(crate) mod grpc;
+mod http_connection;
 pub mod plaintext;

@@ -4,16 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use hyper::server::conn::http1;
-use hyper_util::rt::{TokioIo, TokioTimer};
-use hyper_util::service::TowerToHyperService;
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
+pub use kindred_frontend::reflection::reflection_routes;
 use kindred_wire::caller::Role;
-use kindred_wire::net::{Listener, Stream};
-use tokio::sync::Semaphore;
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use kindred_wire::net::Listener;
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
 use tower::Layer as _;
@@ -21,13 +18,10 @@ use tower::Layer as _;
 use crate::limits::Limits;
 use crate::listeners::date_header::DateLayer;
 use crate::listeners::grpc::{GrpcServer, jittered};
+use crate::listeners::http_connection::{self, Activity};
 
-/// Timeout for the request headers; also the idle timeout.
-const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Age (±10%) after which a connection accepts no more requests.
+/// Age (±10%) after which the next response closes a connection, so that clients spread over new servers.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(60);
-/// Time that an expired connection has to finish its current request.
-const CONNECTION_GRACE: Duration = Duration::from_secs(5);
 
 /// Serves gRPC without authentication or authorization until dropped. Apart from `connections_max`, the default
 /// [`Limits`] apply.
@@ -46,44 +40,38 @@ pub async fn serve_grpc(listener: Box<dyn Listener>, routes: Routes, connections
     Arc::new(server).run(listener, CancellationToken::new()).await;
 }
 
-/// Serves HTTP/1.1 until dropped. Connections beyond `connections_max` are closed.
+/// Serves HTTP/1.1 until dropped. At `connections_max`, a new connection replaces the one that has been idle longest,
+/// and is closed if none is idle.
 pub async fn serve(mut listener: Box<dyn Listener>, router: Router, connections_max: usize, env: &Env) {
-    let permits = Arc::new(Semaphore::new(connections_max));
-    let mut connections = JoinSet::new();
+    let mut tasks = JoinSet::new();
+    let mut open = Vec::new();
     loop {
         let accepted = tokio::select! {
             biased;
-            Some(_) = connections.join_next() => continue,
+            Some(_) = tasks.join_next() => continue,
             accepted = listener.accept() => accepted,
         };
         let Ok(stream) = accepted else {
             sleep(Duration::from_millis(50)).await;
             continue;
         };
-        if let Ok(permit) = permits.clone().try_acquire_owned() {
-            let serving = connection(stream, router.clone(), jittered(CONNECTION_AGE_MAX, env));
-            connections.spawn(async move {
-                serving.await;
-                drop(permit);
-            });
+        if open.len() < connections_max || make_room(&mut open) {
+            let (activity, age) = (Activity::new(), jittered(CONNECTION_AGE_MAX, env));
+            let task = tasks.spawn(http_connection::serve(stream, router.clone(), activity.clone(), age));
+            open.push((task, activity));
         }
     }
 }
 
-async fn connection(stream: Stream, router: Router, age: Duration) {
-    let service = TowerToHyperService::new(router);
-    let mut builder = http1::Builder::new();
-    builder.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(16 * 1024);
-    let mut serving = std::pin::pin!(builder.serve_connection(TokioIo::new(stream), service));
-    let served = tokio::select! {
-        biased;
-        served = &mut serving => Ok(served),
-        () = sleep(age) => {
-            serving.as_mut().graceful_shutdown();
-            timeout(CONNECTION_GRACE, serving).await
+/// Removes the connections that have ended, or else closes the longest idle one. Returns false if all are busy.
+fn make_room(open: &mut Vec<(AbortHandle, Activity)>) -> bool {
+    let before = open.len();
+    open.retain(|(task, _)| !task.is_finished());
+    if open.len() == before {
+        let idle = open.iter().enumerate().filter_map(|(at, (_, activity))| Some((activity.idle_since()?, at)));
+        if let Some((_, at)) = idle.min() {
+            open.remove(at).0.abort();
         }
-    };
-    if let Ok(Err(error)) = served {
-        tracing::debug!(%error, "plaintext HTTP connection failed");
     }
+    open.len() < before
 }

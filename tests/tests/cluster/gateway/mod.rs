@@ -1,4 +1,5 @@
 mod envoy;
+mod nginx;
 mod revocations;
-mod sidecar;
+pub mod sidecar;
 mod tokens;

@@ -18,8 +18,6 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::pb::session::v1::{EndReason, Level};
 use kindred_wire::reason::Reason;
 use kindred_wire::token::{Audience, TokenError};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpListener;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
@@ -36,37 +34,41 @@ mod envoy {
     tonic::include_proto!("envoy.service.auth.v3");
 }
 #[allow(clippy::all)]
-mod plain {
+pub mod plain {
     tonic::include_proto!("kindred.sidecar.v1");
 }
 
 /// A `kindred edge` process.
-struct Sidecar {
-    checks: String,
-    operations: String,
-    oauth: String,
+pub struct Sidecar {
+    pub checks: String,
+    pub operations: String,
+    pub oauth: String,
     grpc: String,
     child: KillOnDrop,
 }
 
 impl Sidecar {
-    fn start(cluster: &Cluster, file: &Path) -> Self {
+    pub fn start(cluster: &Cluster, file: &Path) -> Self {
+        let (nodes, tls) = (addresses(cluster), cluster.tls_dir());
+        Self::spawn(&["--address", &nodes, "--tls", tls.to_str().unwrap(), "--file", file.to_str().unwrap()])
+    }
+
+    pub fn spawn(args: &[&str]) -> Self {
         let ports = free_ports(4).unwrap();
         let [checks, operations, oauth, grpc] = [0, 1, 2, 3].map(|index| format!("127.0.0.1:{}", ports[index]));
         let mut command = kindred().unwrap();
         command.args(["edge", "--lifeline", "--log", "warn", "--listen", &checks, "--listen-operations", &operations]);
-        command.args(["--listen-oauth", &oauth, "--listen-grpc", &grpc]);
-        command.args(["--address", &addresses(cluster)]).arg("--tls").arg(cluster.tls_dir()).arg("--file").arg(file);
+        command.args(["--listen-oauth", &oauth, "--listen-grpc", &grpc]).args(args);
         let child = command.stdin(Stdio::piped()).spawn().unwrap();
         Self { checks, operations, oauth, grpc, child: KillOnDrop(child) }
     }
 
-    fn channel(&self) -> Channel {
+    pub fn channel(&self) -> Channel {
         channel(Arc::new(Tcp), &self.grpc).unwrap()
     }
 
     /// Sends an Envoy `ext_authz` check. Returns the HTTP status that Envoy's client would get, and the headers.
-    async fn check_envoy(&self, token: &str) -> Result<(u32, BTreeMap<String, String>), Status> {
+    pub async fn check_envoy(&self, token: &str) -> Result<(u32, BTreeMap<String, String>), Status> {
         let headers = BTreeMap::from([("authorization".to_owned(), format!("Bearer {token}"))]);
         let request = Some(Attributes { http: Some(HttpRequest { headers, header_map: None }) });
         let request = envoy::CheckRequest { attributes: Some(envoy::AttributeContext { request }) };
@@ -83,12 +85,12 @@ impl Sidecar {
     }
 
     /// Sends a plain gRPC check for a device that has proved possession of the key `holder`.
-    async fn check_grpc(&self, token: &str, holder: &[u8]) -> Result<plain::CheckReply, Status> {
+    pub async fn check_grpc(&self, token: &str, holder: &[u8]) -> Result<plain::CheckReply, Status> {
         let request = plain::CheckRequest { token: token.to_owned(), holder: raw(holder) };
         Ok(ChecksClient::new(self.channel()).check(request).await?.into_inner())
     }
 
-    async fn wait_ready(&self) {
+    pub async fn wait_ready(&self) {
         wait_ready(&self.operations).await.unwrap();
     }
 
@@ -112,7 +114,7 @@ impl Sidecar {
     }
 }
 
-async fn token(client: &Client, users: &TestUsers, member: &LinkedDevice, audience: Audience) -> String {
+pub async fn token(client: &Client, users: &TestUsers, member: &LinkedDevice, audience: Audience) -> String {
     let renewed = client.renew_token(member, audience, || 0, users.request_id()).await.unwrap();
     renewed.token.unwrap().jwt
 }
@@ -175,6 +177,8 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
         let ((code, headers), reply) = undetermined.await.unwrap();
         assert_eq!((code, headers["retry-after"].as_str()), (503, "1"), "{headers:?}");
         assert!(reply.verdict() == GrpcVerdict::Undetermined && reply.retry_after_ms > 0, "{reply:?}");
+        let (head, body) = stateless.post_form("/introspect", &laptop_token).await.unwrap();
+        assert!(head.starts_with("HTTP/1.1 503 ") && body.contains("\"temporarily_unavailable\""), "{head}{body}");
         drop(stateless);
         let unconfirmed = gateway.confirm(&laptop_token, Level::Linearizable).await;
         assert!(matches!(unconfirmed, Verdict::Undetermined { .. }), "{unconfirmed:?}");
@@ -234,106 +238,6 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
         let Some(WhyAnswer::Ended(tombstone)) = why.answer else { panic!("{why:?}") };
         assert_eq!(tombstone.reason(), EndReason::SelfLogout);
         assert_eq!(client.sessions(&phone.account, "").await.unwrap().sessions.len(), 1, "only the primary remains");
-    })
-    .await;
-}
-
-/// NGINX with the configuration from docs/how-to/integrate-a-gateway.md.
-struct Nginx {
-    address: String,
-    _child: KillOnDrop,
-}
-
-impl Nginx {
-    fn start(dir: &Path, sidecar: &Sidecar, service: &str) -> Self {
-        let page = include_str!("../../../../docs/how-to/integrate-a-gateway.md");
-        let (_, rest) = page.split_once("```nginx\n").expect("the page has an nginx block");
-        let server = rest.split("```").next().unwrap();
-        let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
-        let mut server = server.to_owned();
-        for (documented, here) in [
-            ("127.0.0.1:7403", &*sidecar.checks),
-            ("127.0.0.1:9000", service),
-            ("listen 8080", &format!("listen {address}")),
-        ] {
-            assert!(server.contains(documented), "docs/how-to/integrate-a-gateway.md has no {documented}");
-            server = server.replace(documented, here);
-        }
-        std::fs::create_dir_all(dir).unwrap();
-        let dir = dir.display();
-        let temp_paths =
-            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|of| format!("{of}_temp_path {dir}/{of};\n"));
-        let text = format!(
-            "daemon off;\nmaster_process off;\npid {dir}/pid;\nevents {{}}\nhttp {{\naccess_log off;\n{}{server}}}\n",
-            temp_paths.concat()
-        );
-        std::fs::write(format!("{dir}/nginx.conf"), text).unwrap();
-        // scripts/setup installs NGINX here if the system has none.
-        let fetched = format!("{}/.cache/kindred/nginx/usr/sbin/nginx", std::env::var("HOME").unwrap_or_default());
-        let installed = ["/usr/sbin/nginx", &fetched].into_iter().find(|path| Path::new(path).exists());
-        let mut command = std::process::Command::new(installed.unwrap_or("nginx"));
-        command.args(["-e", "stderr", "-p", &dir.to_string(), "-c", "nginx.conf"]).stdin(Stdio::null());
-        let child = command.spawn().expect("cannot start nginx; run `scripts/setup tests`");
-        Self { address, _child: KillOnDrop(child) }
-    }
-
-    async fn request_inbox(&self, token: &str) -> Result<String, String> {
-        let header = format!("authorization: Bearer {token}\r\n");
-        let (head, body) = send_request(&self.address, "GET /inbox", &header).await?;
-        Ok(head + &body)
-    }
-
-    async fn wait_for_status(&self, token: &str, expected: &str) -> String {
-        let what = format!("NGINX to return {expected}");
-        let response = eventually(&what, WAIT_TIMEOUT, async || {
-            let response = self.request_inbox(token).await?;
-            if response.starts_with(&format!("HTTP/1.1 {expected} ")) { Ok(response) } else { Err(response) }
-        });
-        response.await.unwrap()
-    }
-}
-
-/// Starts a backend that echoes each request, and returns its address.
-async fn echo() -> String {
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((mut stream, _)) = listener.accept().await {
-            let mut head = vec![0; 4_096];
-            let length = stream.read(&mut head).await.unwrap_or(0);
-            let response = format!("HTTP/1.0 200 OK\r\ncontent-length: {length}\r\n\r\n");
-            let _ = stream.write_all(&[response.as_bytes(), &head[..length]].concat()).await;
-        }
-    });
-    address
-}
-
-#[tokio::test]
-async fn documented_nginx_config_separates_outage_from_sign_out() {
-    run_test(async {
-        let (mut cluster, client, users) = start_with_users().await;
-        let mut phone = users.register(&client, "ann", REGIONS[1]).await.unwrap();
-        let laptop = users.link(&mut phone, &client, &client).await.unwrap().companion;
-        let phone_token = token(&client, &users, &phone, Audience::Edge).await;
-        let laptop_token = token(&client, &users, &laptop, Audience::Edge).await;
-        let sidecar = Sidecar::start(&cluster, &cluster.root().join("edge"));
-        sidecar.wait_ready().await;
-        let nginx = Nginx::start(&cluster.root().join("nginx"), &sidecar, &echo().await);
-
-        let echoed = nginx.wait_for_status(&laptop_token, "200").await;
-        assert!(echoed.contains("X-Kindred-Account: ann") && echoed.contains(&laptop.session.to_string()), "{echoed}");
-        // Once the sidecar acknowledges the revocation, the very next request must be refused.
-        let ended = client.unlink(&phone, &laptop.session, users.request_id()).await.unwrap();
-        let applied = client.await_applied(ended.position.unwrap(), 1, 10_000).await.unwrap();
-        assert_eq!((applied.reached, applied.watching), (true, 1), "{applied:?}");
-        let refused = nginx.request_inbox(&laptop_token).await.unwrap();
-        assert!(refused.starts_with("HTTP/1.1 401 ") && refused.contains("\"verdict\":\"SIGNED_OUT\""), "{refused}");
-        assert!(refused.contains("USER_UNLINKED_FROM_PRIMARY"), "{refused}");
-        cluster.kill_all();
-        nginx.wait_for_status(&phone_token, "200").await;
-        drop(sidecar);
-        let outage = nginx.wait_for_status(&phone_token, "503").await;
-        assert!(outage.contains("UNDETERMINED"), "a sidecar outage is not a sign-out");
     })
     .await;
 }

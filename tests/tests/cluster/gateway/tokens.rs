@@ -35,6 +35,7 @@ async fn keys_are_cacheable_and_survive_a_full_restart() {
         assert!(again.starts_with("HTTP/1.1 304") && body.is_empty(), "{again}");
         assert!(send_request(&web, &format!("POST {JWKS}"), "").await.unwrap().0.starts_with("HTTP/1.1 405"));
         assert_eq!(get(&web, "/metrics").await.unwrap().0, 404, "metrics are served only on the operations port");
+        assert_metadata_follows_rfc_8414(&web).await;
         // This shard has no accounts. The header has no `stale-if-error`: caches must not serve an old list on errors.
         let (list, _) = send_request(&web, "GET /statuslists/300/0", "").await.unwrap();
         assert!(list.starts_with("HTTP/1.1 200"), "{list}");
@@ -49,4 +50,18 @@ async fn keys_are_cacheable_and_survive_a_full_restart() {
         renew().await.unwrap();
     })
     .await;
+}
+
+async fn assert_metadata_follows_rfc_8414(web: &str) {
+    let (_, text) = get(web, "/.well-known/oauth-authorization-server").await.unwrap();
+    let metadata: serde_json::Value = serde_json::from_str(&text).unwrap();
+    assert!(!text.contains("[]"), "arrays without elements must be omitted: {text}");
+    assert!(metadata["response_types_supported"].is_array(), "{text}");
+    // These grant types, which are also the default, would require an authorization endpoint.
+    let grant_types = metadata["grant_types_supported"].as_array().unwrap();
+    assert!(grant_types.iter().all(|grant| grant != "authorization_code" && grant != "implicit"), "{text}");
+    let path = |key: &str| metadata[key].as_str().unwrap().strip_prefix(metadata["issuer"].as_str().unwrap()).unwrap();
+    assert_eq!(path("jwks_uri"), JWKS);
+    let (head, body) = send_request(web, &format!("POST {}", path("token_endpoint")), "").await.unwrap();
+    assert!(head.starts_with("HTTP/1.1 400") && body.contains("unsupported_grant_type"), "{head}{body}");
 }

@@ -1,4 +1,5 @@
-//! Operator actions on an account through `kindred ctl` over mutual TLS. Gateways may not perform them.
+//! Operator actions on an account through `kindred ctl` over mutual TLS. Gateways may not perform them, and
+//! nodes log them.
 
 use std::path::Path;
 
@@ -6,10 +7,12 @@ use kindred_client::{Error, Operator};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_tests::users::{Level, validate};
 use kindred_tests::{Cluster, REGIONS, TestUsers, ValidationResult, kindred, run_test};
+use kindred_wire::net::channel;
+use kindred_wire::pb::admin::v1::{self as admin, admin_client::AdminClient};
 use kindred_wire::reason::Reason;
 use serde_json::Value;
 
-use crate::support::{client_as, disguise_gateway, exit_and_json, start_with_users};
+use crate::support::{client_as, disguise_gateway, exit_and_json, net, start_with_users, wait_for};
 
 fn ctl(cluster: &Cluster, tls: &Path, args: &[&str]) -> (i32, Value) {
     let mut command = kindred().unwrap();
@@ -68,8 +71,62 @@ async fn only_operators_can_lock_and_unlink() {
         let kinds: Vec<_> = others.iter().map(|change| change["what"].as_str().unwrap()).collect();
         assert_eq!(kinds, ["CHANGED_LOCKED", "CHANGED_UNLOCKED"]);
         assert!(others.iter().all(|change| change["actor"]["operator"].is_string()), "{timeline}");
+
+        // Reads, a gateway's attempts and a device's own request are not operator actions.
+        let relayed = client_as(&cluster, "operator").set_limit(&phone, 5, users.request_id()).await;
+        assert_eq!(refusal_reason(relayed), Some(Reason::EpochChanged));
+        let account = |method| format!(r#"method="kindred.account.v1.Account/{method}" account="ann" outcome="OK""#);
+        let unlink = format!(r#"Session/Unlink" account="ann" session="{companion}" change="compromised=false""#);
+        assert_logged(&cluster, 0, &[&account("Lock"), &account("Unlock"), &unlink]).await;
+        assert_admin_calls_are_logged(&cluster).await;
     })
     .await;
+}
+
+/// Asserts that the node has logged exactly one operator action for each of `expected`, and returns the lines.
+async fn assert_logged(cluster: &Cluster, node: usize, expected: &[&str]) -> String {
+    let lines = wait_for("the operator actions to be logged", async || {
+        let log = std::fs::read_to_string(cluster.nodes[node].log()).unwrap();
+        let lines: Vec<_> = log.lines().filter(|line| line.contains("operator action")).map(str::to_owned).collect();
+        if lines.len() >= expected.len() { Ok(lines) } else { Err(lines.join("\n")) }
+    })
+    .await;
+    assert_eq!(lines.len(), expected.len(), "{lines:#?}");
+    for expected in expected {
+        let found = lines.iter().find(|line| line.contains(expected));
+        let is_complete = |line: &String| line.contains(" INFO ") && line.contains(r#"operator="operator""#);
+        assert!(found.is_some_and(is_complete), "no {expected} in {lines:#?}");
+    }
+    lines.concat()
+}
+
+async fn assert_admin_calls_are_logged(cluster: &Cluster) {
+    let node = &cluster.nodes[1];
+    let mut client = AdminClient::new(channel(net(&cluster.tls_dir(), "operator"), &node.gateway).unwrap());
+    client.get_topology(admin::GetTopologyRequest {}).await.unwrap();
+    let state = admin::NodeState::Active.into();
+    client.set_node_state(admin::SetNodeStateRequest { node: node.name.clone(), state }).await.unwrap();
+    let text = format!("a\n\u{1b}[2J\" outcome=\"OK{}", "b".repeat(100_000));
+    client.transfer_leader(admin::TransferLeaderRequest { shard: 100, node: text }).await.unwrap_err();
+    let setting = admin::SetClusterSettingRequest { key: "tokens.issuer".into(), value: "https://a:hunter2@b".into() };
+    client.set_cluster_setting(setting).await.unwrap_err();
+    let items = vec![admin::ImportItem::default(); 200];
+    client.import_accounts(admin::ImportAccountsRequest { items }).await.unwrap();
+    let mut pages = client.export_accounts(admin::ExportAccountsRequest::default()).await.unwrap().into_inner();
+    while pages.message().await.unwrap().is_some() {}
+    let expected = [
+        &format!(
+            r#"Admin/SetNodeState" node="{}" change="state={}" outcome="OK""#,
+            node.name,
+            admin::NodeState::Active.as_str_name()
+        ),
+        r#"Admin/TransferLeader" node="a\n\u{1b}[2J\" outcome=\"OKbb"#,
+        r#"Admin/SetClusterSetting" key="tokens.issuer" outcome="INVALID_REQUEST""#,
+        r#"Admin/ImportAccounts" change="accounts=200" outcome="OK" counts="imported=0 refused=200""#,
+        r#"Admin/ExportAccounts" outcome="OK" counts="exported=1""#,
+    ];
+    let lines = assert_logged(cluster, 1, &expected).await;
+    assert!(lines.len() < 2_000 && !lines.contains("hunter2"), "{lines}");
 }
 
 struct GatewayCaller<'a> {

@@ -14,7 +14,7 @@ use tonic::{Code, Status};
 use tower::ServiceExt as _;
 
 /// Third-party services that a node also serves.
-const THIRD_PARTY: [&str; 2] = ["grpc.health.v1.", "grpc.reflection.v1."];
+const THIRD_PARTY: [&str; 2] = ["grpc.health.v1.", "grpc.reflection."];
 
 /// Every method that is declared in proto/, as `package.Service/Method`.
 fn declared() -> BTreeSet<String> {

@@ -1,0 +1,296 @@
+//! What the log says about each operator action.
+
+use kindred_core::cluster::settings;
+use kindred_wire::convert;
+use kindred_wire::pb::account::v1 as account;
+use kindred_wire::pb::admin::v1::{self as admin, import_result, swept_session};
+use kindred_wire::pb::edge::v1 as edge;
+use kindred_wire::pb::session::v1 as session;
+use kindred_wire::token::{is_valid_issuer, unverified_ids};
+
+/// A request that changes or exports something.
+pub(crate) trait Action {
+    type Reply;
+    const METHOD: &'static str;
+
+    /// Returns `None` if a device signed the request: it is then the device's action, whoever relays it.
+    fn subject(&self) -> Option<Subject>;
+
+    /// Summarizes a bulk call, which is logged once and not per item.
+    fn counts(_: &Self::Reply) -> Option<String> {
+        None
+    }
+}
+
+/// What an action applies to. Each field is a field of the log line.
+#[derive(Default)]
+pub(crate) struct Subject {
+    pub(super) account: Option<String>,
+    pub(super) session: Option<String>,
+    pub(super) node: Option<String>,
+    pub(super) shard: Option<u32>,
+    pub(super) region: Option<String>,
+    /// The name of a region key or a setting.
+    pub(super) key: Option<String>,
+    /// The remaining arguments.
+    pub(super) change: Option<String>,
+}
+
+impl Subject {
+    /// Invalid ids are left out. The call fails with INVALID_REQUEST.
+    fn account(account: &[u8]) -> Self {
+        Self { account: convert::account_id(account, "account").ok().map(|id| id.to_string()), ..Self::default() }
+    }
+
+    fn session(account: &[u8], session: &[u8]) -> Self {
+        let session = convert::session_id(session, "session").ok().map(|id| id.to_string());
+        Self { session, ..Self::account(account) }
+    }
+
+    fn node(name: &str) -> Self {
+        Self { node: Some(name.to_owned()), ..Self::default() }
+    }
+
+    fn shard(shard: u32) -> Self {
+        Self { shard: Some(shard), ..Self::default() }
+    }
+
+    fn key(name: &str) -> Self {
+        Self { key: Some(name.to_owned()), ..Self::default() }
+    }
+
+    fn with(self, change: String) -> Self {
+        Self { change: Some(change), ..self }
+    }
+}
+
+impl Action for account::SetLimitRequest {
+    type Reply = account::SetLimitReply;
+    const METHOD: &'static str = "SetLimit";
+
+    fn subject(&self) -> Option<Subject> {
+        self.proof.is_none().then(|| Subject::account(&self.account).with(format!("limit={}", self.limit)))
+    }
+}
+
+impl Action for account::ReplacePrimaryRequest {
+    type Reply = account::ReplacePrimaryReply;
+    const METHOD: &'static str = "ReplacePrimary";
+
+    fn subject(&self) -> Option<Subject> {
+        let change = self.keep_companions.map(|keep| format!("keep_companions={keep}"));
+        self.proof.is_none().then(|| Subject { change, ..Subject::account(&self.account) })
+    }
+}
+
+impl Action for account::LockRequest {
+    type Reply = account::LockReply;
+    const METHOD: &'static str = "Lock";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::account(&self.account))
+    }
+}
+
+impl Action for account::UnlockRequest {
+    type Reply = account::UnlockReply;
+    const METHOD: &'static str = "Unlock";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::account(&self.account))
+    }
+}
+
+impl Action for account::DeleteRequest {
+    type Reply = account::DeleteReply;
+    const METHOD: &'static str = "Delete";
+
+    fn subject(&self) -> Option<Subject> {
+        self.proof.is_none().then(|| Subject::account(&self.account))
+    }
+}
+
+impl Action for session::UnlinkRequest {
+    type Reply = session::UnlinkReply;
+    const METHOD: &'static str = "Unlink";
+
+    fn subject(&self) -> Option<Subject> {
+        self.proof.is_none().then(|| match unverified_ids(&self.token) {
+            Some((account, session)) => {
+                Subject::session(account.as_bytes(), session.as_bytes()).with("by token".into())
+            }
+            None => Subject::session(&self.account, &self.session).with(format!("compromised={}", self.compromised)),
+        })
+    }
+}
+
+impl Action for session::UnlinkOthersRequest {
+    type Reply = session::UnlinkOthersReply;
+    const METHOD: &'static str = "UnlinkOthers";
+
+    fn subject(&self) -> Option<Subject> {
+        let change = convert::session_id(&self.keep, "keep").ok().map(|keep| format!("keep={keep}"));
+        self.proof.is_none().then(|| Subject { change, ..Subject::account(&self.account) })
+    }
+}
+
+impl Action for session::PinRequest {
+    type Reply = session::PinReply;
+    const METHOD: &'static str = "Pin";
+
+    fn subject(&self) -> Option<Subject> {
+        self.proof
+            .is_none()
+            .then(|| Subject::session(&self.account, &self.session).with(format!("pinned={}", self.pinned)))
+    }
+}
+
+impl Action for edge::RemindRequest {
+    type Reply = edge::RemindReply;
+    const METHOD: &'static str = "Remind";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::shard(self.shard).with(format!("revocations={}", self.revocations.len())))
+    }
+}
+
+impl Action for admin::ExportAccountsRequest {
+    type Reply = admin::ExportAccountsReply;
+    const METHOD: &'static str = "ExportAccounts";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default())
+    }
+}
+
+impl Action for admin::ImportAccountsRequest {
+    type Reply = admin::ImportAccountsReply;
+    const METHOD: &'static str = "ImportAccounts";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("accounts={}", self.items.len())))
+    }
+
+    fn counts(reply: &Self::Reply) -> Option<String> {
+        let results = reply.results.iter();
+        let imported = results.filter(|item| matches!(item.result, Some(import_result::Result::Installed(_)))).count();
+        Some(format!("imported={imported} refused={}", reply.results.len() - imported))
+    }
+}
+
+impl Action for admin::SweepSessionsRequest {
+    type Reply = admin::SweepSessionsReply;
+    const METHOD: &'static str = "SweepSessions";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("sessions={}", self.sessions.len())))
+    }
+
+    fn counts(reply: &Self::Reply) -> Option<String> {
+        let (mut warned, mut ended, mut refused) = (0, 0, 0);
+        for swept in &reply.sessions {
+            match swept.what {
+                Some(swept_session::What::WarnedEndsInMs(_)) => warned += 1,
+                Some(swept_session::What::Ended(_)) => ended += 1,
+                Some(swept_session::What::Refused(_)) => refused += 1,
+                Some(swept_session::What::Nothing(_)) | None => {}
+            }
+        }
+        Some(format!("warned={warned} ended={ended} refused={refused}"))
+    }
+}
+
+impl Action for admin::MoveAccountRequest {
+    type Reply = admin::MoveAccountReply;
+    const METHOD: &'static str = "MoveAccount";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject { region: Some(self.region.clone()), ..Subject::account(&self.account) })
+    }
+}
+
+impl Action for admin::RotateRegionKeyRequest {
+    type Reply = admin::RotateRegionKeyReply;
+    const METHOD: &'static str = "RotateRegionKey";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::key(&self.name).with(format!("at_once={}", self.at_once)))
+    }
+}
+
+impl Action for admin::RetireRegionKeyRequest {
+    type Reply = admin::RetireRegionKeyReply;
+    const METHOD: &'static str = "RetireRegionKey";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::key(&self.name))
+    }
+}
+
+impl Action for admin::SetNodeStateRequest {
+    type Reply = admin::SetNodeStateReply;
+    const METHOD: &'static str = "SetNodeState";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::node(&self.node).with(format!("state={}", self.state().as_str_name())))
+    }
+}
+
+impl Action for admin::MoveShardRequest {
+    type Reply = admin::MoveShardReply;
+    const METHOD: &'static str = "MoveShard";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::shard(self.shard).with(format!("voters={}", self.voters.join(","))))
+    }
+}
+
+impl Action for admin::MoveSlotsRequest {
+    type Reply = admin::MoveSlotsReply;
+    const METHOD: &'static str = "MoveSlots";
+
+    fn subject(&self) -> Option<Subject> {
+        let change = if self.into == 0 { "split".to_owned() } else { format!("merge into {}", self.into) };
+        Some(Subject::shard(self.shard).with(change))
+    }
+}
+
+impl Action for admin::TransferLeaderRequest {
+    type Reply = admin::TransferLeaderReply;
+    const METHOD: &'static str = "TransferLeader";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject { shard: Some(self.shard), ..Subject::node(&self.node) })
+    }
+}
+
+impl Action for admin::SetRegionPolicyRequest {
+    type Reply = admin::SetRegionPolicyReply;
+    const METHOD: &'static str = "SetRegionPolicy";
+
+    fn subject(&self) -> Option<Subject> {
+        let change = format!("survives={} voters={}", self.survives().as_str_name(), self.voters);
+        Some(Subject { region: Some(self.region.clone()), ..Subject::default() }.with(change))
+    }
+}
+
+impl Action for admin::FinalizeUpgradeRequest {
+    type Reply = admin::FinalizeUpgradeReply;
+    const METHOD: &'static str = "FinalizeUpgrade";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default())
+    }
+}
+
+impl Action for admin::SetClusterSettingRequest {
+    type Reply = admin::SetClusterSettingReply;
+    const METHOD: &'static str = "SetClusterSetting";
+
+    fn subject(&self) -> Option<Subject> {
+        // Any other value is refused, and could be a secret that was pasted by mistake.
+        let is_public = settings::CHANGEABLE.contains(&&*self.key)
+            && (matches!(&*self.value, "" | "true" | "false") || is_valid_issuer(&self.value));
+        Some(Subject { change: is_public.then(|| format!("value={}", self.value)), ..Subject::key(&self.key) })
+    }
+}

@@ -1,0 +1,118 @@
+//! Logs one line for each call with which an operator changes or exports something (docs/design/security.md).
+//!
+//! `services` wraps the gRPC services and marks each method as logged or not, so a new method does not compile until
+//! that is decided. `actions` says what is logged about each request.
+//!
+//! **Invariant:** a line holds no token, proof or key material. Text from a request is cut to a fixed length and
+//! recorded as a string field, which the log formatters escape.
+
+mod actions;
+mod services;
+
+use futures::StreamExt as _;
+use futures::stream::BoxStream;
+use kindred_wire::caller::{Caller, Role};
+use kindred_wire::pb::admin::v1::ExportAccountsReply;
+use kindred_wire::reason::Reason;
+use tonic::{Request, Response, Status};
+
+use self::actions::{Action, Subject};
+use crate::context::ServiceContext;
+
+const TEXT_CHARS_MAX: usize = 256;
+const OK: &str = "OK";
+
+type ExportStream = BoxStream<'static, Result<ExportAccountsReply, Status>>;
+
+/// The services of [`ServiceContext`], with operator actions logged.
+#[derive(Clone)]
+pub(crate) struct Logged(pub(crate) ServiceContext);
+
+/// A call in progress. It is logged when dropped, so that a call which is cancelled or times out is logged too.
+struct Entry {
+    caller: Caller,
+    method: String,
+    subject: Subject,
+    outcome: &'static str,
+    /// What a bulk call did, as counts.
+    counts: Option<String>,
+}
+
+impl Entry {
+    /// Returns `None` unless the request is an operator's action.
+    fn begin<A: Action>(service: &str, request: &Request<A>) -> Option<Self> {
+        let caller = request.extensions().get::<Caller>().filter(|caller| caller.role == Role::Operator)?;
+        Some(Self {
+            subject: request.get_ref().subject()?,
+            caller: caller.clone(),
+            method: format!("{service}/{}", A::METHOD),
+            outcome: Reason::OutcomeUnknown.name(),
+            counts: None,
+        })
+    }
+
+    fn fail(&mut self, status: &Status) {
+        self.outcome = Reason::of(status).unwrap_or(Reason::OutcomeUnknown).name();
+    }
+}
+
+impl Drop for Entry {
+    fn drop(&mut self) {
+        let Subject { account, session, node, shard, region, key, change } = &self.subject;
+        tracing::info!(
+            // A plaintext listener has no names. No certificate can have this one.
+            operator = if self.caller.name.is_empty() { "(anonymous)" } else { &*self.caller.name },
+            method = self.method.as_str(),
+            account = account.as_deref(),
+            session = session.as_deref(),
+            node = node.as_deref().map(truncate),
+            shard,
+            region = region.as_deref().map(truncate),
+            key = key.as_deref().map(truncate),
+            change = change.as_deref().map(truncate),
+            outcome = self.outcome,
+            counts = self.counts.as_deref(),
+            "operator action"
+        );
+    }
+}
+
+fn truncate(text: &str) -> &str {
+    text.char_indices().nth(TEXT_CHARS_MAX).map_or(text, |(end, _)| &text[..end])
+}
+
+async fn log_call<A: Action>(
+    entry: Option<Entry>,
+    call: impl Future<Output = Result<Response<A::Reply>, Status>>,
+) -> Result<Response<A::Reply>, Status> {
+    let result = call.await;
+    if let Some(mut entry) = entry {
+        match &result {
+            Ok(reply) => (entry.outcome, entry.counts) = (OK, A::counts(reply.get_ref())),
+            Err(status) => entry.fail(status),
+        }
+    }
+    result
+}
+
+/// Logs an export when its stream ends, with the number of accounts that were sent.
+async fn log_export(
+    entry: Option<Entry>,
+    call: impl Future<Output = Result<Response<ExportStream>, Status>>,
+) -> Result<Response<ExportStream>, Status> {
+    let Some(mut entry) = entry else { return call.await };
+    let response = call.await.inspect_err(|status| entry.fail(status))?;
+    entry.outcome = "CANCELLED";
+    let mut exported = 0;
+    let record = move |page: &Result<ExportAccountsReply, Status>| match page {
+        Ok(page) => {
+            exported += page.accounts.len();
+            entry.counts = Some(format!("exported={exported}"));
+            if page.done {
+                entry.outcome = OK;
+            }
+        }
+        Err(status) => entry.fail(status),
+    };
+    Ok(response.map(|pages| pages.inspect(record).boxed()))
+}

@@ -1,0 +1,125 @@
+//! Implements the services that have operator actions for [`Logged`], by delegating to the context.
+
+use kindred_wire::pb::account::v1::{self as account, account_server};
+use kindred_wire::pb::admin::v1::{self as admin, admin_server};
+use kindred_wire::pb::edge::v1::{self as edge, revocations_server};
+use kindred_wire::pb::session::v1::{self as session, session_server};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::actions::Action;
+use super::{Entry, Logged, log_call, log_export};
+use crate::context::ServiceContext;
+
+macro_rules! delegate {
+    (
+        $module:ident::$service:ident {
+            streams { $($stream:ident),* }
+            $(exports { $($export:ident($export_request:ty) -> $export_stream:ty;)* })?
+            logged { $($logged:ident($action:ty);)* }
+            unlogged { $($unlogged:ident($request:ty) -> $reply:ty;)* }
+        }
+    ) => {
+        #[tonic::async_trait]
+        impl $module::$service for Logged {
+            $(type $stream = <ServiceContext as $module::$service>::$stream;)*
+
+            $($(async fn $export(&self, request: Request<$export_request>) -> Result<Response<$export_stream>, Status> {
+                let entry = Entry::begin($module::SERVICE_NAME, &request);
+                log_export(entry, $module::$service::$export(&self.0, request)).await
+            })*)?
+
+            $(async fn $logged(
+                &self,
+                request: Request<$action>,
+            ) -> Result<Response<<$action as Action>::Reply>, Status> {
+                let entry = Entry::begin($module::SERVICE_NAME, &request);
+                log_call::<$action>(entry, $module::$service::$logged(&self.0, request)).await
+            })*
+
+            $(async fn $unlogged(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
+                $module::$service::$unlogged(&self.0, request).await
+            })*
+        }
+    };
+}
+
+delegate! {
+    admin_server::Admin {
+        streams { ExportAccountsStream }
+        exports {
+            export_accounts(admin::ExportAccountsRequest) -> Self::ExportAccountsStream;
+        }
+        logged {
+            import_accounts(admin::ImportAccountsRequest);
+            sweep_sessions(admin::SweepSessionsRequest);
+            move_account(admin::MoveAccountRequest);
+            rotate_region_key(admin::RotateRegionKeyRequest);
+            retire_region_key(admin::RetireRegionKeyRequest);
+            set_node_state(admin::SetNodeStateRequest);
+            move_shard(admin::MoveShardRequest);
+            move_slots(admin::MoveSlotsRequest);
+            transfer_leader(admin::TransferLeaderRequest);
+            set_region_policy(admin::SetRegionPolicyRequest);
+            finalize_upgrade(admin::FinalizeUpgradeRequest);
+            set_cluster_setting(admin::SetClusterSettingRequest);
+        }
+        unlogged {
+            list_region_keys(admin::ListRegionKeysRequest) -> admin::ListRegionKeysReply;
+            get_topology(admin::GetTopologyRequest) -> admin::GetTopologyReply;
+            get_cluster_status(admin::GetClusterStatusRequest) -> admin::GetClusterStatusReply;
+        }
+    }
+}
+
+delegate! {
+    account_server::Account {
+        streams {}
+        logged {
+            set_limit(account::SetLimitRequest);
+            replace_primary(account::ReplacePrimaryRequest);
+            lock(account::LockRequest);
+            unlock(account::UnlockRequest);
+            delete(account::DeleteRequest);
+        }
+        unlogged {
+            get_cluster(account::GetClusterRequest) -> account::GetClusterReply;
+            register(account::RegisterRequest) -> account::RegisterReply;
+            get_account(account::GetAccountRequest) -> account::GetAccountReply;
+        }
+    }
+}
+
+delegate! {
+    session_server::Session {
+        streams { ValidateStreamStream, WatchAccountStream }
+        logged {
+            unlink(session::UnlinkRequest);
+            unlink_others(session::UnlinkOthersRequest);
+            pin(session::PinRequest);
+        }
+        unlogged {
+            validate(session::ValidateRequest) -> session::ValidateReply;
+            validate_stream(Streaming<session::ValidateStreamRequest>) -> Self::ValidateStreamStream;
+            renew_token(session::RenewTokenRequest) -> session::RenewTokenReply;
+            acquire_connection(session::AcquireConnectionRequest) -> session::AcquireConnectionReply;
+            list_sessions(session::ListSessionsRequest) -> session::ListSessionsReply;
+            rotate_device_key(session::RotateDeviceKeyRequest) -> session::RotateDeviceKeyReply;
+            why_signed_out(session::WhySignedOutRequest) -> session::WhySignedOutReply;
+            reconcile(session::ReconcileRequest) -> session::ReconcileReply;
+            watch_account(session::WatchAccountRequest) -> Self::WatchAccountStream;
+        }
+    }
+}
+
+delegate! {
+    revocations_server::Revocations {
+        streams { WatchStream }
+        logged {
+            remind(edge::RemindRequest);
+        }
+        unlogged {
+            watch(Streaming<edge::WatchRequest>) -> Self::WatchStream;
+            r#await(edge::AwaitRequest) -> edge::AwaitReply;
+        }
+    }
+}

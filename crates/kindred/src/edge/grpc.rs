@@ -1,0 +1,50 @@
+//! The sidecar's gRPC port: token checks, health and reflection.
+
+use std::time::Duration;
+
+use kindred_core::env::Env;
+use kindred_node::listeners::plaintext;
+use kindred_wire::net::Listener;
+use tonic::codec::CompressionEncoding::Gzip;
+use tonic_health::ServingStatus;
+use tonic_health::server::{HealthReporter, health_reporter};
+
+use super::operations::Readiness;
+use super::{check, envoy};
+
+const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_descriptor.bin"));
+const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const HEALTH_REQUEST_BYTES_MAX: usize = 1_024;
+
+pub(super) async fn serve(listener: Box<dyn Listener>, readiness: Readiness, connections_max: usize, env: Env) {
+    let (reporter, health) = health_reporter();
+    // A new reporter says SERVING.
+    set_health(&reporter, false).await;
+    let routes = plaintext::reflection_routes(DESCRIPTORS)
+        .add_service(health.accept_compressed(Gzip).max_decoding_message_size(HEALTH_REQUEST_BYTES_MAX))
+        .add_service(envoy::service(readiness.gateway.clone()))
+        .add_service(check::service(readiness.gateway.clone()));
+    tokio::select! {
+        () = report_health(&readiness, &reporter) => {}
+        () = plaintext::serve_grpc(listener, routes, connections_max, &env) => {}
+    }
+}
+
+/// Reports SERVING exactly while `/readyz` succeeds.
+async fn report_health(readiness: &Readiness, reporter: &HealthReporter) {
+    let mut is_ready = false;
+    loop {
+        if readiness.unready_reasons().is_empty() != is_ready {
+            is_ready = !is_ready;
+            set_health(reporter, is_ready).await;
+        }
+        tokio::time::sleep(HEALTH_POLL_INTERVAL).await;
+    }
+}
+
+async fn set_health(reporter: &HealthReporter, is_ready: bool) {
+    let status = if is_ready { ServingStatus::Serving } else { ServingStatus::NotServing };
+    for service in ["", envoy::SERVICE_NAME, check::SERVICE_NAME] {
+        reporter.set_service_status(service, status).await;
+    }
+}

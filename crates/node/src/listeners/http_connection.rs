@@ -1,0 +1,173 @@
+//! One HTTP/1.1 connection, with timeouts that are safe behind a proxy's connection pool.
+//!
+//! HTTP/1.1 has no GOAWAY. If a server closes an idle connection while a proxy is sending a request on it, that request
+//! fails. The server therefore announces a close with `Connection: close`, and otherwise waits longer than any common
+//! proxy does. hyper's header timeout cannot be used, because it also runs while a connection is idle.
+
+use std::io;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use axum::Router;
+use http::header::CONNECTION;
+use http::{HeaderValue, Request};
+use hyper::body::{Body, Bytes, Frame, Incoming, SizeHint};
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use kindred_wire::net::Stream;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, sleep_until, timeout};
+use tower::ServiceExt as _;
+
+/// Twice Envoy's default for upstream connections. NGINX and cloud load balancers default to minutes.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(2 * 60 * 60);
+/// Time from the first byte of a request to the end of its headers.
+const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time from the end of the headers to the response.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long input is discarded after the last response.
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+const HEADER_BYTES_MAX: usize = 16 * 1024;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    /// Also before the first request, because proxies open connections in advance.
+    Idle,
+    ReadingHeaders,
+    Handling,
+}
+
+/// A connection's phase and when it began, shared with the accept loop.
+#[derive(Clone)]
+pub(super) struct Activity(Arc<Mutex<(Phase, Instant)>>);
+
+impl Activity {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new((Phase::Idle, Instant::now()))))
+    }
+
+    pub(super) fn idle_since(&self) -> Option<Instant> {
+        let (phase, since) = *self.0.lock();
+        (phase == Phase::Idle).then_some(since)
+    }
+
+    fn enter(&self, phase: Phase) {
+        *self.0.lock() = (phase, Instant::now());
+    }
+
+    fn deadline(&self) -> Instant {
+        let (phase, since) = *self.0.lock();
+        match phase {
+            Phase::Idle => since + IDLE_TIMEOUT,
+            Phase::ReadingHeaders => since + HEADER_TIMEOUT,
+            Phase::Handling => since + REQUEST_TIMEOUT,
+        }
+    }
+}
+
+/// Serves requests until the client closes the connection, a phase times out or a response is sent after `age`.
+pub(super) async fn serve(mut stream: Stream, router: Router, activity: Activity, age: Duration) {
+    let expiry = Instant::now() + age;
+    let handling = activity.clone();
+    let service = service_fn(move |request| respond(router.clone(), request, handling.clone(), expiry));
+    let served = {
+        let io = TokioIo::new(TrackedStream { stream: &mut stream, activity: activity.clone() });
+        let mut builder = http1::Builder::new();
+        builder.header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX);
+        let mut connection = pin!(builder.serve_connection(io, service));
+        let mut timer = pin!(sleep_until(activity.deadline()));
+        std::future::poll_fn(|cx| {
+            if let Poll::Ready(served) = connection.as_mut().poll(cx) {
+                return Poll::Ready(Some(served));
+            }
+            // The phase changes only while the connection is polled.
+            if timer.deadline() != activity.deadline() {
+                timer.as_mut().reset(activity.deadline());
+            }
+            timer.as_mut().poll(cx).map(|()| None)
+        })
+        .await
+    };
+    match served {
+        None => return tracing::debug!("plaintext HTTP connection timed out"),
+        Some(Err(error)) => tracing::debug!(%error, "plaintext HTTP connection failed"),
+        Some(Ok(())) => {}
+    }
+    // Closing a socket with unread input resets it, and the client may then lose the response (RFC 9112 §9.6).
+    activity.enter(Phase::Idle);
+    let _ = timeout(LINGER_TIMEOUT, tokio::io::copy(&mut stream, &mut tokio::io::sink())).await;
+}
+
+async fn respond(
+    router: Router,
+    request: Request<Incoming>,
+    activity: Activity,
+    expiry: Instant,
+) -> Result<axum::response::Response, std::convert::Infallible> {
+    activity.enter(Phase::Handling);
+    let is_read = Arc::new(AtomicBool::new(request.body().is_end_stream()));
+    let mut response = router.oneshot(request.map(|body| TrackedBody { body, is_read: is_read.clone() })).await?;
+    // hyper closes a connection whose request body was not read, but would not announce that.
+    if Instant::now() >= expiry || !is_read.load(Ordering::Relaxed) {
+        response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+    }
+    activity.enter(Phase::Idle);
+    Ok(response)
+}
+
+/// A request body that records whether it was read to its end.
+struct TrackedBody {
+    body: Incoming,
+    is_read: Arc<AtomicBool>,
+}
+
+impl Body for TrackedBody {
+    type Data = Bytes;
+    type Error = hyper::Error;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<hyper::Result<Frame<Bytes>>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        if frame.is_none() {
+            self.is_read.store(true, Ordering::Relaxed);
+        }
+        Poll::Ready(frame)
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}
+
+/// A stream that ends the idle phase when a byte arrives.
+struct TrackedStream<'a> {
+    stream: &'a mut Stream,
+    activity: Activity,
+}
+
+impl AsyncRead for TrackedStream<'_> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let before = buf.filled().len();
+        ready!(Pin::new(&mut self.stream).poll_read(cx, buf))?;
+        if buf.filled().len() > before && self.activity.idle_since().is_some() {
+            self.activity.enter(Phase::ReadingHeaders);
+        }
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for TrackedStream<'_> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, buf)
+    }
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,164 @@
+//! NGINX in front of the sidecar, with the configuration from docs/how-to/integrate-a-gateway.md.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use kindred_cli::launcher::free_ports;
+use kindred_tests::http::send_request;
+use kindred_tests::{REGIONS, run_test};
+use kindred_wire::token::Audience;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::sidecar::{Sidecar, token};
+use crate::support::{KillOnDrop, ctl, start_with_users, wait_for};
+
+/// NGINX would derive a content type from this extension.
+const INBOX: &str = "GET /inbox.html";
+/// More than NGINX's default limit of 1 MiB.
+const UPLOAD_BYTES: usize = 2 << 20;
+
+struct Nginx {
+    address: String,
+    _child: KillOnDrop,
+}
+
+impl Nginx {
+    fn start(dir: &Path, sidecar: &Sidecar, service: &str) -> Self {
+        let page = include_str!("../../../../docs/how-to/integrate-a-gateway.md");
+        let (_, rest) = page.split_once("```nginx\n").expect("the page has an nginx block");
+        let server = rest.split("```").next().unwrap();
+        let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
+        let mut server = server.to_owned();
+        for (documented, here) in [
+            ("127.0.0.1:7403", &*sidecar.checks),
+            ("127.0.0.1:9000", service),
+            ("listen 8080", &format!("listen {address}")),
+        ] {
+            assert!(server.contains(documented), "docs/how-to/integrate-a-gateway.md has no {documented}");
+            server = server.replace(documented, here);
+        }
+        std::fs::create_dir_all(dir).unwrap();
+        let dir = dir.display();
+        let temp_paths =
+            ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"].map(|of| format!("{of}_temp_path {dir}/{of};\n"));
+        let text = format!(
+            "daemon off;\nmaster_process off;\npid {dir}/pid;\nevents {{}}\nhttp {{\naccess_log off;\n{}{server}}}\n",
+            temp_paths.concat()
+        );
+        std::fs::write(format!("{dir}/nginx.conf"), text).unwrap();
+        // scripts/setup installs NGINX here if the system has none.
+        let fetched = format!("{}/.cache/kindred/nginx/usr/sbin/nginx", std::env::var("HOME").unwrap_or_default());
+        let installed = ["/usr/sbin/nginx", &fetched].into_iter().find(|path| Path::new(path).exists());
+        let mut command = std::process::Command::new(installed.unwrap_or("nginx"));
+        command.args(["-e", "stderr", "-p", &dir.to_string(), "-c", "nginx.conf"]).stdin(Stdio::null());
+        let child = command.spawn().expect("cannot start nginx; run `scripts/setup tests`");
+        Self { address, _child: KillOnDrop(child) }
+    }
+
+    async fn wait_for_status(&self, token: &str, expected: u16) -> (String, String) {
+        wait_for(&format!("NGINX to return {expected}"), async || {
+            let (head, body) = send_request(&self.address, INBOX, &authorization(token)).await?;
+            if head.starts_with(&format!("HTTP/1.1 {expected} ")) { Ok((head, body)) } else { Err(head + &body) }
+        })
+        .await
+    }
+
+    /// Asserts that NGINX rejects a request with this verdict, and with the sidecar's own status, headers and body.
+    async fn assert_rejects(&self, sidecar: &Sidecar, headers: &str, verdict: &str) -> Value {
+        let direct = rejection(send_request(&sidecar.checks, INBOX, headers).await.unwrap());
+        let proxied = rejection(send_request(&self.address, INBOX, headers).await.unwrap());
+        assert_eq!(proxied, direct);
+        assert_eq!(proxied.1["verdict"], verdict);
+        proxied.1
+    }
+}
+
+fn authorization(token: &str) -> String {
+    format!("authorization: Bearer {token}\r\n")
+}
+
+/// Returns the status line and the headers that tell a client something, in a canonical form, and the JSON body.
+fn rejection((head, body): (String, String)) -> (Vec<String>, Value) {
+    let kept = ["http/", "x-kindred-", "www-authenticate", "content-type", "cache-control", "retry-after"];
+    let head = head.to_lowercase().replace("temporarily ", "");
+    let lines = head.lines().filter(|line| kept.iter().any(|prefix| line.starts_with(prefix)));
+    let mut lines: Vec<_> = lines.map(str::to_owned).collect();
+    lines.sort();
+    (lines, serde_json::from_str(&body).unwrap_or_else(|_| panic!("not JSON: {head}\n{body}")))
+}
+
+/// Starts a backend that returns each request's head and the size of its body. Returns its address.
+async fn start_backend() -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((stream, _)) = listener.accept().await {
+            let _ = echo(BufReader::new(stream)).await;
+        }
+    });
+    address
+}
+
+async fn echo(mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
+    let mut head = String::new();
+    while stream.read_line(&mut head).await? > "\r\n".len() {}
+    let length = head.lines().find_map(|line| line.strip_prefix("Content-Length: ")?.parse().ok());
+    let received = stream.read_exact(&mut vec![0; length.unwrap_or(0)]).await?;
+    stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{head}received {received} bytes").as_bytes()).await
+}
+
+#[tokio::test]
+async fn documented_nginx_config_passes_uploads_and_every_verdict() {
+    run_test(async {
+        let (mut cluster, client, users) = start_with_users().await;
+        let mut phone = users.register(&client, "ann", REGIONS[1]).await.unwrap();
+        let laptop = users.link(&mut phone, &client, &client).await.unwrap().companion;
+        let tablet = users.link(&mut phone, &client, &client).await.unwrap().companion;
+        let phone_token = token(&client, &users, &phone, Audience::Edge).await;
+        let laptop_token = token(&client, &users, &laptop, Audience::Edge).await;
+        let tablet_token = token(&client, &users, &tablet, Audience::Edge).await;
+        let sidecar = Sidecar::start(&cluster, &cluster.root().join("edge"));
+        sidecar.wait_ready().await;
+        let nginx = Nginx::start(&cluster.root().join("nginx"), &sidecar, &start_backend().await);
+
+        nginx.wait_for_status(&laptop_token, 200).await;
+        let headers = format!("{}x-kindred-account: bob\r\n", authorization(&laptop_token));
+        // `send_request` ends the body with a line break.
+        let upload = format!("{headers}content-length: {UPLOAD_BYTES}\r\n\r\n{}", "x".repeat(UPLOAD_BYTES - 2));
+        let (head, echoed) = send_request(&nginx.address, "POST /upload", &upload).await.unwrap();
+        assert!(echoed.contains(&format!("received {UPLOAD_BYTES} bytes")), "{head}{echoed}");
+        assert!(echoed.contains("X-Kindred-Account: ann") && !echoed.contains("bob"), "{echoed}");
+        assert!(echoed.contains(&laptop.session.to_string()), "{echoed}");
+        nginx.assert_rejects(&sidecar, "", "NO_TOKEN").await;
+        nginx.assert_rejects(&sidecar, &authorization(&format!("{laptop_token}x")), "MALFORMED").await;
+
+        // Once the sidecar acknowledges the revocation, the very next request must be refused.
+        let ended = client.unlink(&phone, &laptop.session, users.request_id()).await.unwrap();
+        let applied = client.await_applied(ended.position.unwrap(), 1, 10_000).await.unwrap();
+        assert_eq!((applied.reached, applied.watching), (true, 1), "{applied:?}");
+        let refused = nginx.assert_rejects(&sidecar, &authorization(&laptop_token), "SIGNED_OUT").await;
+        assert_eq!([&refused["reason"], &refused["credentials"]], ["USER_UNLINKED_FROM_PRIMARY", "DISCARD"]);
+
+        // An unlink becomes a suspension while the home shard has no quorum.
+        let shard = cluster.shard_map().regions[1].shards[0].0.0.to_string();
+        ctl(&cluster, &["shard", "move", &shard, "--to", &cluster.nodes[1].name]).await.unwrap().unwrap();
+        cluster.nodes[1].kill();
+        let suspended = client.unlink(&phone, &tablet.session, users.request_id()).await.unwrap();
+        assert!(suspended.suspension.is_some(), "{suspended:?}");
+        nginx.wait_for_status(&tablet_token, 403).await;
+        nginx.assert_rejects(&sidecar, &authorization(&tablet_token), "SUSPENDED").await;
+
+        cluster.kill_all();
+        nginx.wait_for_status(&phone_token, 200).await;
+        drop(sidecar);
+        let outage = rejection(nginx.wait_for_status(&phone_token, 503).await);
+        // A sidecar that is down looks like one that cannot decide, and not like a sign-out.
+        let stateless = Sidecar::start(&cluster, &cluster.root().join("nothing"));
+        let undetermined = async || send_request(&stateless.checks, INBOX, &authorization(&phone_token)).await;
+        assert_eq!(outage, rejection(wait_for("the sidecar without state", undetermined).await));
+        assert_eq!([&outage.1["verdict"], &outage.1["credentials"]], ["UNDETERMINED", "KEEP"]);
+    })
+    .await;
+}
