@@ -69,6 +69,10 @@ pub const ALL: &[&str] = &[
     "drained-below-the-count",
     "recovery-reuses-seq",
     "ticket-key-dropped-early",
+    "last-wrong-code-uncounted",
+    "unconfirmed-claim-taken-over",
+    "pin-ignored",
+    "quarantine-ignored",
     // store
     "tombstone-key-truncated",
     "suspended-read-as-ended",
@@ -102,6 +106,10 @@ pub const ALL: &[&str] = &[
     "bootstrap-ignores-versions",
     "settings-task-panics",
     "cut-off-replica-reopened",
+    "saga-never-resumed",
+    "follower-age-halved",
+    "leader-age-is-zero",
+    "age-ignores-leader",
     // frontend
     "finalize-ignores-versions",
     "suspension-is-signed-out",
@@ -118,7 +126,9 @@ pub const ALL: &[&str] = &[
     "feed-reorders",
     "feed-set-back-by-clock",
     "feed-resumes-from-latest",
+    "watch-withholds-refusal",
     // client
+    "token-cache-outlives-key",
     "snapshot-removes",
     "filter-unconfirmed",
 ];

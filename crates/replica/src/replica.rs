@@ -386,6 +386,8 @@ impl Replica {
         let Some(age_ms) = self.age_ms() else {
             return Err(NO_LEADER.into());
         };
+        #[cfg(kindred_mutants)]
+        let age_ms = if self.is_leader() && kindred_core::mutants::is("leader-age-is-zero") { 0 } else { age_ms };
         self.run_query(query, age_ms)
     }
 

@@ -210,6 +210,11 @@ impl GatewayState {
     pub(crate) fn replace_keys(&self, reply: GetKeysReply) -> bool {
         let before = self.keys.load();
         let Some(next) = before.next(reply) else { return false };
+        #[cfg(kindred_mutants)]
+        if before.set.version > 0 && kindred_core::mutants::is("token-cache-outlives-key") {
+            self.keys.store(Arc::new(next));
+            return true;
+        }
         self.published_keys.replace(&next);
         self.keys.store(Arc::new(next));
         self.update_readiness();

@@ -160,6 +160,8 @@ impl Target {
         match session {
             None => Self::Whole,
             Some(Session { role: Role::Primary, .. }) => Self::Primary,
+            #[cfg(kindred_mutants)]
+            Some(_) if crate::mutants::is("pin-ignored") => Self::Companion,
             Some(Session { pinned: true, .. }) => Self::Pinned,
             Some(_) => Self::Companion,
         }
@@ -322,6 +324,8 @@ fn actor_kind(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) ->
         None => ActorKind::Operator,
         Some(actor) if target.is_some_and(|target| target.id == actor.id) => ActorKind::Itself,
         Some(Session { role: Role::Primary, .. }) => ActorKind::Primary,
+        #[cfg(kindred_mutants)]
+        Some(_) if crate::mutants::is("quarantine-ignored") => ActorKind::Companion,
         Some(actor) if now_ms < actor.quarantine_until_ms => ActorKind::Quarantined,
         Some(_) => ActorKind::Companion,
     }

@@ -183,6 +183,13 @@ impl TicketWatch {
             TicketState::Cancelled => refused(Failure::new(Reason::TicketCancelled)),
             TicketState::Locked => refused(Failure::new(Reason::TicketLocked)),
         };
+        #[cfg(kindred_mutants)]
+        if matches!(event, Event::Refused(_))
+            && self.sent != SentState::Nothing
+            && kindred_core::mutants::is("watch-withholds-refusal")
+        {
+            return None;
+        }
         if self.sent == state {
             let newly_contested = answer.ticket.contested && !self.sent_contested;
             self.sent_contested |= newly_contested;

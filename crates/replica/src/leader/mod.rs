@@ -163,6 +163,10 @@ fn ticket_of(timer: &Timer) -> Option<TicketId> {
 
 /// Has the account's shard decide an approved ticket, then settles the ticket here. Every step is idempotent.
 async fn resume_saga(replica: &Replica, shards: &dyn Shards, id: TicketId) {
+    #[cfg(kindred_mutants)]
+    if kindred_core::mutants::is("saga-never-resumed") {
+        return;
+    }
     let read = replica.state.read(|view, live| (view.get(&Key::Ticket(id)), live.time_ms));
     let (Ok(Some(Record::Ticket(ticket))), now_ms) = read else { return };
     let TicketState::Approved { scan, .. } = &ticket.state else { return };

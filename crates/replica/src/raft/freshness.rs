@@ -49,6 +49,10 @@ impl Freshness {
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         let mut appends = self.appends.lock();
         appends.advance(applied_index);
+        #[cfg(kindred_mutants)]
+        if kindred_core::mutants::is("follower-age-halved") {
+            return appends.fresh_at_ms.map(|at_ms| self.now_ms().saturating_sub(at_ms) / 2);
+        }
         appends.fresh_at_ms.map(|at_ms| self.env.clock.monotonic_ms().saturating_sub(at_ms))
     }
 }

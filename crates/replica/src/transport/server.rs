@@ -240,6 +240,8 @@ struct LeaderContact {
 impl LeaderContact {
     fn now(replica: &Replica, request: &Append, leader_age_ms: Option<u64>) -> Self {
         let now_ms = replica.freshness.now_ms();
+        #[cfg(kindred_mutants)]
+        let leader_age_ms = if kindred_core::mutants::is("age-ignores-leader") { Some(0) } else { leader_age_ms };
         let at_ms = leader_age_ms.and_then(|age_ms| now_ms.checked_sub(age_ms));
         Self { at_ms, commit_index: request.leader_commit.map_or(0, |id| id.index) }
     }

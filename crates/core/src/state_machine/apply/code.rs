@@ -55,6 +55,10 @@ impl Tx<'_> {
         let Method::Code { wrong_tries, .. } = &mut ticket.method else { return Ok(Err(Rejection::TicketNotFound)) };
         *wrong_tries = wrong_tries.saturating_add(1);
         let left = CODE_TRIES_MAX.saturating_sub(*wrong_tries);
+        #[cfg(kindred_mutants)]
+        if left == 0 && crate::mutants::is("last-wrong-code-uncounted") {
+            return Ok(Err(Rejection::CodeMismatch { left }));
+        }
         let state = if left == 0 { TicketState::Locked } else { ticket.state.clone() };
         let _ = self.advance(ticket, state)?;
         Ok(Err(Rejection::CodeMismatch { left }))

@@ -13,6 +13,12 @@ impl Tx<'_> {
 
     /// Reserves an account id. The first claim wins, and repeating it returns the same reply.
     pub(super) fn claim(&mut self, account: &AccountId, claim: &ClaimId, home: RegionIndex) -> StepResult {
+        #[cfg(kindred_mutants)]
+        if crate::mutants::is("unconfirmed-claim-taken-over")
+            && self.directory(account)?.is_some_and(|entry| entry.state == DirectoryState::Claimed)
+        {
+            self.delete(Key::Directory(account.clone()));
+        }
         if let Some(entry) = self.directory(account)? {
             // A deleted account's id is never reused, even under the same claim.
             let same = entry.claim == *claim && entry.state != DirectoryState::Deleted;
