@@ -11,6 +11,7 @@ use kindred_check::Level;
 use kindred_client::request_id;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_recorder::driver::{Actor, LinkOptions, Route};
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
@@ -21,11 +22,15 @@ use super::clients::account::{PendingChange, SimAccount};
 use super::clients::mix::Action;
 use super::injectors::topology_events;
 use super::run_state::Phase;
-use super::script;
 use super::spec::WorkloadSpec;
+use super::{extra_load, script};
 
 /// Gateways validate only this many of the latest sessions, which are the most likely to change.
 const RECENT_SESSIONS: usize = 40;
+/// Share of approvals that are not retried, so that the cluster must finish an interrupted link by itself.
+const GIVE_UP_RATIO: f64 = 0.3;
+/// Tasks per account that make up for failed calls.
+const CATCH_UP_TASKS: u32 = 2;
 
 /// Runs the load, the script and the topology events until the fault phase ends.
 pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
@@ -38,6 +43,12 @@ pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
             tasks.push(Box::pin(run_primary(sim_account, spec, task, StdRng::from_rng(&mut rng))));
         }
         tasks.push(Box::pin(run_client_faults(sim_account, StdRng::from_rng(&mut rng))));
+        for task in (0..CATCH_UP_TASKS).filter(|_| spec.script.is_empty()) {
+            tasks.push(Box::pin(extra_load::catch_up(sim_account, spec, task, StdRng::from_rng(&mut rng))));
+        }
+    }
+    if spec.script.is_empty() {
+        tasks.push(Box::pin(extra_load::run_new_accounts(clients, spec)));
     }
     for node in 0..clients.gateway_count {
         tasks.push(Box::pin(run_validator(clients, node, spec)));
@@ -76,12 +87,13 @@ async fn run_client_faults(sim_account: &SimAccount, mut rng: StdRng) {
 }
 
 impl SimAccount {
-    async fn perform(&self, action: Action, actor: &Actor, spec: &WorkloadSpec, rng: &mut StdRng) {
+    pub(super) async fn perform(&self, action: Action, actor: &Actor, spec: &WorkloadSpec, rng: &mut StdRng) {
         let nodes = self.clients.node_count();
         let (first_node, at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
         let abandon_after = rng.random_bool(spec.abandon_ratio).then(|| Duration::from_millis(rng.random_range(1..80)));
         let companion_at = if rng.random_bool(0.5) { self.home } else { at };
-        let options = LinkOptions { abandon_after, ..LinkOptions::via(companion_at, first_node) };
+        let gives_up = rng.random_bool(GIVE_UP_RATIO);
+        let options = LinkOptions { abandon_after, gives_up, ..LinkOptions::via(companion_at, first_node) };
         let route = Route { abandon_after, ..Route::write(first_node) };
         let companions = self.companions();
         let (one, other) = (companions.choose(rng), companions.choose(rng));
@@ -110,8 +122,10 @@ impl SimAccount {
             }
             (Action::UnlinkOthers, ..) => self.unlink_others(actor, route).await,
             (Action::LinkByCode, ..) => {
-                let wrong_tries = if rng.random_bool(0.2) { 5 } else { rng.random_range(0..3) };
-                drop(self.link_by_code(actor, wrong_tries, &options).await);
+                let wrong_tries = if rng.random_bool(0.25) { rng.random_range(4..7) } else { rng.random_range(0..3) };
+                // A code typed at once races with the ticket's way to the account.
+                let delay = Duration::from_millis(if rng.random_bool(0.3) { 0 } else { 400 });
+                self.link_by_code(actor, (delay, wrong_tries), &options).await;
             }
             (Action::Link | Action::LinkByCompanion, _, Some(_)) if companions.len() >= self.unlink_threshold(rng) => {
                 self.unlink(actor, &self.primary(), companions[0].session, route).await;
@@ -124,6 +138,9 @@ impl SimAccount {
             }
             (Action::Unlink, Some(one), _) => {
                 self.unlink(actor, &self.primary(), one.session, route).await;
+                if rng.random_bool(0.2) {
+                    self.new_token(actor, one, at).await;
+                }
             }
             (Action::UnlinkSelf, Some(one), _) => {
                 self.unlink(actor, one, one.session, route).await;
@@ -148,7 +165,12 @@ impl SimAccount {
                     self.list(actor, first_node).await;
                 }
             },
-            _ => drop(self.link(actor, &options).await),
+            _ => {
+                // Links whose replies were lost may have filled the account with companions that no client knows.
+                if self.link(actor, &options).await.is_none() {
+                    self.make_room().await;
+                }
+            }
         }
     }
 
@@ -158,7 +180,8 @@ impl SimAccount {
     }
 }
 
-/// Validates recent sessions on one node, without retries.
+/// Validates recent sessions on one node, without retries. If a linearizable read fails, settles for a local one, which
+/// then reaches the replicas that are most likely to be stale.
 async fn run_validator(clients: &Clients, node: usize, spec: &WorkloadSpec) {
     let mut rng = spec.rng(500 + node as u64);
     let actor = Actor::new(format!("gateway {node}"));
@@ -166,12 +189,20 @@ async fn run_validator(clients: &Clients, node: usize, spec: &WorkloadSpec) {
         let age = rng.random_range(0..RECENT_SESSIONS);
         if let Some(known) = clients.recent_session(age) {
             let level = if rng.random_bool(0.35) { Level::Local } else { Level::Linearizable };
-            let name = actor.name();
-            let (caller, subject) = (clients.recording(node, &name), (&known.account, known.session));
-            let _ = match rng.random_bool(0.4) {
+            // Nodes that joined later have no gateway of their own.
+            let has_grown = clients.node_count() > clients.gateway_count;
+            let members = clients.run_state.members();
+            let at = members.choose(&mut rng).copied().filter(|_| has_grown).unwrap_or(node);
+            let (name, is_streamed) = (actor.name(), rng.random_bool(0.4));
+            let (caller, subject) = (clients.recording(at, &name), (&known.account, known.session));
+            let validate = async |level: Level| match is_streamed {
                 true => caller.validate_streamed(subject, level).await,
                 false => caller.validate(subject, level).await,
             };
+            let verdict = validate(level).await.ok().and_then(|reply| reply.verdict);
+            if level == Level::Linearizable && matches!(verdict, None | Some(Verdict::Undetermined(_))) {
+                let _ = validate(Level::Local).await;
+            }
         }
         sleep(Duration::from_millis(rng.random_range(spec.validate_interval_ms.clone()))).await;
     }

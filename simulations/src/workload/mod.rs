@@ -17,6 +17,7 @@
 
 pub mod checks;
 pub mod clients;
+mod extra_load;
 mod injectors;
 mod load;
 pub mod operations;
@@ -33,14 +34,17 @@ use futures::StreamExt as _;
 use kindred_check::Note;
 use kindred_check::checkers::cluster::liveness::SERVE;
 use kindred_core::env::Env;
+use rand::RngExt as _;
 
-use self::checks::final_checks;
+use self::checks::{final_checks, outcomes, retired_keys};
 use self::clients::account::SimAccount;
 use self::clients::{Clients, NodeClients};
 use self::run_state::{Phase, RunState};
 use self::spec::WorkloadSpec;
 use crate::SimError;
 use crate::summary::Violation;
+
+const LAST_ACCOUNT_RNG_STREAM: u64 = 1_300;
 
 /// Runs all clients, from the first registration to the final checks. Must run on a simulated host.
 pub async fn main(
@@ -92,6 +96,16 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
     run_state.recorder.note("world", Note::Step { name: SERVE.into(), ms: 0 });
     final_checks::check_links(clients).await;
     final_checks::check_sessions(clients).await;
+    // A script decides itself which accounts and keys exist.
+    if spec.script.is_empty() {
+        retired_keys::present_old_tokens(clients).await;
+        let mut rng = spec.rng(LAST_ACCOUNT_RNG_STREAM);
+        let (home, node) = (rng.random_range(0..clients.regions.len()), rng.random_range(0..clients.node_count()));
+        match SimAccount::register(clients, "last", home, spec.accounts).await {
+            Some(last) => _ = tokio::join!(outcomes::end_tickets(&last, node), retired_keys::retire_key(&last)),
+            None => run_state.report_violation(Violation::new("liveness", "registration fails after healing")),
+        }
+    }
     if spec.waits_for_tickets {
         final_checks::check_ticket_expiry(clients).await;
     }

@@ -3,9 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kindred_check::checkers::pairing::settlement::SETTLED_WITHIN_US;
+use kindred_check::checkers::session_set::staleness::TRANSIT;
+use kindred_check::{Note, TicketState};
+
 use super::plan::Event;
 use super::run_state::{Phase, RunState, WorldCommand};
 use super::spec::WorkloadSpec;
+use crate::faults::Injection;
 use crate::summary::Violation;
 use crate::world::{EventKind, World};
 use crate::{SimError, trace};
@@ -18,6 +23,10 @@ const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 const FINAL_CHECKS_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often replicas are compared while they converge.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(100);
+/// Bound on a message's transit time without `message_delay`, even if it is duplicated or reordered.
+const TRANSIT_MAX: Duration = Duration::from_millis(500);
+/// How often stored tickets are read while some are approved.
+const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub trait StepObserver {
     fn after_step(&mut self, world: &mut World, run_state: &RunState);
@@ -35,6 +44,7 @@ pub struct Runner<'a> {
 impl Runner<'_> {
     /// Runs all phases. An error means that the simulation itself failed; violations are reported to the [`RunState`].
     pub fn run(&mut self, spec: &WorkloadSpec) -> Result<(), SimError> {
+        self.run_state.record_step("world", TRANSIT, TRANSIT_MAX);
         let mut plan = spec.plan.iter().peekable();
         let (fault_phase, is_scripted) = (Duration::from_millis(spec.fault_phase_ms), !spec.script.is_empty());
         while self.world.elapsed() < fault_phase && !(is_scripted && self.run_state.is_script_done()) {
@@ -52,12 +62,16 @@ impl Runner<'_> {
         self.run_until(Phase::Quiet, RESOLVE_TIMEOUT)?;
         self.converge()?;
         self.run_state.advance_to(Phase::Serve);
-        self.run_until(Phase::Done, FINAL_CHECKS_TIMEOUT)
+        self.run_until(Phase::Done, FINAL_CHECKS_TIMEOUT)?;
+        self.settle()
     }
 
     /// Injects one fault. Returns false if it is refused, for example because the node is already down or the network
     /// does not support it.
     fn inject(&mut self, index: usize, event: &Event) -> bool {
+        if let Event::World(Injection::MessageDelay { extra_ms, .. }) = event {
+            self.run_state.record_step("world", TRANSIT, TRANSIT_MAX + Duration::from_millis(*extra_ms));
+        }
         match event {
             Event::Clients(fault) => self.run_state.queue_client_fault(index, *fault),
             Event::World(injection) => match self.world.inject(injection) {
@@ -146,6 +160,22 @@ impl Runner<'_> {
             self.step()?;
         }
         self.run_state.record_step("world", "converged", self.world.elapsed() - began);
+        Ok(())
+    }
+
+    /// Waits until no replica stores an approved ticket, or for so long that the history shows it to be stuck.
+    fn settle(&mut self) -> Result<(), SimError> {
+        let deadline = self.world.elapsed() + Duration::from_micros(SETTLED_WITHIN_US);
+        let has_approved = |note: &Note| match note {
+            Note::Tickets { tickets, .. } => tickets.iter().any(|ticket| ticket.state == TicketState::Approved),
+            _ => false,
+        };
+        while self.world.elapsed() <= deadline && self.world.tickets().iter().any(has_approved) {
+            let next = self.world.elapsed() + SETTLE_INTERVAL;
+            while self.world.elapsed() < next {
+                self.step()?;
+            }
+        }
         Ok(())
     }
 

@@ -60,7 +60,8 @@ impl RecordingClient<'_> {
             session: target.to_string(),
             request: request.to_string(),
         };
-        self.attempt(op, self.client.unlink(signer, target, request), record::unlinked).await
+        let answer = |reply: &_| Answer { by: Some(signer.session.to_string()), ..record::unlinked(reply) };
+        self.attempt(op, self.client.unlink(signer, target, request), answer).await
     }
 
     /// Unlinks every session except the signer's.
@@ -75,9 +76,9 @@ impl RecordingClient<'_> {
             request: request.to_string(),
             set_version: None,
         };
-        let mut signer = signer.clone();
+        let (by, mut signer) = (Some(signer.session.to_string()), signer.clone());
         let call = async { self.client.unlink_others(&mut signer, request).await };
-        self.attempt(op, call, record::unlinked_others).await
+        self.attempt(op, call, |reply| Answer { by, ..record::unlinked_others(reply) }).await
     }
 
     pub async fn list(self, account_id: &AccountId) -> Result<session::ListSessionsReply, Error> {

@@ -1,10 +1,11 @@
-//! Recorded calls that manage an account: replace the primary, rotate a device key, lock, unlock and migrate.
+//! Recorded calls that manage an account: replace the primary, rotate a device key, pin, lock, migrate and import.
 
 use kindred_check::{Answer, Operation};
 use kindred_client::{Device, Error, LinkedDevice, Operator};
-use kindred_core::id::{AccountId, RequestId};
+use kindred_core::id::{AccountId, RequestId, SessionId, hex};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::account::v1 as account;
+use kindred_wire::pb::admin::v1 as admin;
 use kindred_wire::pb::session::v1 as session;
 
 use crate::{RecordingClient, record};
@@ -50,6 +51,37 @@ impl RecordingClient<'_> {
         };
         let call = self.client.rotate_key(signer, device, request);
         self.attempt(op, call, |(_, reply)| committed_at(reply.log_index)).await
+    }
+
+    pub async fn pin(
+        self,
+        signer: &LinkedDevice,
+        (target, pinned): (&SessionId, bool),
+        request: RequestId,
+    ) -> Result<session::PinReply, Error> {
+        let (account, session) = (signer.account.to_string(), target.to_string());
+        let op = Operation::Pin { account, session, pinned, request: request.to_string() };
+        self.attempt(op, self.client.pin(signer, target, pinned, request), |reply| committed_at(reply.log_index)).await
+    }
+
+    /// Imports an account whose companions are past their quarantine. A refused item is recorded as unknown.
+    pub async fn import(self, account_id: &AccountId, item: &admin::ImportItem) -> Result<admin::Installed, Error> {
+        let sessions = |role| {
+            let all = item.account.iter().flat_map(|bundle| &bundle.sessions);
+            all.filter(move |record| record.role() == role).map(|record| hex(&record.session))
+        };
+        let op = Operation::Import {
+            account: account_id.to_string(),
+            primary: sessions(session::Role::Primary).next().unwrap_or_default(),
+            companions: sessions(session::Role::Companion).collect(),
+        };
+        let call = async {
+            match self.client.import_accounts(vec![item.clone()]).await?.results.pop().and_then(|item| item.result) {
+                Some(admin::import_result::Result::Installed(installed)) => Ok(installed),
+                other => Err(tonic::Status::unavailable(format!("the account was not imported: {other:?}")).into()),
+            }
+        };
+        self.attempt(op, call, |_| Answer::default()).await
     }
 
     pub async fn lock(self, account_id: &AccountId, request: RequestId) -> Result<account::LockReply, Error> {

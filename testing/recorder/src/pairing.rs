@@ -6,7 +6,7 @@ use kindred_check::{Answer, Operation};
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Device, Error, LinkedDevice, Qr};
 use kindred_core::code::Code;
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId};
+use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId, hex};
 use kindred_core::model::{Receipt, Requester};
 use kindred_wire::convert::{self, Invalid};
 use kindred_wire::pb::pairing::v1 as pairing;
@@ -67,7 +67,7 @@ impl RecordingClient<'_> {
         (code, wrong): (&Code, bool),
         request: RequestId,
     ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
-        let op = Operation::ScanCode { account: signer.account.to_string(), wrong };
+        let op = Operation::ScanCode { account: signer.account.to_string(), wrong, request: Some(request.to_string()) };
         let mut member = signer.clone();
         let call = async {
             let reply = self.client.scan_code(&mut member, code, request).await?;
@@ -100,7 +100,9 @@ impl RecordingClient<'_> {
             request: approval.request.to_string(),
             replaces: approval.replaces.map(|session| session.to_string()),
         };
-        self.attempt(op, self.client.send_approval(approval.message.clone()), record::receipt).await
+        let by = approval.message.approval.as_ref().map(|signed| hex(&signed.approver));
+        let call = self.client.send_approval(approval.message.clone());
+        self.attempt(op, call, |receipt| Answer { by, ..record::receipt(receipt) }).await
     }
 
     /// Watches a ticket as its companion until it is linked or refused, or the timeout expires.

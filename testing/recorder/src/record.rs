@@ -73,6 +73,9 @@ pub fn validated(reply: &session::ValidateReply) -> Answer {
         },
         // Version 0 means that no state was read.
         set_version: Some(reply.set_version).filter(|version| *version > 0),
+        age_ms: Some(reply.age_ms).filter(|_| reply.set_version > 0),
+        shard: Some(reply.shard).filter(|_| reply.set_version > 0),
+        log_index: Some(reply.applied_index).filter(|_| reply.set_version > 0),
         tombstones: proof.map(tombstone).into_iter().collect(),
         ..Answer::default()
     }

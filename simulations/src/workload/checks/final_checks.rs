@@ -6,7 +6,6 @@ use std::time::Duration;
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use kindred_check::{Body, Level, Note, Operation};
 use kindred_client::request_id;
-use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_recorder::RecordingClient;
 use kindred_recorder::driver::{Actor, KnownSession, LinkOptions, Reply, Route, device_info};
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -151,23 +150,6 @@ impl SimAccount {
         if let Reply::Ok((member, _)) = result.await {
             self.adopt_primary(member);
         }
-    }
-
-    /// Unlinks the oldest companions until one more fits. Returns true if the account was full.
-    async fn make_room(&self) -> bool {
-        let actor = self.actor("phone makes room");
-        let result =
-            self.clients.retry(&actor, Route::read(self.home), async |caller| caller.list(&self.account).await).await;
-        let Reply::Ok(reply) = result else { return false };
-        self.observe_epoch(reply.auth_epoch);
-        let primary = self.primary();
-        let others = reply.sessions.iter().filter_map(|s| kindred_core::id::SessionId::from_slice(&s.session));
-        let others: Vec<_> = others.filter(|session| *session != primary.session).collect();
-        let surplus = (others.len() + 1).saturating_sub(COMPANION_LIMIT_DEFAULT as usize);
-        for target in others.into_iter().take(surplus) {
-            self.unlink(&actor, &primary, target, Route::write(self.home)).await;
-        }
-        surplus > 0
     }
 }
 

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kindred_check::log::{LogCheck, ReplicaState};
 use kindred_check::raft;
+use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 
 use crate::summary::Violation;
 use crate::workload::run_state::RunState;
@@ -18,13 +19,16 @@ pub struct LogObserver {
     check: LogCheck,
     /// Time of the next log comparison. `None` after a mismatch, which would otherwise be reported repeatedly.
     next_comparison: Option<Duration>,
+    /// The most sessions that an account may have. No workload changes the limit. `None` after the first violation.
+    sessions_max: Option<usize>,
 }
 
 impl LogObserver {
     /// Makes `world` record the entries that it applies from now on.
     pub fn new(world: &mut World) -> Self {
         world.record_applied();
-        Self { check: LogCheck::new(), next_comparison: Some(Duration::ZERO) }
+        let sessions_max = Some(1 + COMPANION_LIMIT_DEFAULT as usize);
+        Self { check: LogCheck::new(), next_comparison: Some(Duration::ZERO), sessions_max }
     }
 
     /// Compares the replicas' final state and records the stored tickets in the history.
@@ -60,6 +64,10 @@ impl StepObserver for LogObserver {
         for entry in world.take_applied() {
             // `LogCheck::finish` returns all violations at the end.
             let _ = self.check.applied(&entry);
+            if self.sessions_max.take_if(|max| entry.sessions.len() > *max).is_some() {
+                let text = format!("account {} has {} sessions", entry.account, entry.sessions.len());
+                run_state.report_violation(Violation::new("companion_limit", text));
+            }
         }
         if self.next_comparison.is_some_and(|at| at <= world.elapsed()) {
             self.compare(world, run_state);

@@ -2,3 +2,5 @@
 
 pub mod final_checks;
 pub mod log_checks;
+pub mod outcomes;
+pub mod retired_keys;

@@ -26,8 +26,8 @@ const CONNECT_RATIO: f64 = 0.1;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// A gateway's lifetime, in simulated ms.
 const LIFETIME_MS: std::ops::Range<u64> = 5_000..60_000;
-/// How long to wait for a gateway to reject an ended session. Slightly above the allowed bound.
-const REJECTION_TIMEOUT: Duration = Duration::from_secs(32);
+/// How long to wait for a gateway to reject an ended session or a retired key. Slightly above the allowed bound.
+pub const REJECTION_TIMEOUT: Duration = Duration::from_secs(32);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Default)]

@@ -1,10 +1,12 @@
 //! Pairing by typed code: the companion names the account, the user types the code on the primary, and both show a
 //! match number.
 
+use std::time::Duration;
+
 use kindred_client::{Approve, Device, LinkedDevice, Qr, request_id};
 use kindred_core::code::{ALPHABET, CODE_LEN, Code, MatchNumber};
 use kindred_core::id::{DeviceKey, TicketId};
-use kindred_core::model::{Receipt, Requester};
+use kindred_core::model::Requester;
 use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
 use kindred_recorder::{DisplayedTicket, PreparedApproval};
 
@@ -19,16 +21,32 @@ pub struct DisplayedCode {
 }
 
 impl SimAccount {
-    /// Links a companion by code after `wrong_tries` wrong codes. Five wrong codes lock the ticket.
-    pub async fn link_by_code(&self, actor: &Actor, wrong_tries: usize, options: &LinkOptions) -> Option<Receipt> {
-        let displayed = self.open_code(options.companion_at).await?;
-        for position in 0..wrong_tries {
-            let mistyped = wrong_code(&displayed.code, position % CODE_LEN);
-            self.type_code(actor, (&mistyped, true), options.primary_at).await;
+    /// Links a companion by code, typed after `delay` and `wrong_tries` wrong codes. Five wrong codes lock the ticket.
+    /// The companion cancels a ticket that does not link, so that later codes can only be meant for the next one.
+    pub async fn link_by_code(&self, actor: &Actor, (delay, wrong_tries): (Duration, usize), options: &LinkOptions) {
+        let Some(displayed) = self.open_code(options.companion_at).await else { return };
+        let (name, device, ticket) = (displayed.name.clone(), displayed.device.clone(), displayed.ticket);
+        tokio::time::sleep(delay).await;
+        self.mistype(&displayed, wrong_tries, options.primary_at).await;
+        if let Some((signer, key)) = self.type_code(actor, (&displayed.code, false), options.primary_at).await {
+            let signed = self.sign_with_number(displayed, signer, (key, options));
+            if self.finish(actor, &signed, options).await.is_some() {
+                return;
+            }
         }
-        let (signer, device_key) = self.type_code(actor, (&displayed.code, false), options.primary_at).await?;
-        let signed = self.sign_with_number(displayed, signer, (device_key, options));
-        self.finish(actor, &signed, options).await
+        self.cancel(&name, (&device, &ticket), options.companion_at).await;
+    }
+
+    /// Types `count` wrong codes, two at a time through different nodes.
+    pub async fn mistype(&self, displayed: &DisplayedCode, count: usize, first_node: usize) {
+        let typist = async |parity: usize| {
+            let actor = Actor::new(format!("{} mistyped {parity}", displayed.name));
+            for position in (parity..count).step_by(2) {
+                let mistyped = wrong_code(&displayed.code, position % CODE_LEN);
+                self.type_code(&actor, (&mistyped, true), first_node + parity).await;
+            }
+        };
+        tokio::join!(typist(0), typist(1));
     }
 
     /// Opens a code ticket for this account as a new companion.

@@ -1,10 +1,11 @@
-//! Validation, key rotation, primary replacement and account locks.
+//! Validation, making room for a companion, key rotation, primary replacement and account locks.
 
 use std::time::Duration;
 
 use kindred_check::Level;
 use kindred_client::{LinkedDevice, request_id};
 use kindred_core::id::SessionId;
+use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_recorder::RecordingClient;
 use kindred_recorder::driver::{Actor, Reply, Route, device_info, ended_sessions};
 
@@ -15,6 +16,23 @@ impl SimAccount {
     pub async fn validate(&self, actor: &Actor, target: SessionId, (level, node): (Level, usize)) {
         let name = actor.name();
         let _ = self.clients.recording(node, &name).validate((&self.account, target), level).await;
+    }
+
+    /// Unlinks the oldest companions until one more fits. Returns true if the account was full.
+    pub async fn make_room(&self) -> bool {
+        let actor = self.actor("phone makes room");
+        let result =
+            self.clients.retry(&actor, Route::read(self.home), async |caller| caller.list(&self.account).await).await;
+        let Reply::Ok(reply) = result else { return false };
+        self.observe_epoch(reply.auth_epoch);
+        let primary = self.primary();
+        let others = reply.sessions.iter().filter_map(|s| SessionId::from_slice(&s.session));
+        let others: Vec<_> = others.filter(|session| *session != primary.session).collect();
+        let surplus = (others.len() + 1).saturating_sub(COMPANION_LIMIT_DEFAULT as usize);
+        for target in others.into_iter().take(surplus) {
+            self.unlink(&actor, &primary, target, Route::write(self.home)).await;
+        }
+        surplus > 0
     }
 
     /// Rotates a companion's key. If the outcome is unknown, the workload stops using that companion.

@@ -3,5 +3,7 @@
 pub mod account_migration;
 pub mod codes;
 pub mod manage;
+pub mod pins;
 pub mod races;
+pub mod registration;
 pub mod tokens;

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use kindred_client::request_id;
+use kindred_client::{Device, request_id};
+use kindred_core::id::TicketId;
 use kindred_recorder::DisplayedTicket;
 use kindred_recorder::driver::{Actor, LinkOptions, Route};
 
@@ -17,13 +18,16 @@ impl SimAccount {
         let Some(signed) = self.sign(actor, displayed, options).await else { return };
         let cancelling = async {
             tokio::time::sleep(after).await;
-            let (companion, request) = (Actor::new(format!("{name} gives up")), request_id(&self.clients.env));
-            let route = Route::write(options.companion_at);
-            let result =
-                self.clients.retry(&companion, route, async |caller| caller.cancel(&device, &ticket, request).await);
-            result.await.ok();
+            self.cancel(&name, (&device, &ticket), options.companion_at).await;
         };
         tokio::join!(self.finish(actor, &signed, options), cancelling);
+    }
+
+    /// Cancels a ticket as the companion `name`.
+    pub async fn cancel(&self, name: &str, (device, ticket): (&Device, &TicketId), node: usize) {
+        let (companion, request) = (Actor::new(format!("{name} gives up")), request_id(&self.clients.env));
+        let route = Route::write(node);
+        self.clients.retry(&companion, route, async |caller| caller.cancel(device, ticket, request).await).await;
     }
 
     /// Signs an approval, unlinks all companions, then submits the approval, which the unlink has invalidated.

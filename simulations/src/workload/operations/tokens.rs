@@ -19,15 +19,18 @@ const TOKENS_AFTER_ROTATION: usize = 4;
 impl SimAccount {
     /// Renews the token of `companion`, or else of the primary, then validates a random token of the account.
     pub async fn renew(&self, actor: &Actor, companion: Option<&LinkedDevice>, first_node: usize, rng: &mut StdRng) {
-        let (signer, request) = (companion.cloned().unwrap_or_else(|| self.primary()), request_id(&self.clients.env));
-        let route = Route::read(first_node);
-        let renewed = self.clients.retry(actor, route, async |caller| caller.renew(&signer, request).await).await;
-        if let Some(token) = renewed.ok().flatten() {
+        let signer = companion.cloned().unwrap_or_else(|| self.primary());
+        if let Some(token) = self.new_token(actor, &signer, first_node).await {
             self.keep_token(signer.session, token);
         }
         if let Some(token) = self.old_tokens().choose(rng) {
             self.present_token(actor, token, first_node).await;
         }
+    }
+
+    pub async fn new_token(&self, actor: &Actor, signer: &LinkedDevice, first_node: usize) -> Option<Token> {
+        let (request, route) = (request_id(&self.clients.env), Route::read(first_node));
+        self.clients.retry(actor, route, async |caller| caller.renew(signer, request).await).await.ok().flatten()
     }
 
     pub async fn rotate_region_key(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {

@@ -10,15 +10,21 @@
 //! | [`session_set::durability`] | acknowledged writes persist (P6) | `durability_lost` |
 //! | [`session_set::linearizability`] | each account is linearizable (I19) | `not_linearizable` |
 //! | [`session_set::watches`] | a watch has no gaps (I5, L2) | `watch_gaps` |
+//! | [`session_set::staleness`] | a local read is no staler than it reports | `staler_than_reported` |
 //! | [`account::locks`] | a lock suspends all sessions until it is lifted | `suspended_without_lock` |
 //! | [`account::suspensions`] | held unlinks suspend, then end (I23) | `suspended_without_unlink`, `suspension_lost` |
 //! | [`account::refusals`] | a refusal has no effect (I6, I17) | `refused_with_effect` |
 //! | [`account::idempotency`] | retries get the same reply (I6, I17) | `answered_twice` |
+//! | [`account::registration`] | one of two racing phones gets the id (I16) | `registration_race` |
+//! | [`account::permissions`] | pins and quarantine hold (I20) | `pin_broken`, `quarantine_broken` |
 //! | [`pairing::ticket_states`] | no ticket is lost (I6, L1) | `tickets_lost` |
 //! | [`pairing::auth_epoch`] | `UnlinkOthers` invalidates pending approvals (I22) | `door_left_open` |
 //! | [`pairing::key_binding`] | a link uses the approved key (I7) | `wrong_key_linked` |
 //! | [`pairing::deadlines`] | a ticket does not expire early (I13, I18) | `expired_early` |
 //! | [`pairing::ticket_availability`] | a displayed ticket can be scanned (P3) | `ticket_forgotten` |
+//! | [`pairing::settlement`] | an approved ticket settles (L1) | `ticket_stuck` |
+//! | [`pairing::outcome_delivery`] | a companion gets its outcome (P3) | `outcome_not_delivered` |
+//! | [`pairing::code_limit`] | five wrong codes lock a ticket, and no fewer | `code_limit` |
 //! | [`cluster::elections`] | one leader per shard and term | `two_leaders` |
 //! | [`cluster::liveness`] | requests are answered after healing (L1) | `not_served` |
 //! | [`gateway::token_validity`] | an issued token is accepted until it expires (I11) | `token_not_taken` |
@@ -27,6 +33,7 @@
 //! | [`gateway::revocation_latency`] | a revocation is enforced in time (P4) | `still_let_in` |
 //! | [`gateway::revocation_finality`] | a revocation is permanent (I3) | `let_in_again` |
 //! | [`gateway::revocation_feed`] | the feed is complete and ordered (P4, L2) | `revocations` |
+//! | [`gateway::retired_keys`] | a token ends with its key (I11) | `retired_key_accepted` |
 //!
 //! [`mod@crate::log`] and [`crate::raft`] check replica state instead of histories.
 
@@ -41,7 +48,7 @@ use crate::timeline::Timeline;
 
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
 
-pub const ALL: [Check; 24] = [
+pub const ALL: [Check; 31] = [
     session_set::siblings::check,
     session_set::tombstones::check,
     session_set::duplicates::check,
@@ -66,6 +73,13 @@ pub const ALL: [Check; 24] = [
     gateway::revocation_finality::check,
     gateway::revocation_feed::check,
     gateway::forged_tokens::check,
+    session_set::staleness::check,
+    account::registration::check,
+    account::permissions::check,
+    pairing::settlement::check,
+    pairing::outcome_delivery::check,
+    pairing::code_limit::check,
+    gateway::retired_keys::check,
 ];
 
 #[cfg(test)]

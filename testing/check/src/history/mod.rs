@@ -97,13 +97,19 @@ pub struct Answer {
     /// command created. For `revocations`, those delivered, in log order.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub tombstones: Vec<Tombstone>,
-    /// Log index at which the command was committed.
+    /// The session that signed the request (`unlink`, `unlink_others`, `approve`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+    /// The staleness that a `validate` reported.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub age_ms: Option<u64>,
+    /// Log index at which the command was committed. For `validate`, the last entry applied to the state that it read.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_index: Option<u64>,
     /// The events of a `watch`, in order of delivery.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub told: Vec<WatchEvent>,
-    /// The shard in which these sessions ended (`revocations`).
+    /// The shard in which these sessions ended (`revocations`), or that was read (`validate`).
     #[serde(skip_serializing_if = "Option::is_none")]
     pub shard: Option<u32>,
     /// The tombstones are part of a snapshot and not new revocations (`revocations`).

@@ -105,6 +105,9 @@ pub enum Operation {
         /// The code differs from every code displayed for this account.
         #[serde(default)]
         wrong: bool,
+        /// The request id. Retries with one id are one attempt at the code.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        request: Option<String>,
     },
     /// Waits for the next events of an account watch.
     Watch {
@@ -145,6 +148,19 @@ pub enum Operation {
         account: String,
         to: String,
         request: String,
+    },
+    /// The primary pins or unpins a companion.
+    Pin {
+        account: String,
+        session: String,
+        pinned: bool,
+        request: String,
+    },
+    /// An operator imports an account whose companions are past their quarantine and not pinned.
+    Import {
+        account: String,
+        primary: String,
+        companions: Vec<String>,
     },
     /// Deletes the account and ends all its sessions.
     Delete {
@@ -195,6 +211,8 @@ impl Operation {
             Self::Lock { .. } => "lock",
             Self::Unlock { .. } => "unlock",
             Self::MoveHome { .. } => "move_home",
+            Self::Pin { .. } => "pin",
+            Self::Import { .. } => "import",
             Self::Delete { .. } => "delete",
         }
     }
@@ -220,6 +238,8 @@ impl Operation {
             | Self::Lock { account, .. }
             | Self::Unlock { account, .. }
             | Self::MoveHome { account, .. }
+            | Self::Pin { account, .. }
+            | Self::Import { account, .. }
             | Self::Delete { account, .. } => Some(account),
             Self::Open { .. }
             | Self::Cancel { .. }
@@ -248,6 +268,7 @@ impl Operation {
             | Self::Lock { request, .. }
             | Self::Unlock { request, .. }
             | Self::MoveHome { request, .. }
+            | Self::Pin { request, .. }
             | Self::Delete { request, .. } => Some(request),
             _ => None,
         }

@@ -18,11 +18,14 @@ pub struct Recorder {
     inner: Mutex<Inner>,
 }
 
+#[derive(Default)]
 struct Inner {
     file: Option<(String, File)>,
     events: Vec<Event>,
     next_id: u64,
     last_us: u64,
+    node_calls: u64,
+    node_successes: u64,
     first_error: Option<Error>,
 }
 
@@ -38,10 +41,7 @@ pub struct PendingCall {
 impl Recorder {
     /// Records to memory only. A reading of `now_us` that goes backwards is clamped to the previous one.
     pub fn in_memory(now_us: impl Fn() -> u64 + Send + Sync + 'static) -> Self {
-        Self {
-            now_us: Box::new(now_us),
-            inner: Mutex::new(Inner { file: None, events: Vec::new(), next_id: 1, last_us: 0, first_error: None }),
-        }
+        Self { now_us: Box::new(now_us), inner: Mutex::new(Inner { next_id: 1, ..Inner::default() }) }
     }
 
     /// Records to memory and to `path`. Creates the parent directory and truncates an existing file.
@@ -62,14 +62,18 @@ impl Recorder {
         let name = op.name();
         let mut inner = self.inner.lock();
         let id = inner.take_id();
+        inner.node_calls += u64::from(!Operation::GATEWAY_LOCAL.contains(&name));
         inner.push(&self.now_us, id, client, Body::Call(op));
         PendingCall { id, client: client.to_owned(), op: name }
     }
 
     /// Records an operation's outcome. Call this *after* receiving the reply.
     pub fn done(&self, pending: PendingCall, outcome: Outcome) {
+        let mut inner = self.inner.lock();
+        let is_success = matches!(outcome, Outcome::Ok(_));
+        inner.node_successes += u64::from(is_success && !Operation::GATEWAY_LOCAL.contains(&pending.op));
         let body = Body::Return { op: pending.op.to_owned(), outcome };
-        self.inner.lock().push(&self.now_us, pending.id, &pending.client, body);
+        inner.push(&self.now_us, pending.id, &pending.client, body);
     }
 
     pub fn ok(&self, pending: PendingCall, answer: Answer) {
@@ -89,6 +93,12 @@ impl Recorder {
         let mut inner = self.inner.lock();
         let id = inner.take_id();
         inner.push(&self.now_us, id, client, Body::Note(note));
+    }
+
+    /// How many calls to nodes have succeeded so far, and how many were made.
+    pub fn node_successes(&self) -> (u64, u64) {
+        let inner = self.inner.lock();
+        (inner.node_successes, inner.node_calls)
     }
 
     pub fn events(&self) -> Vec<Event> {
@@ -161,7 +171,7 @@ mod tests {
         drop(recorder.call("phone", Operation::List { account: "a".into(), level: Default::default() }));
         recorder.finish().unwrap();
         assert_eq!(crate::read_file(&path).unwrap(), recorder.events());
-        assert_eq!(recorder.events().len(), 6);
+        assert_eq!((recorder.events().len(), recorder.node_successes()), (6, (1, 3)));
         std::fs::remove_dir_all(path.parent().unwrap()).unwrap();
     }
 

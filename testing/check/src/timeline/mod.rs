@@ -257,6 +257,11 @@ impl<'a> Timeline<'a> {
         self.notes.iter().any(|(.., note)| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_")))
     }
 
+    /// Whether a disaster recovery, which may undo acknowledged writes, lies between two positions.
+    pub(crate) fn has_recovery(&self, from: Position, until: Position) -> bool {
+        self.notes.iter().any(|(_, at, note)| matches!(note, Note::Recovered { .. }) && (from..until).contains(at))
+    }
+
     fn find_accounts(&mut self) {
         let mut by_ticket: BTreeMap<&'a str, &'a str> = BTreeMap::new();
         for op in &self.operations {
@@ -331,6 +336,19 @@ impl<'a> Op<'a> {
     /// Whether the operation was refused, so that it had no effect and never will.
     pub fn is_refused(&self) -> bool {
         matches!(self.outcome, Outcome::Refused(_))
+    }
+
+    /// The reason, if the operation was refused.
+    pub fn reason(&self) -> Option<&'a str> {
+        match self.outcome {
+            Outcome::Refused(refusal) => Some(&refusal.reason),
+            Outcome::Ok(_) | Outcome::Unknown => None,
+        }
+    }
+
+    /// Whether the operation returned before `position`.
+    pub(crate) fn is_done_before(&self, position: Position) -> bool {
+        self.done.is_some_and(|done| done < position)
     }
 }
 

@@ -54,11 +54,16 @@ impl TestAccount {
                 break;
             }
         }
-        let (primary, _) = reply.ok()?;
+        Some(Self::new(driver, name, home, reply.ok()?.0))
+    }
+
+    /// An account that already exists, with no known companions.
+    pub fn new(driver: &Arc<Driver>, name: &str, home: usize, primary: LinkedDevice) -> Self {
+        let account = primary.account.clone();
         driver.add_session(&account, primary.session);
         let (companions, ended, unlinks, approvals, tickets) = Default::default();
         let state = State { primary, companions, companions_created: 0, ended, unlinks, approvals, tickets };
-        Some(Self { name: name.to_owned(), account, home, driver: driver.clone(), state: Mutex::new(state) })
+        Self { name: name.to_owned(), account, home, driver: driver.clone(), state: Mutex::new(state) }
     }
 
     /// An actor named `account/role`.

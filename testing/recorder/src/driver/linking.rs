@@ -26,6 +26,8 @@ pub struct LinkOptions {
     pub approver: Option<LinkedDevice>,
     /// Drops the approval's first attempt after this time.
     pub abandon_after: Option<Duration>,
+    /// Does not retry the approval.
+    pub gives_up: bool,
     /// Breaks the first ticket watch after this time.
     pub watch_breaks_after: Option<Duration>,
     /// Adds the companion to the account as soon as one device has the receipt, without waiting for the other.
@@ -109,7 +111,8 @@ impl TestAccount {
         };
         let approving = async {
             push_bounded(&mut self.state().approvals, signed.approval.clone());
-            let route = Route { abandon_after: options.abandon_after, ..Route::write(options.primary_at) };
+            let (abandon_after, gives_up) = (options.abandon_after, options.gives_up);
+            let route = Route { abandon_after, gives_up, ..Route::write(options.primary_at) };
             let reply = self.write(actor, route, Some(signed.approval.ticket), async |client| {
                 client.approve(&signed.approval).await
             });

@@ -94,7 +94,7 @@ pub enum Reply<T> {
     Ok(T),
     /// The request was rejected and had no effect.
     Refused(Error),
-    /// The deadline passed without a definite answer.
+    /// No attempt got a definite answer.
     Unknown,
 }
 
@@ -117,6 +117,8 @@ pub struct Route {
     pub is_write: bool,
     /// Sends every attempt to `first`.
     pub is_pinned: bool,
+    /// Makes no second attempt, which leaves it to the cluster to finish what the first began.
+    pub gives_up: bool,
 }
 
 impl Route {
@@ -125,7 +127,7 @@ impl Route {
     }
 
     pub fn read(first: usize) -> Self {
-        Self { first, abandon_after: None, is_write: false, is_pinned: false }
+        Self { first, abandon_after: None, is_write: false, is_pinned: false, gives_up: false }
     }
 }
 
@@ -278,6 +280,9 @@ impl Driver {
             }
             if route.is_write {
                 actor.rename();
+            }
+            if route.gives_up {
+                return (Reply::Unknown, last);
             }
             sleep(self.timing.backoff).await;
             node += usize::from(!route.is_pinned);

@@ -2,5 +2,7 @@
 
 pub mod idempotency;
 pub mod locks;
+pub mod permissions;
 pub mod refusals;
+pub mod registration;
 pub mod suspensions;

@@ -13,7 +13,7 @@ pub const NAME: &str = "refused_with_effect";
 
 /// Reasons that report a ticket's terminal state rather than the failure of one call. TICKET_EXPIRED is terminal only
 /// from a watch, because it can also mean that one approval expired.
-const TERMINAL_REASONS: [&str; 5] =
+pub(crate) const TERMINAL_REASONS: [&str; 5] =
     ["TICKET_CANCELLED", "TICKET_LOCKED", "TICKET_DENIED", "COMPANION_LIMIT_REACHED", "DEVICE_KEY_ALREADY_LINKED"];
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
@@ -80,7 +80,7 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
 
 fn wrong_codes_are_refused(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for op in &timeline.operations {
-        if let Operation::ScanCode { account, wrong: true } = op.op
+        if let Operation::ScanCode { account, wrong: true, .. } = op.op
             && op.answer().is_some()
         {
             let text = format!("a wrong pairing code was accepted for account {account}");
@@ -148,9 +148,10 @@ mod tests {
     #[test]
     fn accepted_wrong_code_is_detected() {
         let mut history = HistoryBuilder::base();
-        history.refuse("phone", Operation::ScanCode { account: "a".into(), wrong: true }, "CODE_MISMATCH");
+        let wrong_code = || Operation::ScanCode { account: "a".into(), wrong: true, request: None };
+        history.refuse("phone", wrong_code(), "CODE_MISMATCH");
         assert_passes(check, &history);
-        history.ok("phone", Operation::ScanCode { account: "a".into(), wrong: true }, Answer::default());
+        history.ok("phone", wrong_code(), Answer::default());
         assert_eq!(findings(check, &history), ["refused_with_effect a"]);
     }
 }

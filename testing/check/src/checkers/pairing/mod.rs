@@ -1,7 +1,10 @@
 //! Checkers for tickets and approvals.
 
 pub mod auth_epoch;
+pub mod code_limit;
 pub mod deadlines;
 pub mod key_binding;
+pub mod outcome_delivery;
+pub mod settlement;
 pub mod ticket_availability;
 pub mod ticket_states;

@@ -48,7 +48,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 }
 
 /// Each ticket's copies on all replicas, from the latest note per replica. `None` if there are no notes.
-fn stored_tickets<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t StoredTicket>>> {
+pub(super) fn stored_tickets<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t StoredTicket>>> {
     let mut latest: BTreeMap<(u32, &str), &[StoredTicket]> = BTreeMap::new();
     for (_, _, note) in &timeline.notes {
         if let Note::Tickets { shard, node, tickets } = note {

@@ -1,8 +1,8 @@
 //! Acknowledged writes are durable (P6).
 //!
 //! Checks the linearizable reads that follow an acknowledgement, whatever was killed in between. A linked session is
-//! present unless a command named it, an unlinked session stays absent, and a registered account still exists. Only a
-//! disaster recovery may lose links (`timeline::recovery`).
+//! present unless a command named it, an unlinked session stays absent and gets no token, and a registered account
+//! still exists. Only a disaster recovery may lose links (`timeline::recovery`).
 
 use crate::Violation;
 use crate::history::{Operation, Outcome, Verdict};
@@ -40,9 +40,11 @@ fn unlinks_persist(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
 
 fn unlink_persists(timeline: &Timeline<'_>, unlink: &Op<'_>, session: &str, found: &mut Vec<Violation>) {
     let (Some(account), Some(done)) = (unlink.account, unlink.done) else { return };
-    for op in timeline.of_account(account).filter(|op| done < op.call && op.op.is_linearizable_read()) {
+    for op in timeline.of_account(account).filter(|op| done < op.call) {
         let Some(answer) = op.answer() else { continue };
         let is_back = match op.op {
+            Operation::Renew { session: of, .. } => of == session,
+            other if !other.is_linearizable_read() => false,
             Operation::Validate { session: of, .. } => of == session && answer.verdict == Some(Verdict::Valid),
             _ => answer.sessions.as_deref().is_some_and(|set| ids(set).contains(session)),
         };
@@ -101,6 +103,17 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.end("s2", "r2", 4);
         history.list(3, &["s1", "s2", "s3"]);
+        assert_eq!(findings(check, &history), ["durability_lost s2"]);
+    }
+
+    #[test]
+    fn ended_session_gets_no_token() {
+        let mut history = HistoryBuilder::base();
+        history.renew("s2");
+        history.end("s2", "r2", 4);
+        history.renew("s3");
+        assert_passes(check, &history);
+        history.renew("s2");
         assert_eq!(findings(check, &history), ["durability_lost s2"]);
     }
 

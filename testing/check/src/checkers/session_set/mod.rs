@@ -4,6 +4,7 @@ pub mod duplicates;
 pub mod durability;
 pub mod linearizability;
 pub mod siblings;
+pub mod staleness;
 pub mod tombstones;
 pub mod versions;
 pub mod watches;

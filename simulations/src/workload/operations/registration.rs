@@ -1,0 +1,44 @@
+//! Two phones that register one id at the same time.
+
+use std::time::Duration;
+
+use kindred_client::request_id;
+use kindred_core::id::AccountId;
+use kindred_recorder::RecordingClient;
+use kindred_recorder::driver::{Actor, Route, device_info};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+
+use crate::workload::clients::Clients;
+
+/// Registers `name` from two phones, each through its own node and for its own home region, then lists the account. The
+/// first phone sometimes abandons its attempt, which may leave a claim without an account.
+pub async fn race(clients: &Clients, name: &str, rng: &mut StdRng) {
+    let Some(account) = AccountId::new(name.as_bytes()) else { return };
+    let mut draw_place =
+        || (Route::write(rng.random_range(0..clients.node_count())), rng.random_range(0..clients.regions.len()));
+    let ((mut first_route, first_home), (second_route, second_home)) = (draw_place(), draw_place());
+    // The second phone starts during any step of the first one's registration, or soon after.
+    let mut delay = Duration::from_millis(rng.random_range(0..150));
+    if rng.random_bool(0.3) {
+        let abandon_after = Duration::from_millis(rng.random_range(50..400));
+        first_route = Route { abandon_after: Some(abandon_after), gives_up: true, ..first_route };
+        delay += abandon_after;
+    }
+    let register = async |role: &str, route: Route, home: usize| {
+        let (device, request, info) = (clients.device(), request_id(&clients.env), device_info("phone", name));
+        let attempt = async |caller: RecordingClient<'_>| {
+            caller.register(&device, &account, (&info, &clients.regions[home]), request).await
+        };
+        if let Some((primary, _)) = clients.retry(&Actor::new(format!("{name}/{role}")), route, attempt).await.ok() {
+            clients.add_session(&account, primary.session);
+        }
+    };
+    let second = async {
+        tokio::time::sleep(delay).await;
+        register("other phone", second_route, second_home).await;
+    };
+    tokio::join!(register("phone", first_route, first_home), second);
+    let reader = Actor::new(format!("{name}/auditor"));
+    clients.retry(&reader, Route::read(second_route.first), async |caller| caller.list(&account).await).await;
+}
