@@ -26,7 +26,39 @@ pub async fn install(
     export_id: &[u8],
     page: anyhow::Result<Vec<pb::AccountBundle>>,
 ) -> anyhow::Result<Vec<(bytes::Bytes, Outcome)>> {
-    let mut pending: Vec<_> = page?
+    let send = async |items| Ok(client.import_accounts(items).await.rpc_context("import")?.results);
+    send_until_final(home, export_id, page?, send).await
+}
+
+/// Like [`install`], for the deleted accounts of a page.
+pub async fn install_deleted(
+    client: &Client,
+    home: &str,
+    export_id: &[u8],
+    page: Vec<pb::AccountBundle>,
+) -> anyhow::Result<Vec<(bytes::Bytes, Outcome)>> {
+    let send = async |items| match client.import_deleted_accounts(items).await {
+        Err(error) if error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented) => {
+            Err(Exit::refused(
+                "import: the file has deleted accounts, which this node's release cannot import; upgrade the \
+                 cluster's nodes, then run the command again to resume",
+            ))
+        }
+        reply => Ok(reply.rpc_context("import deleted accounts")?.results),
+    };
+    send_until_final(home, export_id, page, send).await
+}
+
+async fn send_until_final(
+    home: &str,
+    export_id: &[u8],
+    page: Vec<pb::AccountBundle>,
+    send: impl AsyncFn(Vec<pb::ImportItem>) -> anyhow::Result<Vec<pb::ImportResult>>,
+) -> anyhow::Result<Vec<(bytes::Bytes, Outcome)>> {
+    if page.is_empty() {
+        return Ok(Vec::new());
+    }
+    let mut pending: Vec<_> = page
         .into_iter()
         .map(|account| pb::ImportItem {
             request_id: raw(import_request_id(export_id, &account.account).as_bytes()),
@@ -36,15 +68,15 @@ pub async fn install(
         .collect();
     let mut outcomes = Vec::with_capacity(pending.len());
     for attempt in 1.. {
-        let reply = client.import_accounts(pending.clone()).await.rpc_context("import")?;
+        let results = send(pending.clone()).await?;
         anyhow::ensure!(
-            reply.results.len() == pending.len(),
+            results.len() == pending.len(),
             "import: received {} results for {} accounts",
-            reply.results.len(),
+            results.len(),
             pending.len()
         );
         let mut retry = Vec::new();
-        for (item, result) in pending.into_iter().zip(reply.results) {
+        for (item, result) in pending.into_iter().zip(results) {
             let outcome = result.result.context("import: empty result; the node may run a different version")?;
             if is_retryable(&outcome) {
                 retry.push(item);

@@ -64,7 +64,9 @@ pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
     let cluster = plan.cluster.to_string();
     let Some(accepted) = &args.accept_loss else { return report.print_plan(args, output) };
     if pasted::hex_id(accepted) != Some(plan.cluster.0) {
-        return Err(Exit::usage(format!("--accept-loss {accepted} does not match the cluster id {cluster}")));
+        // Two clusters can have the same `cluster.id`, so it would not confirm which of them this is.
+        let note = if config.cluster.id.is_some() { ", the generated id; cluster.id is only for devices" } else { "" };
+        return Err(Exit::usage(format!("--accept-loss {accepted} does not match the cluster id {cluster}{note}")));
     }
     let bar = spinner("records");
     let env = kindred_client::env::real();

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, ShardId, TicketId};
-use kindred_core::model::{Account, RevocationBatch, Stub, TicketOutcome, Tombstone};
+use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
 use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 
@@ -88,6 +88,14 @@ impl View for StateView<'_> {
         let range = keys::accounts_range(self.shard, self.generation, after);
         self.select(range, limit, "unexpected record among the accounts", |pair| match pair {
             (_, Record::Account(account)) => Some(account),
+            _ => None,
+        })
+    }
+
+    fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError> {
+        let range = keys::deletions_after(self.shard, self.generation, after);
+        self.select(range, limit, "unexpected record among the deleted accounts", |pair| match pair {
+            (Key::Deleted(account), Record::Deleted(deletion)) => Some((account, deletion)),
             _ => None,
         })
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{Member, ShardStatus};
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::settings::Settings;
@@ -85,6 +86,10 @@ pub struct LocalView {
 pub trait Shards: Send + Sync + 'static {
     /// The cluster id that devices sign. `None` until this node has joined a cluster; until then no shard answers.
     fn cluster(&self) -> Option<ClusterId>;
+    /// Tells this cluster from others with the same id. Meaningful only once [`Self::cluster`] is known.
+    fn instance(&self) -> Instance {
+        Instance::default()
+    }
     fn map(&self) -> Arc<ShardMap>;
     /// This node's region.
     fn region(&self) -> RegionIndex;

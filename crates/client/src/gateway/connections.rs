@@ -165,6 +165,12 @@ impl Connections {
         }
     }
 
+    /// Call before accepting another cluster's tokens. That cluster numbers connections from 1 again, and any
+    /// connection registered there must take over from one that is open now.
+    pub(crate) fn reset_numbers(&self) {
+        self.entries().values_mut().for_each(|entry| entry.number = 0);
+    }
+
     fn open_connections(&self) -> Vec<OpenConnection> {
         let connection = |(session, entry): (&SessionId, &Entry)| OpenConnection {
             account: entry.account.clone(),

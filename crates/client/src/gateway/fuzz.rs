@@ -49,7 +49,7 @@ fn fuzzed_key_set() {
     let current = Keys::default().next(key_set(3, &[("eu", 1)])).unwrap();
     fuzz::run(2, vec![key_set(4, &[("eu", 1)]).encode_to_vec()], 3_000, |bytes| {
         let Ok(reply) = GetKeysReply::decode(bytes) else { return };
-        let (version, is_other) = (reply.version, reply.issuer != current.set.issuer);
+        let (version, is_other) = (reply.version, !current.is_same_cluster(&reply));
         if let Some(next) = bounded(bytes, || current.next(reply)) {
             assert!(next.set.version == version && (is_other || version > 3), "{:?}", next.reply);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
 
+use kindred_core::cluster::instance::Instance;
 use kindred_core::id::RegionKeyId;
 use kindred_wire::pb::edge::v1::GetKeysReply;
 use kindred_wire::token::signing::{KeySet, kid};
@@ -22,9 +23,9 @@ pub(crate) struct Keys {
 
 impl Keys {
     /// Builds the next key set. Returns `None`, which keeps the current set, if the reply has no usable key or is not a
-    /// newer version from the same issuer. A different issuer's set is accepted at any version.
+    /// newer version from the same cluster. Another cluster's set is accepted at any version.
     pub(crate) fn next(&self, reply: GetKeysReply) -> Option<Self> {
-        let is_same_cluster = reply.issuer == self.set.issuer;
+        let is_same_cluster = self.is_same_cluster(&reply);
         if is_same_cluster && reply.version <= self.set.version {
             return None;
         }
@@ -46,9 +47,19 @@ impl Keys {
         (!numbers.is_empty()).then_some(Self { set, reply, numbers, latest_number })
     }
 
+    /// Whether the reply has the issuer and the instance of these keys.
+    pub(crate) fn is_same_cluster(&self, reply: &GetKeysReply) -> bool {
+        reply.issuer == self.set.issuer && is_same_instance(reply.version, self.set.version)
+    }
+
     pub(crate) fn number(&self, kid: &str) -> Option<u32> {
         self.numbers.get(kid).copied()
     }
+}
+
+/// Whether two key set versions can be compared. After an export and import, one issuer has two series of versions.
+pub(crate) fn is_same_instance(version: u64, other: u64) -> bool {
+    Instance::of_key_set(version) == Instance::of_key_set(other)
 }
 
 /// A lock-free set of the published keys' numbers, against which cached tokens are checked.

@@ -150,7 +150,7 @@ impl Gateway {
         let connections = Arc::new(Connections::new(options.name.clone(), env));
         let (mut tasks, critical) = (JoinSet::new(), CriticalTasks::default());
         let takeovers = connections::poll_takeovers(connections.clone(), client.clone());
-        let keys = refresh_keys(state.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY));
+        let keys = refresh_keys(state.clone(), connections.clone(), client.clone().with_retry_policy(KEY_RETRY_POLICY));
         let revocations = follow_revocations(state.clone(), connections.clone(), client.clone());
         tasks.spawn(critical.guard("takeover polling", takeovers));
         tasks.spawn(critical.guard("key refresh", keys));
@@ -293,13 +293,16 @@ async fn save_periodically(state: Arc<GatewayState>, options: Arc<Options>) {
 }
 
 /// Refreshes the keys periodically, when a heartbeat announces a newer set, and when a token has an unknown key id.
-async fn refresh_keys(state: Arc<GatewayState>, client: Client) {
+async fn refresh_keys(state: Arc<GatewayState>, connections: Arc<Connections>, client: Client) {
     loop {
         let started = Instant::now();
         let reply = client.signing_keys_with_clock(state.keys().set.version).await;
         let has_reply = reply.is_ok();
         if let Ok((received, wall_ms)) = reply {
             wall_ms.into_iter().for_each(|wall_ms| state.set_clock(wall_ms));
+            if !received.keys.is_empty() && !state.keys().is_same_cluster(&received) {
+                connections.reset_numbers();
+            }
             state.apply_keys(received);
         }
         let mut due =

@@ -14,7 +14,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use tokio::sync::{Mutex, Notify, watch};
 
 use super::hashes::{SessionHash, session_hash, session_hash_in};
-use super::keys::{Keys, PublishedKeys};
+use super::keys::{Keys, PublishedKeys, is_same_instance};
 use super::revocation_filter::RevocationFilter;
 use super::revocation_set::RevocationSet;
 use super::token_cache::{CachedToken, TokenCache};
@@ -34,7 +34,7 @@ pub(crate) struct GatewayState {
     published_keys: PublishedKeys,
     /// When a node last sent or confirmed the keys.
     keys_fetched_ms: AtomicI64,
-    /// The highest key set version announced by a heartbeat.
+    /// The highest key set version announced by a heartbeat of the instance that the feed follows.
     announced_key_version: AtomicU64,
     revoked: RwLock<RevocationSet>,
     /// Bloom filter in front of `revoked`.
@@ -203,7 +203,8 @@ impl GatewayState {
 
     /// Whether the key set is at least as new as the latest that a heartbeat announced.
     pub(crate) fn has_latest_keys(&self) -> bool {
-        self.keys.load().set.version >= self.announced_key_version.load(Ordering::Relaxed)
+        let (version, announced) = (self.keys.load().set.version, self.announced_key_version.load(Ordering::Relaxed));
+        announced == 0 || (is_same_instance(version, announced) && version >= announced)
     }
 
     /// Installs the keys if [`Keys::next`] accepts them, and returns whether it did.
@@ -224,8 +225,12 @@ impl GatewayState {
     /// Applies a feed event, with the feed's positions after it and the current list of shards.
     pub(crate) fn apply_event(&self, event: FeedEvent, positions: &BTreeMap<u32, Position>, shards: &BTreeSet<u32>) {
         if let FeedEvent::Alive { key_set_version, .. } = &event {
-            // A lagging node must not lower the announced version.
-            self.announced_key_version.fetch_max(*key_set_version, Ordering::Relaxed);
+            // A lagging node must not lower the announced version, but a cluster's successor may.
+            let announced = self.announced_key_version.load(Ordering::Relaxed);
+            if *key_set_version > announced || (*key_set_version > 0 && !is_same_instance(*key_set_version, announced))
+            {
+                self.announced_key_version.store(*key_set_version, Ordering::Relaxed);
+            }
             if !self.has_latest_keys() {
                 self.key_refresh.notify_one();
             }

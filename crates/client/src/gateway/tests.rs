@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::Signer as _;
 use futures::FutureExt as _;
+use kindred_core::cluster::instance::Instance;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, DeviceKey, SessionId};
 use kindred_wire::convert::raw;
@@ -366,6 +367,21 @@ fn unknown_key_is_stale_only_after_a_refresh() {
     fixture.receive_keys(1, &[("eu", 1)]);
     fixture.receive_keys(3, &[]);
     fixture.assert_verdict(&next, "Valid");
+}
+
+#[test]
+fn keys_of_another_instance_replace_the_current_ones_at_any_version() {
+    let fixture = Fixture::new();
+    let mut previous = token(1);
+    for (instance, secret) in [(9, 5), (3, 6), (0, 7)] {
+        let (key_set_version, next) = (Instance(instance).key_set_version(1), signed(&claims(1), ISSUER, secret));
+        fixture.receive(FeedEvent::Alive { shard: SHARD, age_ms: 0, key_set_version });
+        fixture.assert_verdict(&next, "Undetermined");
+        fixture.receive_keys(key_set_version, &[("eu", secret)]);
+        fixture.assert_verdict(&next, "Valid");
+        fixture.assert_verdict(&previous, "Stale(Key)");
+        previous = next;
+    }
 }
 
 #[test]

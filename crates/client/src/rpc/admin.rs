@@ -15,18 +15,28 @@ pub struct AccountExport {
     stream: Option<Streaming<pb::ExportAccountsReply>>,
     node: usize,
     failures: u32,
+    includes_deleted: bool,
 }
 
 impl Client {
     /// Exports all accounts after the cursor, or from the start if there is none.
     pub fn export_accounts(&self, after: Option<pb::Cursor>) -> AccountExport {
-        AccountExport { client: self.clone(), after, stream: None, node: 0, failures: 0 }
+        AccountExport { client: self.clone(), after, stream: None, node: 0, failures: 0, includes_deleted: true }
     }
 
     /// Imports accounts that do not exist yet. Safe to retry with the same items and request ids.
     pub async fn import_accounts(&self, items: Vec<pb::ImportItem>) -> Result<pb::ImportAccountsReply, Error> {
         let message = pb::ImportAccountsRequest { items };
         self.call(message, async |c, r| AdminClient::new(c).import_accounts(r).await).await
+    }
+
+    /// Imports the `deleted_accounts` of an export. Safe to retry with the same items and request ids.
+    pub async fn import_deleted_accounts(
+        &self,
+        items: Vec<pb::ImportItem>,
+    ) -> Result<pb::ImportDeletedAccountsReply, Error> {
+        let message = pb::ImportDeletedAccountsRequest { items };
+        self.call(message, async |c, r| AdminClient::new(c).import_deleted_accounts(r).await).await
     }
 
     /// Warns about or ends each of up to [`kindred_core::limits::SWEEP_MAX`] idle sessions, if due. Safe to retry.
@@ -37,6 +47,11 @@ impl Client {
 }
 
 impl AccountExport {
+    /// Whether the batches so far have all deleted accounts. A node that runs release 0.1.0 omits them.
+    pub fn includes_deleted(&self) -> bool {
+        self.includes_deleted
+    }
+
     /// Returns the next batch of accounts, or `None` at the end. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<pb::ExportAccountsReply>, Error> {
         loop {
@@ -56,6 +71,9 @@ impl AccountExport {
                     }
                 }
             };
+            if let Ok(Some(reply)) = &step {
+                self.includes_deleted &= reply.includes_deleted;
+            }
             let status = match step {
                 Ok(Some(reply)) if reply.done => return Ok(None),
                 Ok(Some(reply)) => {

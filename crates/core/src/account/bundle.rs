@@ -3,17 +3,19 @@
 //! A bundle holds the minimum that preserves the invariants: the account with its live sessions, all tombstones and
 //! stubs, the key index of the stubs, and link receipts. It omits membership changes (a watch gets a snapshot instead),
 //! and stored replies and refused tickets (Install voids all earlier proofs and approvals).
+//!
+//! A deleted account is exported as an account whose sessions have all ended. An import installs and then deletes it.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::crypto::canonical::Canonical;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use crate::limits::{
-    BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN, COUNTER_MAX, EXPORT_ACCOUNTS_MAX,
-    INCARNATION_NUMBERS, QUARANTINE_MS,
+    BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_DEFAULT, COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN,
+    COUNTER_MAX, EXPORT_ACCOUNTS_MAX, INCARNATION_NUMBERS, QUARANTINE_MS,
 };
 use crate::migration::time_rebase::TimeRebase;
-use crate::model::{Account, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
+use crate::model::{Account, Deletion, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
 use crate::recovery::incarnation::is_complete_sequence;
 use crate::state_machine::invariants::check_account;
 use crate::state_machine::state::{ReadError, Shard, View};
@@ -42,31 +44,87 @@ pub struct Bundle {
 pub struct ExportPage {
     /// One bundle per account, in order of account id.
     pub bundles: Vec<Bundle>,
+    /// The deleted accounts in the same range of ids. `None` from the first release, which does not export them.
+    pub deleted: Option<Vec<Bundle>>,
     /// Accounts that are too large for a bundle.
     pub too_large: Vec<AccountId>,
     /// Cursor for the next page; `None` if no accounts remain.
     pub last: Option<AccountId>,
 }
 
-/// Exports the accounts after `after`: at most [`EXPORT_ACCOUNTS_MAX`] and [`BUNDLE_BYTES_MAX`], but at least one.
+enum Stored {
+    Live(Box<Account>),
+    Deleted(Deletion),
+}
+
+/// Exports the live and deleted accounts after `after`: at most [`EXPORT_ACCOUNTS_MAX`] and [`BUNDLE_BYTES_MAX`], but
+/// at least one. One scan covers both kinds, so an account that is deleted during an export appears exactly once.
 pub(crate) fn export_page(view: &dyn View, after: Option<&AccountId>, now_ms: u64) -> Result<ExportPage, ReadError> {
-    let (mut page, mut bytes) = (ExportPage::default(), 0);
-    let idle_ms = Shard::of(view)?.idle_ms;
+    let mut stored = BTreeMap::new();
     for account in view.accounts(after, EXPORT_ACCOUNTS_MAX)? {
-        let id = account.id.clone();
-        match read(view, account, (now_ms, idle_ms))? {
+        stored.insert(account.id.clone(), Stored::Live(Box::new(account)));
+    }
+    for (id, deletion) in view.deletions(after, EXPORT_ACCOUNTS_MAX)? {
+        stored.insert(id, Stored::Deleted(deletion));
+    }
+    let (mut page, mut deleted, mut bytes) = (ExportPage::default(), Vec::new(), 0);
+    let clocks = (now_ms, Shard::of(view)?.idle_ms);
+    for (id, stored) in stored.into_iter().take(EXPORT_ACCOUNTS_MAX) {
+        let (bundle, list) = match stored {
+            Stored::Live(account) => (read(view, *account, clocks)?, &mut page.bundles),
+            Stored::Deleted(deletion) => (read_deleted(view, &id, &deletion, clocks)?, &mut deleted),
+        };
+        match bundle {
             Some(bundle) => {
+                // A single bundle always fits.
                 bytes += bundle.size_estimate();
-                if bytes > BUNDLE_BYTES_MAX && !page.bundles.is_empty() {
-                    return Ok(page);
+                if bytes > BUNDLE_BYTES_MAX {
+                    break;
                 }
-                page.bundles.push(bundle);
+                list.push(bundle);
             }
             None => page.too_large.push(id.clone()),
         }
         page.last = Some(id);
     }
-    Ok(page)
+    Ok(ExportPage { deleted: Some(deleted), ..page })
+}
+
+/// Reads what remains of a deleted account into a bundle; `None` if that exceeds the bundle limits. Fields that the
+/// deletion erased get initial values.
+fn read_deleted(
+    view: &dyn View,
+    id: &AccountId,
+    deletion: &Deletion,
+    (time_ms, idle_ms): (u64, u64),
+) -> Result<Option<Bundle>, ReadError> {
+    let mut stubs = view.stubs(id, BUNDLE_RECORDS_MAX + 1)?;
+    // Tombstones that await erasure hold personal data, which must not reach the file.
+    stubs.extend(view.tombstones(id, BUNDLE_RECORDS_MAX + 1)?.iter().map(Stub::from));
+    if stubs.len() > BUNDLE_RECORDS_MAX {
+        return Ok(None);
+    }
+    stubs.sort_by_key(|stub| stub.seq);
+    let account = Account {
+        id: id.clone(),
+        home: RegionIndex(0),
+        home_epoch: 1,
+        auth_epoch: 1,
+        // Deleting the imported account raises it again.
+        set_version: deletion.set_version.saturating_sub(1),
+        set_digest: Digest([0; Digest::LEN]),
+        next_session_seq: stubs.last().map_or(0, |stub| stub.seq) + 1,
+        companion_limit: COMPANION_LIMIT_DEFAULT,
+        claim: ClaimId([0; ClaimId::LEN]),
+        registered_at_ms: 0,
+        sessions: Vec::new(),
+        locked_at_ms: None,
+        record_version: 0,
+        migration: Default::default(),
+        audit_trail: Vec::new(),
+    };
+    let key_hashes = view.key_hashes(id, BUNDLE_RECORDS_MAX)?;
+    Ok(Some(Bundle { account, tombstones: Vec::new(), stubs, key_hashes, linked: Vec::new(), time_ms, idle_ms }))
 }
 
 /// Reads the account's records into a bundle; `None` if they exceed the bundle limits.

@@ -133,6 +133,8 @@ impl Action {
             | Command::AttachCode { .. }
             | Command::HoldCode { .. }
             | Command::DetachCode { .. }
+            | Command::SupersedeCode { .. }
+            | Command::AttachDecoyCode { .. }
             | Command::Repair(_)
             | Command::Touch { .. }
             | Command::Move(_)

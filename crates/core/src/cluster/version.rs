@@ -13,6 +13,8 @@ impl ClusterVersion {
     pub const INITIAL: Self = Self(1);
     /// Records the cluster version and the shared settings in the node registry and in each data directory.
     pub const RECORDED_SETTINGS: Self = Self(2);
+    /// Adds the commands that close a superseded typed code. Released together with [`Self::RECORDED_SETTINGS`].
+    pub const SUPERSEDED_CODES: Self = Self(2);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::RECORDED_SETTINGS;
 }

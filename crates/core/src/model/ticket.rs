@@ -74,7 +74,7 @@ pub enum TicketState {
         /// Opaque bytes for the companion.
         envelope: Vec<u8>,
     },
-    /// The account's shard refused the link.
+    /// The account's shard refused the link, or the code [was superseded](Self::is_superseded).
     Refused {
         account: AccountId,
         reason: Rejection,
@@ -86,6 +86,13 @@ pub enum TicketState {
     Cancelled,
     /// Too many wrong codes were typed.
     Locked,
+}
+
+impl TicketState {
+    /// Whether another code for the account displaced this ticket's. No refused link has this reason.
+    pub fn is_superseded(&self) -> bool {
+        matches!(self, Self::Refused { reason: Rejection::TicketAlreadyUsed, .. })
+    }
 }
 
 /// The approver of a ticket, from a linearizable read in the account's home region.

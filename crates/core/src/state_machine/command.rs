@@ -147,6 +147,11 @@ pub enum Command {
     HoldCode { account: AccountId, ticket: TicketId },
     /// Account's shard: the ticket was approved or closed and accepts no more codes.
     DetachCode { account: AccountId, ticket: TicketId },
+    /// Refuses an OPEN CODE ticket whose code the account will never accept, because it has another.
+    SupersedeCode { ticket: TicketId },
+    /// Directory shard: stands in for AttachCode if the account does not exist. Its codes then supersede each other
+    /// too, so that a superseded code does not reveal that an account exists.
+    AttachDecoyCode { account: AccountId, ticket: TicketId },
     /// Operator: imports an account, unless one with that id exists.
     Install { bundle: Box<Bundle>, claim: ClaimId, home: RegionIndex },
     /// Directory shard: changes the region keys.
@@ -210,6 +215,7 @@ impl Command {
             // Idempotent by ticket: its outcome is retained far longer than a stored reply.
             Self::Link { .. } | Self::DecideTicket { .. } | Self::Settle { .. } => None,
             Self::AttachCode { .. } | Self::HoldCode { .. } | Self::DetachCode { .. } => None,
+            Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => None,
             // Idempotent by its claim, for as long as the account exists.
             Self::Install { .. } => None,
             // Idempotent by what each step names.
@@ -247,7 +253,7 @@ impl Command {
     /// tickets.
     pub fn slot(&self) -> Option<Slot> {
         match self {
-            Self::Settle { ticket, .. } => Some(ticket.slot()),
+            Self::Settle { ticket, .. } | Self::SupersedeCode { ticket } => Some(ticket.slot()),
             Self::Move(MoveStep::Stage(payload)) => Some(payload.account.slot()),
             Self::Suspend { account, .. }
             | Self::Lift { account, .. }
@@ -299,6 +305,7 @@ impl Command {
     pub fn required_version(&self) -> ClusterVersion {
         match self {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
+            Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => ClusterVersion::SUPERSEDED_CODES,
             // This includes `Finalize`, whose proposer checks the members instead.
             _ => ClusterVersion::INITIAL,
         }

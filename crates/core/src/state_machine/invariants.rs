@@ -169,7 +169,9 @@ pub fn check_account(account: &Account) -> Result<(), String> {
 pub fn check_transition(before: &TicketState, after: &TicketState) -> Result<(), String> {
     use TicketState as T;
     let is_valid = match before {
-        T::Open => matches!(after, T::Open | T::Scanned(_) | T::Expired | T::Cancelled | T::Locked),
+        T::Open => {
+            after.is_superseded() || matches!(after, T::Open | T::Scanned(_) | T::Expired | T::Cancelled | T::Locked)
+        }
         // A ticket in its account's shard is approved and settled in one step.
         T::Scanned(_) => !matches!(after, T::Open),
         T::Approved { .. } => matches!(after, T::Linked { .. } | T::Refused { .. } | T::Cancelled | T::Expired),

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use crate::account::suspension::Suspension;
 use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
-use crate::model::{Account, RevocationBatch, Stub, TicketOutcome, Tombstone};
+use crate::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
 use crate::state_machine::outcome::OutboxItem;
 use crate::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
 
@@ -74,6 +74,14 @@ impl View for Memory {
             _ => None,
         });
         Ok(all.filter(|account| after.is_none_or(|after| account.id > *after)).take(limit).cloned().collect())
+    }
+
+    fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError> {
+        let all = self.records.iter().filter_map(|(key, record)| match (key, record) {
+            (Key::Deleted(account), Record::Deleted(deletion)) => Some((account.clone(), *deletion)),
+            _ => None,
+        });
+        Ok(all.filter(|(account, _)| after.is_none_or(|after| account > after)).take(limit).collect())
     }
 
     fn stubs(&self, account: &AccountId, limit: usize) -> Result<Vec<Stub>, ReadError> {

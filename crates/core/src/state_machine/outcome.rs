@@ -91,7 +91,7 @@ pub enum Effect {
     ConfirmClaim { account: AccountId, claim: ClaimId, home_epoch: u64 },
     /// Account's shard → directory shard: the account was deleted.
     MarkDeleted { account: AccountId, claim: ClaimId },
-    /// Ticket's shard → account's shard, found through the directory shard. Dropped if the account does not exist.
+    /// Ticket's shard → account's shard, found through the directory shard. Becomes a decoy if there is no account.
     AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
     /// Tells the account's shard that the ticket's code was typed.
     HoldCode { account: AccountId, ticket: TicketId },

@@ -98,20 +98,22 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         // The leader handles Sign outside the state machine.
         Query::Sign { .. } => Answer::Signed(None),
         Query::Code(id) => Answer::Code(match view.get(&Key::Codes(id.clone()))? {
-            Some(Record::Codes(Codes { attached: Some(code), .. })) => Some(Box::new(code_answer(code, now_ms))),
+            Some(Record::Codes(Codes { attached: Some(code), over, .. })) => {
+                Some(Box::new(code_answer(code, over, now_ms)))
+            }
             _ => None,
         }),
     })
 }
 
 /// Describes an attached code, treating it as closed once it is older than a ticket's lifetime.
-fn code_answer(code: AttachedCode, now_ms: u64) -> CodeAnswer {
+fn code_answer(code: AttachedCode, closed: Vec<TicketId>, now_ms: u64) -> CodeAnswer {
     let age_ms = now_ms.saturating_sub(code.attached_at_ms);
     let (ttl_ms, state) = match CODE_TICKET_TTL_MS.checked_sub(age_ms) {
         Some(left_ms) if left_ms > 0 && code.standing != CodeState::Over => (left_ms, code.standing),
         _ => (0, CodeState::Over),
     };
-    CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, state }
+    CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, state, closed }
 }
 
 /// The number of the ticket's QR code that is current at `now_ms`, and the time until the next one.
@@ -379,6 +381,8 @@ pub struct CodeAnswer {
     /// Upper bound on the time left to type it; 0 once it is closed.
     pub ttl_ms: u64,
     pub state: CodeState,
+    /// The account's other recent tickets that can never be attached again.
+    pub closed: Vec<TicketId>,
 }
 
 /// A ticket with the values derived from its ticket key.

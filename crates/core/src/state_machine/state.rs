@@ -286,6 +286,10 @@ pub trait View {
 
     /// Up to `limit` accounts in id order, starting after `after`.
     fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError>;
+
+    /// Up to `limit` deleted accounts in id order, starting after `after`.
+    fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError>;
+
     /// The latest ended session of `account` with this device key. It has a tombstone or a stub.
     fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError>;
 

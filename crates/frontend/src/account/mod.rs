@@ -29,6 +29,7 @@ impl pb::account_server::Account for ServiceContext {
             cluster: convert::raw(cluster.as_bytes()),
             regions: map.regions.iter().map(|r| r.name.clone()).collect(),
             region: self.region_name(self.shards().region()),
+            instance: self.shards().instance().0,
         }))
     }
 

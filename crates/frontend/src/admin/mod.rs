@@ -1,13 +1,14 @@
 //! The `kindred.admin.v1.Admin` service, including account export and import. Only operators are authorized to call it.
 
 mod account_migration;
+mod deleted_accounts;
 mod topology;
 mod upgrade;
 
 use std::pin::Pin;
 
 use futures::{Stream, StreamExt as _};
-use kindred_core::account::bundle::ExportPage;
+use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::cluster::shard_map::FIRST_EPOCH;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::limits::{BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX};
@@ -54,7 +55,7 @@ impl pb::admin_server::Admin for ServiceContext {
         let shards: Vec<_> = shards.collect();
         // If the cursor's shard no longer exists, read the next shard from its start.
         let after = after.filter(|_| shards.first().is_some_and(|(id, _)| id.0 == shard));
-        let export = Export { ctx: self.clone(), epoch, shards, index: 0, after, done: false };
+        let export = Export { ctx: self.clone(), epoch, shards, index: 0, after, includes_deleted: true, done: false };
         Ok(Response::new(Box::pin(futures::stream::unfold(export, Export::step))))
     }
 
@@ -63,13 +64,17 @@ impl pb::admin_server::Admin for ServiceContext {
         request: Request<pb::ImportAccountsRequest>,
     ) -> Result<Response<pb::ImportAccountsReply>, Status> {
         let operator = request.extensions().get::<Caller>().map(|caller| caller.name.to_string()).unwrap_or_default();
-        let items = request.into_inner().items;
-        if items.len() > IMPORT_ITEMS_MAX {
-            return Err(invalid("items").expecting(format!("at most {IMPORT_ITEMS_MAX} accounts per request")).into());
-        }
-        let work = items.into_iter().map(|item| self.import(item, &operator));
-        let results = futures::stream::iter(work).buffered(IMPORT_CONCURRENCY).collect().await;
+        let results = import_all(request.into_inner().items, |item| self.import_one(item, &operator)).await?;
         Ok(Response::new(pb::ImportAccountsReply { results }))
+    }
+
+    async fn import_deleted_accounts(
+        &self,
+        request: Request<pb::ImportDeletedAccountsRequest>,
+    ) -> Result<Response<pb::ImportDeletedAccountsReply>, Status> {
+        let operator = request.extensions().get::<Caller>().map(|caller| caller.name.to_string()).unwrap_or_default();
+        let results = import_all(request.into_inner().items, |item| self.import_deleted(item, &operator)).await?;
+        Ok(Response::new(pb::ImportDeletedAccountsReply { results }))
     }
 
     async fn sweep_sessions(
@@ -206,6 +211,8 @@ struct Export {
     index: usize,
     /// The last account exported from `shards[index]`.
     after: Option<AccountId>,
+    /// False once a leader that does not export deleted accounts has answered.
+    includes_deleted: bool,
     done: bool,
 }
 
@@ -229,6 +236,7 @@ impl Export {
             if self.ctx.map_at(shard).await?.is_some_and(|map| map.epoch > self.epoch) {
                 return Err(resharding_failure());
             }
+            self.includes_deleted &= page.deleted.is_some();
             if let Some(last) = page.last.clone() {
                 self.after = Some(last);
                 return Ok(self.reply(shard, home, &page));
@@ -236,30 +244,48 @@ impl Export {
             self.index += 1;
             self.after = None;
         }
-        Ok(pb::ExportAccountsReply { done: true, ..pb::ExportAccountsReply::default() })
+        Ok(pb::ExportAccountsReply { done: true, ..self.empty_reply() })
+    }
+
+    fn empty_reply(&self) -> pb::ExportAccountsReply {
+        let (includes_deleted, instance) = (self.includes_deleted, self.ctx.shards().instance().0);
+        pb::ExportAccountsReply { includes_deleted, instance, ..pb::ExportAccountsReply::default() }
     }
 
     fn reply(&self, shard: ShardId, home: RegionIndex, page: &ExportPage) -> pb::ExportAccountsReply {
         let region = self.ctx.region_name(home);
         let last = page.last.as_ref().map(|last| raw(last.as_bytes())).unwrap_or_default();
+        let encode = |bundles: &[Bundle]| bundles.iter().map(|b| bundle(b, region.clone())).collect();
         pb::ExportAccountsReply {
-            accounts: page.bundles.iter().map(|b| bundle(b, region.clone())).collect(),
+            accounts: encode(&page.bundles),
+            deleted_accounts: encode(page.deleted.as_deref().unwrap_or_default()),
             cursor: Some(pb::Cursor { shard: shard.0, account: last, map_epoch: self.epoch }),
             too_large: page.too_large.iter().map(|id| raw(id.as_bytes())).collect(),
-            done: false,
+            ..self.empty_reply()
         }
     }
 }
 
-impl ServiceContext {
-    async fn import(&self, item: pb::ImportItem, operator: &str) -> pb::ImportResult {
-        let result = match self.import_one(item, operator).await {
+/// Imports the items concurrently and returns their results in order.
+async fn import_all<F: Future<Output = Result<pb::Installed, Failure>>>(
+    items: Vec<pb::ImportItem>,
+    import: impl Fn(pb::ImportItem) -> F,
+) -> Result<Vec<pb::ImportResult>, Failure> {
+    if items.len() > IMPORT_ITEMS_MAX {
+        return Err(invalid("items").expecting(format!("at most {IMPORT_ITEMS_MAX} accounts per request")));
+    }
+    let to_proto = |result: Result<_, Failure>| pb::ImportResult {
+        result: Some(match result {
             Ok(installed) => pb::import_result::Result::Installed(installed),
             Err(failure) => pb::import_result::Result::Refused(failure.refusal()),
-        };
-        pb::ImportResult { result: Some(result) }
-    }
+        }),
+    };
+    let work: Vec<_> = items.into_iter().map(import).collect();
+    let results: Vec<_> = futures::stream::iter(work).buffered(IMPORT_CONCURRENCY).collect().await;
+    Ok(results.into_iter().map(to_proto).collect())
+}
 
+impl ServiceContext {
     /// Imports one account: claims its id at the directory shard, then installs it in its home region.
     async fn import_one(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
         let request = convert::request_id(&item.request_id, "request_id")?;

@@ -132,6 +132,8 @@ struct RevocationPage {
 
 impl FeedState {
     fn new(ctx: ServiceContext, follow: &pb::Follow, messages: Streaming<pb::WatchRequest>) -> Result<Self, Failure> {
+        // Positions cannot be told from those of another cluster until this node knows its own.
+        ctx.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
         let epoch = ctx.shards().map().epoch;
         let shards = subscribed_shards(&ctx, &follow.shards)?;
         // A subscriber to all shards may name a shard that no longer exists or that this node does not know yet.
@@ -146,7 +148,9 @@ impl FeedState {
             let (shard, position) = decode_position(requested)
                 .filter(|(shard, _)| shards.contains(shard))
                 .ok_or_else(|| invalid("after"))?;
-            after.insert(shard, position);
+            if is_own_position(&ctx, requested) {
+                after.insert(shard, position);
+            }
         }
         let gateway: GatewayId = match follow.gateway.is_empty() {
             true => ctx.env().random(),
@@ -198,6 +202,9 @@ impl FeedState {
                 (reply.gateway, reply.shards) = self.greeting.take().unwrap_or_default();
                 self.number += 1;
                 reply.number = self.number;
+                if let Some(position) = &mut reply.position {
+                    position.offset = self.ctx.shards().instance().0;
+                }
                 if let Some(Event::Alive(alive)) = &mut reply.event {
                     // Add the time that the message waited for the client.
                     alive.age_ms += self.ctx.env().clock.monotonic_ms().saturating_sub(self.polled_ms);
@@ -231,7 +238,9 @@ impl FeedState {
         let Some(Message::Applied(applied)) = &message.message else { return Err(invalid("applied")) };
         let accept = |requested: &ShardPosition| {
             decode_position(requested).is_some_and(|(shard, position)| {
-                self.subscription.acknowledge(shard, position) || self.all_shards.is_some()
+                !is_own_position(&self.ctx, requested)
+                    || self.subscription.acknowledge(shard, position)
+                    || self.all_shards.is_some()
             })
         };
         if applied.positions.iter().all(accept) { Ok(()) } else { Err(invalid("positions")) }
@@ -405,6 +414,12 @@ pub(crate) fn subscribed_shards(ctx: &ServiceContext, requested: &[u32]) -> Resu
     }
     let requested: BTreeSet<_> = requested.iter().copied().map(ShardId).collect();
     if requested.is_subset(&all) { Ok(requested) } else { Err(invalid("shards")) }
+}
+
+/// Whether the position came from this cluster's feed. After an export and import, a gateway still has positions from
+/// the old cluster. Resuming from one would skip revocations, and acknowledging one would satisfy `Await` too early.
+fn is_own_position(ctx: &ServiceContext, requested: &ShardPosition) -> bool {
+    requested.position.is_some_and(|position| position.offset == ctx.shards().instance().0)
 }
 
 pub(crate) fn decode_position(requested: &ShardPosition) -> Option<(ShardId, LogPosition)> {

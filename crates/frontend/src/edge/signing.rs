@@ -240,7 +240,7 @@ impl TokenSigner {
         let name = |region: RegionIndex| map.regions.get(usize::from(region.0)).map(|r| r.name.clone());
         let token_keys = || keys.keys.iter().filter(|key| key.purpose == Purpose::Token);
         let named = token_keys().filter_map(|key| Some((name(key.region)?, key.id)));
-        let set = KeySet::new(issuer, keys.version, named);
+        let set = KeySet::new(issuer, self.shards.instance().key_set_version(keys.version), named);
         let active = token_keys().filter(|key| key.stage == KeyStage::Active);
         let signers = active.filter_map(|key| {
             let secret = self.vault.decrypt(Purpose::Token, &name(key.region)?, &key.id, &key.encrypted)?;

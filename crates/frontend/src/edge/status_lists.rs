@@ -12,7 +12,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::kid;
-use kindred_wire::token::status_list::{LIST_SESSIONS, MEDIA_TYPE};
+use kindred_wire::token::status_list::{LIST_SESSIONS, MEDIA_TYPE, StatusReference};
 
 use crate::edge::document::{Document, ShardLists};
 use crate::edge::signing::TokenSigner;
@@ -24,9 +24,16 @@ const AGE_MS_MAX: u64 = 5_000;
 const CACHE_CONTROL: &str = "public, max-age=10";
 
 impl TokenSigner {
-    /// Returns the signed token status list number `list` of `shard`. Returns `None` if the shard or list does not
-    /// exist, or the shard holds no sessions.
-    pub(crate) async fn status_list(&self, shard: u32, list: u64) -> Result<Option<Document>, Failure> {
+    /// A token's reference to `status_index` in `shard`. `None` if this cluster serves no lists or the index is unset.
+    pub(crate) fn status_reference(&self, issuer: &str, shard: ShardId, status_index: u64) -> Option<StatusReference> {
+        let first_index = self.shards().instance().first_status_list() * LIST_SESSIONS;
+        let is_listed = self.has_status_lists() && status_index != 0;
+        StatusReference::new(issuer, shard.0, first_index + status_index).filter(|_| is_listed)
+    }
+
+    /// Returns the signed token status list of `shard` with the published `number`. Returns `None` if the shard or list
+    /// does not exist, or the shard holds no sessions.
+    pub(crate) async fn status_list(&self, shard: u32, number: u64) -> Result<Option<Document>, Failure> {
         let (map, id) = (self.shards().map(), ShardId(shard));
         let Some(region) = map.shards().into_iter().find(|(known, _)| *known == id).and_then(|(_, region)| region)
         else {
@@ -35,6 +42,7 @@ impl TokenSigner {
         // Before taking the lock: this takes seconds if the directory shard is down, and waiters would add up those
         // delays.
         let (ring, key) = self.active_key(region).await?;
+        let Some(list) = number.checked_sub(self.shards().instance().first_status_list()) else { return Ok(None) };
         let shard_lists = self.lists().lock().entry(id).or_default().clone();
         let mut lists = shard_lists.lock().await;
         let now_ms = self.now_ms();
@@ -47,7 +55,7 @@ impl TokenSigner {
         let name = map.regions.get(usize::from(region.0)).map(|region| region.name.as_str()).unwrap_or_default();
         let (kid, issued_s) = (kid(name, &key), self.wall_ms().saturating_sub(age_ms) / 1_000);
         let entry = lists.lists.entry(list).or_default();
-        let unsigned = entry.ended.unsigned(&ring.set.issuer, (shard, list), &kid, issued_s);
+        let unsigned = entry.ended.unsigned(&ring.set.issuer, (shard, number), &kid, issued_s);
         let unsigned = unsigned.ok_or_else(|| Failure::new(Reason::Overloaded))?;
         let document = Document::new(self.sign(&ring, (region, id), unsigned).await?, MEDIA_TYPE, CACHE_CONTROL);
         entry.signed = Some((now_ms, document.clone()));

@@ -48,6 +48,7 @@ pub const METHODS: &[MethodRule] = &[
     MethodRule("kindred.admin.v1.Admin/GetClusterStatus", OPERATORS),
     MethodRule("kindred.admin.v1.Admin/GetTopology", OPERATORS),
     MethodRule("kindred.admin.v1.Admin/ImportAccounts", OPERATORS),
+    MethodRule("kindred.admin.v1.Admin/ImportDeletedAccounts", OPERATORS),
     MethodRule("kindred.admin.v1.Admin/ListRegionKeys", OPERATORS),
     MethodRule("kindred.admin.v1.Admin/MoveAccount", OPERATORS),
     MethodRule("kindred.admin.v1.Admin/MoveShard", OPERATORS),

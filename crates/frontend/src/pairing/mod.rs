@@ -4,6 +4,7 @@ mod approve;
 mod approve_stream;
 mod region_outage;
 mod scan_input;
+mod superseded_code;
 mod watch_ticket;
 
 use kindred_core::crypto::request_hash::METHOD_SCAN;
@@ -204,6 +205,7 @@ impl ServiceContext {
             TicketState::Linked { account, receipt, .. } => {
                 CancelOutcome::Linked(linked_message(account, receipt, None))
             }
+            state if state.is_superseded() => CancelOutcome::Refused(superseded_code::refusal()),
             TicketState::Refused { reason, .. } => CancelOutcome::Refused(Failure::from(reason).refusal()),
             TicketState::Expired => CancelOutcome::Refused(Failure::new(Reason::TicketExpired).refusal()),
             TicketState::Denied => CancelOutcome::Refused(Failure::new(Reason::TicketDenied).refusal()),

@@ -4,10 +4,12 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures::Stream;
+use futures::future::BoxFuture;
+use futures::{FutureExt as _, Stream};
 use kindred_core::crypto::request_hash::{METHOD_WATCH, watch as watch_arguments};
 use kindred_core::id::{TicketId, hex};
-use kindred_core::model::{Rejection, TicketState};
+use kindred_core::limits::CODE_TICKET_TTL_MS;
+use kindred_core::model::{Method, Rejection, TicketState};
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::query::TicketAnswer;
 use kindred_wire::convert;
@@ -21,6 +23,7 @@ use tonic::Status;
 
 use crate::context::{NonceResult, ServiceContext, invalid};
 use crate::pairing::approve::{FAILPOINT_SETTLED, linked_message};
+use crate::pairing::superseded_code;
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
@@ -51,6 +54,8 @@ struct TicketWatch {
     sent_contested: bool,
     first_read: Option<(TicketAnswer, u64)>,
     polls: u32,
+    /// The check in progress for a superseded code. It outlives a poll, because the account's region may be far away.
+    code_check: Option<BoxFuture<'static, ()>>,
 }
 
 pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) -> NonceResult<EventStream> {
@@ -76,8 +81,16 @@ pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) 
         }
     };
     let first_read = Some((answer, applied_index));
-    let watch =
-        TicketWatch { ctx, ticket, by_device, sent: SentState::Nothing, sent_contested: false, first_read, polls: 0 };
+    let watch = TicketWatch {
+        ctx,
+        ticket,
+        by_device,
+        sent: SentState::Nothing,
+        sent_contested: false,
+        first_read,
+        polls: 0,
+        code_check: None,
+    };
     let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
         let event = watch.next().await?;
         Some((event, watch))
@@ -86,29 +99,30 @@ pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) 
 }
 
 impl TicketWatch {
-    /// Returns the next event, or `None` after the terminal one.
+    /// Returns the next event or error. Returns `None` only after the terminal event or an error.
     async fn next(&mut self) -> Option<Result<pb::WatchTicketReply, Status>> {
         if self.sent == SentState::Terminal {
             return None;
         }
+        let reply = self.next_reply().await;
+        if reply.is_err() {
+            self.sent = SentState::Terminal;
+        }
+        Some(reply.map_err(Status::from))
+    }
+
+    async fn next_reply(&mut self) -> Result<pb::WatchTicketReply, Failure> {
         loop {
             // Subscribe before reading, or a change in between would be missed.
             let aggregate = Aggregate::Ticket(self.ticket);
-            let changed =
-                self.ctx.shards().changed(self.ctx.ticket_shard(&self.ticket).ok()?, aggregate, POLL_INTERVAL_MS);
-            let (answer, applied_index) = match self.read().await {
-                Ok(found) => found,
-                Err(failure) => {
-                    self.sent = SentState::Terminal;
-                    return Some(Err(failure.into()));
-                }
-            };
+            let changed = self.ctx.shards().changed(self.ctx.ticket_shard(&self.ticket)?, aggregate, POLL_INTERVAL_MS);
+            let (answer, applied_index) = self.read().await?;
             if let Some(event) = self.event_for(&answer, applied_index).await {
-                return Some(Ok(pb::WatchTicketReply {
+                return Ok(pb::WatchTicketReply {
                     event: Some(event),
                     ticket_ttl_ms: answer.ticket_ttl_ms,
                     ticket_version: answer.ticket.version,
-                }));
+                });
             }
             // The displayed reference rotates without a write, so wake on a timer.
             let poll_after = Duration::from_millis(match answer.ticket.state {
@@ -116,10 +130,29 @@ impl TicketWatch {
                 _ => POLL_INTERVAL_MS,
             });
             tokio::select! {
+                biased;
+                () = self.check_code(&answer) => {}
                 () = changed => {}
                 () = tokio::time::sleep(poll_after) => {}
             }
         }
+    }
+
+    /// Completes when the ticket was refused as superseded, or when the next check is due. Cancel-safe.
+    async fn check_code(&mut self, answer: &TicketAnswer) {
+        let (Method::Code { account, .. }, TicketState::Open) = (&answer.ticket.method, &answer.ticket.state) else {
+            return std::future::pending().await;
+        };
+        let (ctx, account) = (self.ctx.clone(), account.clone());
+        let ticket = (self.ticket, CODE_TICKET_TTL_MS.saturating_sub(answer.ticket_ttl_ms));
+        let check = async move {
+            // A failed check is repeated. If none succeeds, the companion learns that the ticket expired.
+            if !ctx.refuse_if_superseded(ticket, &account).await.unwrap_or(false) {
+                tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
+            }
+        };
+        self.code_check.get_or_insert_with(|| check.boxed()).await;
+        self.code_check = None;
     }
 
     /// Reads the ticket, retrying transient failures.
@@ -177,6 +210,7 @@ impl TicketWatch {
             {
                 refused(Failure::from(reason).with("account", hex(account.as_bytes())))
             }
+            state if state.is_superseded() => (SentState::Terminal, Event::Refused(superseded_code::refusal())),
             TicketState::Refused { reason, .. } => refused(Failure::from(reason)),
             TicketState::Expired => refused(Failure::new(Reason::TicketExpired)),
             TicketState::Denied => refused(Failure::new(Reason::TicketDenied)),

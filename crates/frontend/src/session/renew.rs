@@ -11,7 +11,6 @@ use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
-use kindred_wire::token::status_list::StatusReference;
 use kindred_wire::token::{Audience, Claims, unsigned};
 
 use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid};
@@ -78,7 +77,7 @@ impl ServiceContext {
         audience: Audience,
     ) -> Result<pb::Token, Failure> {
         let (ring, key) = self.signing().active_key(home).await?;
-        let has_status_list = audience == Audience::Edge && self.signing().has_status_lists();
+        let status = self.signing().status_reference(&ring.set.issuer, shard, session.status_index);
         let now_ms = self.env().clock.wall_ms();
         let jitter_ms = u64::from(u16::from_be_bytes(self.env().random())) * 2 * TOKEN_RENEW_JITTER_MS / 0xFFFF;
         let renew_ms = (TOKEN_RENEW_MS - TOKEN_RENEW_JITTER_MS + jitter_ms).min(audience.ttl_ms() / 2);
@@ -98,7 +97,7 @@ impl ServiceContext {
             expires_s: (now_ms + audience.ttl_ms()) / 1_000,
             renew_s: (now_ms + renew_ms) / 1_000,
             holder: thumbprint(&session.device_key),
-            status: StatusReference::new(&ring.set.issuer, shard.0, session.status_index).filter(|_| has_status_list),
+            status: status.filter(|_| audience == Audience::Edge),
         };
         let unsigned = unsigned(&claims, &ring.set.issuer, &key);
         let jwt = self.signing().sign(&ring, (home, shard), unsigned).await?;

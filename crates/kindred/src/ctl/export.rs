@@ -6,7 +6,7 @@ use std::time::Duration;
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_client::Client;
-use kindred_core::id::hex;
+use kindred_core::id::{ClusterId, hex};
 use kindred_wire::pb::admin::v1 as pb;
 use serde_json::json;
 use tokio::time::Instant;
@@ -25,6 +25,9 @@ pub struct Args {
     /// Continue an interrupted export to the same file.
     #[arg(long)]
     resume: bool,
+    /// Succeed even if nodes that run release 0.1.0 left the deleted accounts out.
+    #[arg(long)]
+    allow_missing_deleted: bool,
 }
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
@@ -45,7 +48,14 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
                 format!("cannot resume {}: it was not exported from this cluster ({cluster})", args.out.display());
             return Err(Exit::usage(message));
         }
-        Writer::resume(&args.out).map_err(Exit::usage)?
+        let writer = Writer::resume(&args.out).map_err(Exit::usage)?;
+        if writer.extent.instance.is_some_and(|instance| instance != info.instance) {
+            return Err(Exit::usage(format!(
+                "cannot resume {}: it was exported from another cluster that has the same id ({cluster})",
+                args.out.display()
+            )));
+        }
+        writer
     } else {
         let export_id: [u8; 16] = kindred_client::env::real().random();
         let header = pb::ExportHeader {
@@ -58,16 +68,22 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     };
     let before = writer.extent.accounts;
     if !writer.extent.is_complete {
-        write(client, &mut writer).await?;
+        write(client, &mut writer, info.instance).await?;
     }
-    print_summary(args, &writer.extent, before, started.elapsed(), output)
+    print_summary(args, (cluster, &writer.extent), before, started.elapsed(), output)?;
+    check_omissions(args, &writer.extent)
 }
 
-async fn write(client: &Client, writer: &mut Writer) -> anyhow::Result<()> {
+async fn write(client: &Client, writer: &mut Writer, instance: u32) -> anyhow::Result<()> {
     let bar = spinner("accounts");
     let mut last_report = Instant::now();
     let mut export = client.export_accounts(writer.extent.cursor.clone());
     while let Some(reply) = export.next().await.rpc_context("export")? {
+        if reply.instance != instance {
+            return Err(Exit::usage(
+                "export: --address reaches two clusters that have the same id; list only the nodes of the source",
+            ));
+        }
         for account in &reply.too_large {
             bar.suspend(|| eprintln!("skipped account {}: too many ended sessions", format_account(account)));
         }
@@ -81,15 +97,35 @@ async fn write(client: &Client, writer: &mut Writer) -> anyhow::Result<()> {
         writer.flush()?;
     }
     bar.finish_and_clear();
+    if !export.includes_deleted() && !writer.extent.omits_deleted {
+        // Only the end of the stream revealed the omission. Record it for a resumed export and for the import.
+        let cursor = writer.extent.cursor.clone();
+        writer.add(pb::ExportAccountsReply { cursor, instance, ..pb::ExportAccountsReply::default() })?;
+    }
     Ok(writer.finish()?)
 }
 
-fn print_summary(args: &Args, extent: &Extent, before: u64, elapsed: Duration, output: Output) -> anyhow::Result<()> {
+/// The configuration line with which another cluster presents this id to devices.
+pub(super) fn id_setting(cluster: &ClusterId) -> String {
+    format!("cluster.id = \"{cluster}\"")
+}
+
+fn print_summary(
+    args: &Args,
+    (cluster, extent): (ClusterId, &Extent),
+    before: u64,
+    elapsed: Duration,
+    output: Output,
+) -> anyhow::Result<()> {
     let per_s = (extent.accounts - before) as f64 / elapsed.as_secs_f64().max(0.001);
     match output {
         Output::Json => output::json(&json!({
             "file": args.out.display().to_string(),
+            "cluster": cluster.to_string(),
+            "setting": id_setting(&cluster),
             "accounts": extent.accounts,
+            "deleted": extent.deleted,
+            "includes_deleted": !extent.omits_deleted,
             "too_large": extent.too_large,
             "bytes": extent.offset,
             "resumed_at": before,
@@ -97,24 +133,40 @@ fn print_summary(args: &Args, extent: &Extent, before: u64, elapsed: Duration, o
             "accounts_per_s": per_s,
         }))?,
         Output::Table => print!(
-            "{}",
+            "{}\nDevices accept only this cluster id. Before the first start of the cluster that will import this \
+             file, set {} on each of its nodes (`id` under [cluster], or KINDRED_CLUSTER__ID).\n",
             fields(&[
                 ("file", args.out.display().to_string()),
+                ("cluster", cluster.to_string()),
                 ("accounts", extent.accounts.to_string()),
+                ("deleted accounts", extent.deleted.to_string()),
                 ("skipped", extent.too_large.to_string()),
                 ("bytes", extent.offset.to_string()),
                 ("rate", format!("{per_s:.0} accounts/s"))
-            ])
+            ]),
+            id_setting(&cluster)
         ),
     }
-    if extent.too_large > 0 {
-        let message = format!(
-            "{} accounts were too large and were skipped; the file is valid and contains all others",
-            extent.too_large
-        );
-        return Err(Exit::failed(message));
-    }
     Ok(())
+}
+
+/// Fails if the file lacks anything that the cluster has.
+fn check_omissions(args: &Args, extent: &Extent) -> anyhow::Result<()> {
+    let mut problems = Vec::new();
+    if extent.too_large > 0 {
+        problems.push(format!("{} accounts were too large and were skipped", extent.too_large));
+    }
+    if extent.omits_deleted && !args.allow_missing_deleted {
+        problems.push(
+            "deleted accounts are missing, because a node runs release 0.1.0 (upgrade every node and export again, or \
+             accept this with --allow-missing-deleted)"
+                .into(),
+        );
+    }
+    if problems.is_empty() {
+        return Ok(());
+    }
+    Err(Exit::failed(format!("{}; {} is valid and contains all others", problems.join("; "), args.out.display())))
 }
 
 pub(super) fn format_account(account: &[u8]) -> String {

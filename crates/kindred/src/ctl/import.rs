@@ -8,18 +8,18 @@ use anyhow::Context as _;
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
 use kindred_cli::connect::RpcContext as _;
-use kindred_cli::import::install;
+use kindred_cli::import::{install, install_deleted};
 use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_client::Client;
-use kindred_core::id::hex;
+use kindred_core::id::{ClusterId, hex};
 use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
 use kindred_wire::pb::error::v1::Reason as PbReason;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::export::{PROGRESS_INTERVAL, format_account};
-use super::file::{Error, Next, Reader};
+use super::export::{PROGRESS_INTERVAL, format_account, id_setting};
+use super::file::{Error, Extent, Next, Reader};
 use crate::progress::bar;
 
 /// Maximum number of refusals printed individually in table output.
@@ -42,6 +42,7 @@ pub struct Args {
 #[serde(deny_unknown_fields)]
 pub(crate) struct Progress {
     export_id: String,
+    /// The target's id, and its instance unless that is 0. A rehearsal must not count for a later cluster with that id.
     cluster: String,
     /// The `--home` value. A rerun with another value starts over, which retries the refused accounts.
     #[serde(default)]
@@ -49,27 +50,77 @@ pub(crate) struct Progress {
     pages: u64,
     installed: u64,
     again: u64,
+    /// Deleted accounts that were imported. Omitted if 0, so that release 0.1.0 can read the checkpoint.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    deleted: u64,
     /// Number of refused accounts, by reason.
     refused: BTreeMap<String, u64>,
     #[serde(skip)]
     path: PathBuf,
 }
 
+fn is_zero(count: &u64) -> bool {
+    *count == 0
+}
+
+/// What the operator must know about a file before it is imported into a cluster.
+struct Preflight {
+    extent: Extent,
+    /// `None` if the header has no valid id.
+    source: Option<ClusterId>,
+    target: ClusterId,
+}
+
+impl Preflight {
+    /// The setting that the target lacks, if devices will refuse it.
+    fn missing_setting(&self) -> Option<String> {
+        self.source.filter(|source| *source != self.target).as_ref().map(id_setting)
+    }
+
+    fn warnings(&self, args: &Args) -> Vec<String> {
+        let file = args.file.display();
+        let other_id = self.missing_setting().map(|setting| {
+            format!(
+                "{file} was exported from a cluster with another id than this one ({}), so its devices will refuse \
+                 this cluster. To keep them working, import into a new cluster that has {setting} on every node from \
+                 its first start",
+                self.target
+            )
+        });
+        let no_deleted = self.extent.omits_deleted.then(|| {
+            format!(
+                "{file} may lack deleted accounts, because release 0.1.0 took part in the export. Their ids can be \
+                 registered again in this cluster. To prevent that, upgrade the source and export again"
+            )
+        });
+        other_id.into_iter().chain(no_deleted).collect()
+    }
+}
+
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
-    let (cluster, _) = client.cluster().await.rpc_context("get cluster info")?;
+    let (cluster, info) = client.cluster().await.rpc_context("get cluster info")?;
     let checked = Reader::open(&args.file).and_then(Reader::read_all).map_err(Exit::usage)?;
     if !checked.is_complete {
         return Err(Exit::usage(Error::Incomplete { path: args.file.clone() }));
     }
     let reader = Reader::open(&args.file).map_err(Exit::usage)?;
-    let mut progress = Progress::open(args, hex(&reader.header.export_id), cluster.to_string())?;
+    let target = if info.instance == 0 { cluster.to_string() } else { format!("{cluster}/{}", info.instance) };
+    let mut progress = Progress::open(args, hex(&reader.header.export_id), target)?;
+    let preflight =
+        Preflight { extent: checked, source: ClusterId::from_slice(&reader.header.cluster), target: cluster };
+    for warning in preflight.warnings(args) {
+        match output {
+            Output::Json => eprintln!("{}", json!({ "warning": warning })),
+            Output::Table => eprintln!("warning: {warning}"),
+        }
+    }
     let started = Instant::now();
     let before = progress.total();
-    let bar = bar(checked.accounts, "accounts");
+    let bar = bar(preflight.extent.accounts + preflight.extent.deleted, "accounts");
     bar.set_position(before);
     let result = send(client, args, reader, &mut progress, (&bar, output)).await;
     bar.finish_and_clear();
-    print_summary(&progress, before, checked.accounts, started.elapsed(), output)?;
+    print_summary(&progress, before, (args, &preflight), started.elapsed(), output)?;
     result?;
     match progress.refused.values().sum::<u64>() {
         0 => Ok(()),
@@ -85,19 +136,31 @@ async fn send(
     (bar, output): (&ProgressBar, Output),
 ) -> anyhow::Result<()> {
     let (export_id, done) = (reader.header.export_id.clone(), progress.pages);
+    let file = args.file.display();
     let pages = std::iter::from_fn(move || match reader.next() {
-        Ok(Next::Accounts(page)) => Some(Ok(page.accounts)),
+        Ok(Next::Accounts(page)) => Some(Ok(page)),
         Ok(Next::End) => None,
-        Ok(Next::Truncated) => Some(Err(anyhow::anyhow!("the export file was truncated during the import"))),
+        Ok(Next::Truncated) => Some(Err(anyhow::anyhow!("{file} was truncated during the import"))),
         Err(error) => Some(Err(error.into())),
     });
     let pages = pages.zip(0u64..).filter(|(_, number)| *number >= done).map(|(page, _)| page);
-    let work = pages.map(|page| install(client, &args.home, &export_id, page));
+    let work = pages.map(async |page| {
+        let page = page?;
+        let live = install(client, &args.home, &export_id, Ok(page.accounts));
+        futures::try_join!(live, install_deleted(client, &args.home, &export_id, page.deleted_accounts))
+    });
     let mut work = futures::stream::iter(work).buffered(args.jobs.into());
     let mut last_report = Instant::now();
     while let Some(page) = work.next().await {
-        for (account, outcome) in page? {
+        let (live, deleted) = page?;
+        for (account, outcome) in live {
             progress.count(&account, &outcome, bar, output)?;
+        }
+        for (account, outcome) in deleted {
+            match outcome {
+                Outcome::Installed(_) => progress.deleted += 1,
+                Outcome::Refused(_) => progress.count(&account, &outcome, bar, output)?,
+            }
         }
         progress.pages += 1;
         progress.save()?;
@@ -117,8 +180,11 @@ impl Progress {
         name.push(".import");
         let path = PathBuf::from(name);
         let fresh = Self { export_id, cluster, home: args.home.clone(), path, ..Self::default() };
-        let Ok(text) = std::fs::read_to_string(&fresh.path) else { return Ok(fresh) };
-        let saved = Self::read(&text).map_err(|error| {
+        let text = match std::fs::read_to_string(&fresh.path) {
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => return Ok(fresh),
+            text => text.map_err(anyhow::Error::from),
+        };
+        let saved = text.and_then(|text| Self::read(&text)).map_err(|error| {
             Exit::usage(format!("{}: {error:#}; delete this file to restart the import", fresh.path.display()))
         })?;
         let same = (&saved.export_id, &saved.cluster, &saved.home) == (&fresh.export_id, &fresh.cluster, &fresh.home);
@@ -128,7 +194,9 @@ impl Progress {
     /// Parses a checkpoint, rejecting counts that could overflow.
     pub(crate) fn read(text: &str) -> anyhow::Result<Self> {
         let saved: Self = serde_json::from_str(text)?;
-        let counts = [saved.pages, saved.installed, saved.again].into_iter().chain(saved.refused.values().copied());
+        let counts = [saved.pages, saved.installed, saved.again, saved.deleted]
+            .into_iter()
+            .chain(saved.refused.values().copied());
         let sum = counts.fold(0, u64::saturating_add);
         anyhow::ensure!(sum < u64::MAX / 2, "account counts are implausibly large");
         Ok(saved)
@@ -142,7 +210,7 @@ impl Progress {
     }
 
     pub(crate) fn total(&self) -> u64 {
-        self.installed + self.again + self.refused.values().sum::<u64>()
+        self.installed + self.again + self.deleted + self.refused.values().sum::<u64>()
     }
 
     fn count(&mut self, account: &[u8], outcome: &Outcome, bar: &ProgressBar, output: Output) -> anyhow::Result<()> {
@@ -174,15 +242,27 @@ impl Progress {
     }
 }
 
-fn print_summary(progress: &Progress, before: u64, all: u64, elapsed: Duration, output: Output) -> anyhow::Result<()> {
+fn print_summary(
+    progress: &Progress,
+    before: u64,
+    (args, preflight): (&Args, &Preflight),
+    elapsed: Duration,
+    output: Output,
+) -> anyhow::Result<()> {
     let per_s = (progress.total() - before) as f64 / elapsed.as_secs_f64().max(0.001);
+    let all = preflight.extent.accounts + preflight.extent.deleted;
     if output == Output::Json {
         return output::json(&json!({
             "accounts": all,
             "done": progress.total(),
             "installed": progress.installed,
             "again": progress.again,
+            "deleted": progress.deleted,
             "refused": progress.refused,
+            "cluster": preflight.target.to_string(),
+            "source_cluster": preflight.source.map(|source| source.to_string()),
+            "missing_setting": preflight.missing_setting(),
+            "warnings": preflight.warnings(args),
             "resumed_at": before,
             "seconds": elapsed.as_secs_f64(),
             "accounts_per_s": per_s,
@@ -192,6 +272,7 @@ fn print_summary(progress: &Progress, before: u64, all: u64, elapsed: Duration, 
         ("accounts", format!("{} of {all} processed", progress.total())),
         ("installed", progress.installed.to_string()),
         ("installed by an earlier run", progress.again.to_string()),
+        ("deleted accounts", progress.deleted.to_string()),
     ];
     let refused = progress.refused.iter().map(|(reason, count)| format!("{count} {reason}")).collect::<Vec<_>>();
     rows.push(("refused", if refused.is_empty() { "0".to_owned() } else { refused.join(", ") }));

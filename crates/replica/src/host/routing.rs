@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
@@ -241,6 +242,11 @@ impl From<RequestError> for PeerError {
 impl Shards for Replicas {
     fn cluster(&self) -> Option<ClusterId> {
         self.identity.cluster().map(|generated| self.public_id.unwrap_or(generated))
+    }
+
+    fn instance(&self) -> Instance {
+        let generated = self.public_id.and(self.identity.cluster());
+        generated.as_ref().map(Instance::of_successor).unwrap_or_default()
     }
 
     fn map(&self) -> Arc<ShardMap> {

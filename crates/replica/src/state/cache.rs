@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
-use kindred_core::model::{Account, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
+use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
 use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, ValidationView, View};
 use kindred_store::state::StateView;
@@ -206,6 +206,10 @@ impl View for CachedView<'_> {
 
     fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError> {
         self.stored.accounts(after, limit)
+    }
+
+    fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError> {
+        self.stored.deletions(after, limit)
     }
 
     fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {

@@ -196,6 +196,8 @@ fn account_command_to_proto(command: &Command) -> Arm {
         }),
         Command::HoldCode { account, ticket } => Arm::HoldCode(code_ref_to_proto(account, ticket)),
         Command::DetachCode { account, ticket } => Arm::DetachCode(code_ref_to_proto(account, ticket)),
+        Command::SupersedeCode { ticket } => Arm::SupersedeCode(raw(ticket)),
+        Command::AttachDecoyCode { account, ticket } => Arm::AttachDecoyCode(code_ref_to_proto(account, ticket)),
         Command::Open { .. }
         | Command::Scan { .. }
         | Command::ScanCode { .. }
@@ -315,6 +317,8 @@ impl TryFrom<pb::Command> for Command {
             Arm::Connect(c) => connect_from_proto(c)?,
             Arm::Suspend(c) => suspend_from_proto(c)?,
             Arm::Lift(c) => lift_from_proto(&c)?,
+            Arm::SupersedeCode(ticket) => Self::SupersedeCode { ticket: id(&ticket)? },
+            Arm::AttachDecoyCode(c) => Self::AttachDecoyCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
             Arm::HoldCode(c) => Self::HoldCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
             Arm::DetachCode(c) => Self::DetachCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
         })

@@ -27,7 +27,7 @@
 //! | 32 KeyIndex | account, device key hash | ended device key, permanent | as Tombstone, Delete; holds a session id |
 //! | 40 Stub | account, session | ended session without a tombstone, permanent | Delete, Tick |
 //! | 41 Deleted | account | deleted account, permanent | Delete |
-//! | 60 Codes | account | account with a recent code | AttachCode, HoldCode, DetachCode, Delete, Tick |
+//! | 60 Codes | account | account id with a recent code | code notices, AttachDecoyCode, Delete, Tick |
 //! | 130 RegionKeys | none | cluster, in the first directory shard | RegionKeys |
 //! | 140 Revoked | log index (u64) | revoking entry, for `REVOCATION_TTL_MS` | sign-outs, suspensions, Tick |
 //! | 143 Registry | none | cluster, in the first directory shard | Registry |

@@ -36,6 +36,10 @@ pub(crate) fn accounts_range(shard: ShardId, generation: u32, after: Option<&Acc
     range_after(shard, generation, ACCOUNT, after)
 }
 
+pub(crate) fn deletions_after(shard: ShardId, generation: u32, after: Option<&AccountId>) -> KeyRange {
+    range_after(shard, generation, DELETED, after)
+}
+
 pub(crate) fn suspensions_range(shard: ShardId, generation: u32, after: Option<&AccountId>) -> KeyRange {
     range_after(shard, generation, SUSPENSIONS, after)
 }

@@ -62,6 +62,7 @@ fn answers() -> Vec<Answer> {
         Answer::Export(Box::default()),
         Answer::Export(Box::new(ExportPage {
             bundles: vec![bundle()],
+            deleted: None,
             too_large: vec![named(b"bert")],
             last: Some(named(b"cleo")),
         })),
@@ -135,4 +136,11 @@ fn stubs_round_trip() {
         let answer = Answer::Reconcile(Some(Box::new(Comparison { account: samples::account(), verdict })));
         assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer), "{account}");
     }
+}
+
+#[test]
+fn page_without_deleted_accounts_differs_from_one_that_omits_them() {
+    let page = |deleted| Answer::Export(Box::new(ExportPage { deleted, ..ExportPage::default() }));
+    [None, Some(vec![]), Some(vec![bundle()])].map(page).into_iter().for_each(check_answer);
+    assert_eq!(codec::encode_answer(&page(Some(vec![]))), [0x82, 0x05, 0x02, 0x22, 0x00][..]);
 }

@@ -106,7 +106,9 @@ fn round_trips() {
     }
     check_query(Query::Code(samples::account_id()));
     let requester = samples::ticket(TicketState::Open).requester;
-    let code = CodeAnswer { ticket: TicketId([1; 16]), requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held };
+    let closed = vec![TicketId([4; 16])];
+    let code =
+        CodeAnswer { ticket: TicketId([1; 16]), requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held, closed };
     [Answer::Code(None), Answer::Code(Some(Box::new(code)))].into_iter().for_each(check_answer);
 }
 
@@ -134,4 +136,14 @@ fn matches_golden_file() {
         let bytes = unhex(lines[format!("record.{n}").as_str()]).unwrap().into();
         assert_eq!(codec::decode_record(&key, &bytes), Ok(record));
     }
+}
+
+#[test]
+fn cluster_version_2_matches_golden_file() {
+    let (account, ticket) = (samples::account_id(), TicketId([1; 16]));
+    let entries = [Command::SupersedeCode { ticket }, Command::AttachDecoyCode { account, ticket }].map(entry_of);
+    entries.iter().cloned().for_each(check_entry);
+    let mut golden = Golden::default();
+    golden.add_all("entry", entries, codec::encode_entry);
+    golden.check(include_str!("golden_superseded_codes.txt"));
 }

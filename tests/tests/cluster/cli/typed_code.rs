@@ -88,15 +88,32 @@ fn pair_by_code(cli: &Cli<'_>) {
     assert!(companion.child.0.wait().unwrap().success());
 }
 
+/// Starts two companions in turn. The older one must exit and say why, whether or not the account exists.
+fn supersede_code(cli: &Cli<'_>, account: &str) {
+    let mut command = cli.command(&["companion", "--keys", "older.json", "--code", "--account", account]);
+    let mut older = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut events = BufReader::new(older.0.stdout.take().unwrap()).lines();
+    assert!(events.next().unwrap().unwrap().contains("offered"));
+    let mut newer = cli.follow(&["companion", "--keys", "newer.json", "--code", "--account", account]);
+    newer.next("offered");
+    let message = std::io::read_to_string(older.0.stderr.take().unwrap()).unwrap();
+    assert!(message.contains("TICKET_ALREADY_USED") && message.contains("superseded"), "{account}: {message}");
+    assert_eq!(older.0.wait().unwrap().code(), Some(3));
+    assert!(newer.child.0.try_wait().unwrap().is_none(), "the newer companion keeps waiting");
+}
+
 #[tokio::test]
-async fn typed_code_links_only_with_the_matching_number() {
+async fn typed_code_links_only_with_the_matching_number_and_reports_supersession() {
     run_test(async {
         let cluster = start().await;
         let address = addresses(&cluster);
         let tls = cluster.tls_dir();
         tokio::task::spawn_blocking(move || {
             let dir = tempfile::tempdir().unwrap();
-            pair_by_code(&Cli { dir: dir.path(), address, tls });
+            let cli = Cli { dir: dir.path(), address, tls };
+            pair_by_code(&cli);
+            supersede_code(&cli, "ann");
+            supersede_code(&cli, "nobody");
         })
         .await
         .unwrap();

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! These notifications may arrive late, twice or out of order. Regardless, at most one code is attached and a closed
-//! code stays closed.
+//! code stays closed. A frontend that watches a ticket whose code was closed ends the ticket with SupersedeCode.
 
 use super::ticket::rejection_for;
 use super::{StepResult, Tx};
@@ -86,6 +86,11 @@ impl Tx<'_> {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
         }
+        self.attach(account, ticket, requester)
+    }
+
+    /// Like [`Self::attach_code`], whether or not the account exists.
+    pub(super) fn attach(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> StepResult {
         let mut codes = self.codes(account)?.unwrap_or_default();
         let known = codes.over.contains(ticket) || codes.attached.as_ref().is_some_and(|code| code.ticket == *ticket);
         if known {
@@ -105,6 +110,16 @@ impl Tx<'_> {
         }
         self.put_codes(account, codes);
         Ok(Ok(Outcome::Done))
+    }
+
+    /// Refuses an OPEN CODE ticket. One whose code was typed just before it was replaced can still link, and is kept.
+    pub(super) fn supersede_code(&mut self, id: &TicketId) -> StepResult {
+        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
+        let (Method::Code { account, .. }, TicketState::Open) = (&ticket.method, &ticket.state) else {
+            return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
+        };
+        let refused = TicketState::Refused { account: account.clone(), reason: Rejection::TicketAlreadyUsed };
+        self.advance(ticket, refused)
     }
 
     pub(super) fn hold_code(&mut self, account: &AccountId, ticket: &TicketId) -> StepResult {

@@ -249,6 +249,8 @@ impl Tx<'_> {
             Command::AttachCode { account, ticket, requester } => self.attach_code(account, ticket, requester),
             Command::HoldCode { account, ticket } => self.hold_code(account, ticket),
             Command::DetachCode { account, ticket } => self.detach_code(account, ticket),
+            Command::SupersedeCode { ticket } => self.supersede_code(ticket),
+            Command::AttachDecoyCode { account, ticket } => self.attach(account, ticket, &Default::default()),
             Command::Install { .. } => self.install(envelope),
             Command::RegionKeys(step) => self.update_region_keys(&envelope.principal, step),
             Command::Registry(step) => self.registry(&envelope.principal, step),
@@ -441,6 +443,8 @@ pub(crate) fn fingerprint(command: &Command) -> Digest {
         | Command::AttachCode { .. }
         | Command::HoldCode { .. }
         | Command::DetachCode { .. }
+        | Command::SupersedeCode { .. }
+        | Command::AttachDecoyCode { .. }
         | Command::Install { .. }
         | Command::RegionKeys(_)
         | Command::Registry(_)

@@ -486,3 +486,59 @@ fn deleted_account_cannot_be_imported() {
     assert_eq!(run_install(&mut shard, &bundle), Err(Rejection::AccountExists));
     assert_eq!(records(&shard.memory), before);
 }
+
+fn delete(shard: &mut Shard, id: &AccountId) {
+    let set_version = shard.account(id).set_version;
+    shard.by_operator(Command::Delete { account: id.clone(), set_version }).unwrap();
+}
+
+fn export_deleted(shard: &Shard) -> Vec<Bundle> {
+    let Answer::Export(page) = shard.query(&Query::Export(None)) else { panic!("expected an export page") };
+    page.deleted.unwrap()
+}
+
+#[test]
+fn deleted_account_keeps_its_stubs_and_id_across_an_import() {
+    let (mut source, id, primary) = sample_shard();
+    delete(&mut source, &id);
+    let [bundle] = &export_deleted(&source)[..] else { panic!("expected one deleted account") };
+    assert_eq!((bundle.stubs.len(), bundle.tombstones.len()), (6, 0), "tombstones that await erasure become stubs");
+    source.tick(2);
+    assert_eq!(export_deleted(&source)[0].stubs, bundle.stubs);
+
+    let mut target = Shard::default();
+    run_install(&mut target, bundle).unwrap();
+    delete(&mut target, &id);
+    let by_key = target.query(&Query::SessionByKey(id.clone(), primary.device_key));
+    let Answer::Session { status: SessionStatus::Stub(stub), .. } = by_key else { panic!("{by_key:?}") };
+    assert_eq!((stub.session, stub.reason), (primary.id, EndReason::AccountDeleted));
+    assert_eq!(target.submit(Principal::Key(key(90)), register(&id, key(90))), Err(Rejection::AccountExists));
+    assert_eq!(export_deleted(&target)[0].account.set_version, bundle.account.set_version);
+    assert_eq!(normalized(&export_deleted(&target)[0]).stubs, normalized(bundle).stubs);
+}
+
+#[test]
+fn pages_list_each_live_or_deleted_account_once() {
+    let mut shard = Shard::default();
+    shard.skip_checks();
+    let mut expected = Vec::new();
+    for n in 0..200 {
+        let (id, _) = shard.registered(n);
+        let is_deleted = n % 3 == 0 || n > 120;
+        if is_deleted {
+            delete(&mut shard, &id);
+        }
+        expected.push((id, is_deleted));
+    }
+    let (mut listed, mut after) = (Vec::new(), None);
+    while let Answer::Export(page) = shard.query(&Query::Export(after))
+        && page.last.is_some()
+    {
+        listed.extend(page.bundles.into_iter().map(|bundle| (bundle.account.id, false)));
+        listed.extend(page.deleted.unwrap().into_iter().map(|bundle| (bundle.account.id, true)));
+        after = page.last;
+    }
+    listed.sort();
+    expected.sort();
+    assert_eq!(listed, expected);
+}

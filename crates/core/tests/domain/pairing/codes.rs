@@ -389,3 +389,39 @@ fn code_and_ref_hashes_differ() {
     let requester = Requester::default();
     assert_ne!(request_hash::open(&key(1), &requester), request_hash::open_code(&key(1), &requester, &ann));
 }
+
+#[test]
+fn only_an_open_ticket_is_superseded() {
+    let mut open = Pairing::opened();
+    open.open_another(101);
+    let Answer::Code(Some(code)) = open.shard.query(&Query::Code(open.ann.0.clone())) else { panic!("no code") };
+    assert_eq!(code.closed, [open.ticket]);
+    let supersede = Command::SupersedeCode { ticket: open.ticket };
+    assert_eq!(supersede.required_version().0, 2);
+    for _ in 0..2 {
+        open.shard.by_cluster(supersede.clone()).unwrap();
+        assert!(open.shard.ticket(&open.ticket).state.is_superseded());
+    }
+    assert_eq!(open.attempt(0), Err(Rejection::TicketAlreadyUsed));
+
+    let mut typed = Pairing::opened();
+    typed.attempt(0).unwrap();
+    typed.shard.by_cluster(supersede).unwrap();
+    assert_eq!(typed.state(), "scanned");
+}
+
+#[test]
+fn decoy_codes_supersede_each_other_and_expire() {
+    let (mut shard, nobody) = (Shard::default(), account(9));
+    let (first, second) = (ticket_id(1, 1), ticket_id(2, 2));
+    for ticket in [first, second, first] {
+        let attach = Command::AttachDecoyCode { account: nobody.clone(), ticket };
+        assert_eq!(attach.required_version().0, 2);
+        shard.by_cluster(attach).unwrap();
+    }
+    let Answer::Code(Some(code)) = shard.query(&Query::Code(nobody.clone())) else { panic!("no code") };
+    assert_eq!((code.ticket, code.closed), (second, vec![first]));
+    shard.sleep(CODES_KEPT_MS);
+    shard.tick(1);
+    assert_eq!(shard.query(&Query::Code(nobody)), Answer::Code(None));
+}

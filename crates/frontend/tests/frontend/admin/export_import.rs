@@ -198,3 +198,37 @@ async fn cursor_in_shard_without_accounts_skips_none() {
     let refused = client.export_accounts(Some(malformed)).next().await.unwrap_err();
     assert_eq!(refused.reason(), Some(Reason::InvalidRequest));
 }
+
+async fn import_deleted(client: &Client, account: &pb::AccountBundle) -> ItemResult {
+    let reply = client.import_deleted_accounts(vec![item(account)]).await.unwrap();
+    reply.results[0].result.clone().unwrap()
+}
+
+#[tokio::test]
+async fn import_of_a_deleted_account_resumes_and_never_deletes_a_live_one() {
+    let (from, phone) = Cluster::with_account("east").await;
+    let source = from.client(&["north"]);
+    let live = accounts(export_pages(&source, None).await).remove(0);
+    source.delete_account(&phone, from.request()).await.unwrap();
+    let page = export_pages(&source, None).await.remove(0);
+    assert!(page.includes_deleted && page.accounts.is_empty(), "{page:?}");
+    let deleted = &page.deleted_accounts[0];
+
+    let to = Cluster::start().await;
+    let target = to.client(&["west"]);
+    assert_eq!(describe(&import_deleted(&target, &live).await), "INVALID_REQUEST sessions");
+    // The account is installed, but the reply is lost before it can be deleted.
+    let shard = to.groups.account_shard("east", &phone.account);
+    to.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);
+    assert_eq!(describe(&import_deleted(&target, deleted).await), "OUTCOME_UNKNOWN");
+    for again in [false, true] {
+        let result = import_deleted(&target, deleted).await;
+        assert!(matches!(&result, ItemResult::Installed(installed) if installed.again == again), "{result:?}");
+    }
+    assert!(matches!(verdict(&target, &phone).await, Verdict::SignedOut(_)));
+
+    let (other, same_id) = Cluster::with_account("north").await;
+    let client = other.client(&["west"]);
+    assert_eq!(describe(&import_deleted(&client, deleted).await), "ACCOUNT_EXISTS");
+    assert!(matches!(verdict(&client, &same_id).await, Verdict::Valid(_)));
+}

@@ -7,6 +7,7 @@ use kindred_core::model::{Account, Device, Role, Session};
 use kindred_wire::convert::bundle::bundle;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::session::v1::{EndReason, Tombstone};
 use prost::Message;
 
 use super::fixture::Fixture;
@@ -17,6 +18,7 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
     match name {
         "ExportAccounts" => export(fixture, case).encode_to_vec(),
         "ImportAccounts" => import(fixture, case).encode_to_vec(),
+        "ImportDeletedAccounts" => import_deleted(fixture, case).encode_to_vec(),
         "ListRegionKeys" => pb::ListRegionKeysRequest {}.encode_to_vec(),
         "RotateRegionKey" => pb::RotateRegionKeyRequest { name: key(fixture, case), at_once: true }.encode_to_vec(),
         "RetireRegionKey" => pb::RetireRegionKeyRequest { name: key(fixture, case) }.encode_to_vec(),
@@ -105,6 +107,16 @@ fn export(fixture: &Fixture, case: Case) -> pb::ExportAccountsRequest {
         _ => raw(b"a"),
     };
     pb::ExportAccountsRequest { after: Some(pb::Cursor { map_epoch: 0, shard, account }) }
+}
+
+fn import_deleted(fixture: &Fixture, case: Case) -> pb::ImportDeletedAccountsRequest {
+    let mut items = import(fixture, case).items;
+    for account in items.iter_mut().filter_map(|item| item.account.as_mut()) {
+        let reason = if case == Case::UnknownEnum { 99 } else { EndReason::AccountDeleted.into() };
+        let stub = |session| Tombstone { session: Some(session), reason, stub: true, ..Tombstone::default() };
+        account.tombstones = account.sessions.drain(..).map(stub).collect();
+    }
+    pb::ImportDeletedAccountsRequest { items }
 }
 
 fn import(fixture: &Fixture, case: Case) -> pb::ImportAccountsRequest {

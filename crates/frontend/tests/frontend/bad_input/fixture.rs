@@ -246,7 +246,8 @@ pub fn roles(method: &str) -> &'static [Role] {
 pub fn embedded_reason(method: &str, reply: &Bytes) -> Option<(Reason, String)> {
     let refusal = |refusal: &Refusal| (refusal.reason(), refusal.metadata.get("field").cloned().unwrap_or_default());
     match method.rsplit_once('/')?.1 {
-        "ImportAccounts" => {
+        // The two replies have the same encoding.
+        "ImportAccounts" | "ImportDeletedAccounts" => {
             let results = admin::v1::ImportAccountsReply::decode(reply.clone()).ok()?.results;
             match results.first()?.result.as_ref()? {
                 admin::v1::import_result::Result::Refused(refused) => Some(refusal(refused)),

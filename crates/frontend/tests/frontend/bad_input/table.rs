@@ -235,6 +235,20 @@ pub const TABLE: &[Row] = &[
             (C::UnknownEnum, Embedded(Reason::InvalidRequest, "session.role")),
         ],
     },
+    Row {
+        method: "kindred.admin.v1.Admin/ImportDeletedAccounts",
+        shared: &[GATEWAY],
+        own: &[
+            (C::Empty, Accepted("no items, no results")),
+            (C::Oversized, Field("items")),
+            (C::WrongLength, Embedded(Reason::InvalidRequest, "request_id")),
+            (C::Replayed, Accepted("the second reply has `again` set")),
+            (C::ForeignAccount, Embedded(Reason::AccountExists, "")),
+            (C::WrongRegion, Applied("the operator chooses the home region")),
+            (C::UnknownRegion, Embedded(Reason::InvalidRequest, "home_region")),
+            (C::UnknownEnum, Embedded(Reason::InvalidRequest, "tombstone.reason")),
+        ],
+    },
     Row { method: "kindred.admin.v1.Admin/ListRegionKeys", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
     Row {
         method: "kindred.admin.v1.Admin/MoveAccount",

@@ -371,3 +371,46 @@ async fn code_pairing_futures_are_send() {
     let (approval, number) = (companion.approve(), companion.number());
     spawnable(client.approve_with_number(&phone, &approval, number, cluster.request())).await.unwrap();
 }
+
+async fn assert_superseded(cluster: &Cluster, companion: &Companion) {
+    let client = cluster.client(&["west"]);
+    let mut watch = client.watch_ticket(&companion.ticket, Access::WatchSecret(companion.opened.watch_secret.clone()));
+    let refusal = loop {
+        let next = tokio::time::timeout(std::time::Duration::from_secs(30), watch.next());
+        match next.await.expect("the companion was not told").unwrap().unwrap().event {
+            Some(Event::Refused(refusal)) => break refusal,
+            event => assert!(matches!(event, Some(Event::Offered(_))), "{event:?}"),
+        }
+    };
+    assert_eq!((refusal.reason().as_str_name(), &*refusal.metadata["superseded"]), ("TICKET_ALREADY_USED", "true"));
+    assert_eq!(Reason::TicketAlreadyUsed.retry(), kindred_wire::reason::Retry::Never);
+    let cancelled = client.cancel(&companion.device, &companion.ticket, cluster.request()).await.unwrap();
+    assert_eq!(cancelled.outcome, Some(Cancelled::Refused(refusal)));
+}
+
+#[tokio::test]
+async fn companion_is_told_when_its_account_has_another_code() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    let older = open(&cluster, "north", &phone.account).await;
+    let newer = open(&cluster, "west", &phone.account).await;
+    assert_superseded(&cluster, &older).await;
+    // A watch that resumes gets the same outcome.
+    assert_superseded(&cluster, &older).await;
+
+    // A code that has been typed is not replaced, so the latest companion is the one that is told.
+    try_code(&cluster, &mut phone, &newer.code()).await.unwrap();
+    assert_superseded(&cluster, &open(&cluster, "north", &phone.account).await).await;
+    let client = cluster.client(&["north"]);
+    client.approve_with_number(&phone, &newer.approve(), newer.number(), cluster.request()).await.unwrap();
+}
+
+#[tokio::test]
+async fn code_displaced_by_a_burst_is_reported_once_it_is_overdue() {
+    let (cluster, phone) = Cluster::with_account("east").await;
+    let first = open(&cluster, "north", &phone.account).await;
+    for _ in 0..=kindred_core::limits::CODES_OVER_MAX {
+        open(&cluster, "north", &phone.account).await;
+    }
+    cluster.advance(30_000);
+    assert_superseded(&cluster, &first).await;
+}

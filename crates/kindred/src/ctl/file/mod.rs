@@ -20,11 +20,7 @@ const LENGTH_BYTES_MAX: usize = 4;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     #[error("{path}: {error}")]
-    Io {
-        path: PathBuf,
-        #[source]
-        error: std::io::Error,
-    },
+    Io { path: PathBuf, error: std::io::Error },
     #[error("{path}: corrupt or not an export file: {problem} at byte {offset}")]
     Corrupt {
         path: PathBuf,
@@ -33,7 +29,7 @@ pub enum Error {
         offset: u64,
     },
     /// The file ends before its trailer.
-    #[error("{path}: incomplete export; finish it with `kindred ctl export --out FILE --resume`")]
+    #[error("{path}: incomplete export; finish it with `kindred ctl export --out {path} --resume`")]
     Incomplete { path: PathBuf },
 }
 
@@ -44,7 +40,13 @@ fn io_error(path: &Path) -> impl Fn(std::io::Error) -> Error {
 /// How much of a file has been read or written.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Extent {
+    /// Live accounts.
     pub accounts: u64,
+    pub deleted: u64,
+    /// Whether a node that does not export deleted accounts served any page.
+    pub omits_deleted: bool,
+    /// The instance of the source cluster; `None` before the first page.
+    pub instance: Option<u32>,
     /// Accounts skipped because of their size.
     pub too_large: u64,
     /// Where the export resumes.
@@ -58,6 +60,9 @@ pub struct Extent {
 impl Extent {
     fn add(&mut self, reply: &pb::ExportAccountsReply) {
         self.accounts += reply.accounts.len() as u64;
+        self.deleted += reply.deleted_accounts.len() as u64;
+        self.omits_deleted |= !reply.includes_deleted;
+        self.instance = Some(reply.instance);
         self.too_large += reply.too_large.len() as u64;
         self.cursor.clone_from(&reply.cursor);
     }

@@ -64,6 +64,7 @@ impl From<&ExportPage> for shard_pb::ExportAnswer {
     fn from(page: &ExportPage) -> Self {
         Self {
             bundles: encode_all(&page.bundles),
+            deleted: page.deleted.as_ref().map(|bundles| shard_pb::DeletedAccounts { bundles: encode_all(bundles) }),
             too_large: page.too_large.iter().map(raw_account).collect(),
             last: page.last.as_ref().map(raw_account),
         }
@@ -75,6 +76,7 @@ impl TryFrom<shard_pb::ExportAnswer> for ExportPage {
     fn try_from(page: shard_pb::ExportAnswer) -> Result<Self, Malformed> {
         Ok(Self {
             bundles: decode_all(page.bundles)?,
+            deleted: page.deleted.map(|deleted| decode_all(deleted.bundles)).transpose()?,
             too_large: page.too_large.iter().map(account).collect::<Result<_, _>>()?,
             last: page.last.as_ref().map(account).transpose()?,
         })

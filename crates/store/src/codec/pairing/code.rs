@@ -58,6 +58,7 @@ impl From<&CodeAnswer> for shard_pb::CodeAnswer {
             age_ms: code.age_ms,
             ttl_ms: code.ttl_ms,
             standing: status_to_proto(code.state).into(),
+            closed: raws(&code.closed),
         }
     }
 }
@@ -71,6 +72,7 @@ impl TryFrom<shard_pb::CodeAnswer> for CodeAnswer {
             age_ms: code.age_ms,
             ttl_ms: code.ttl_ms,
             state: status_from_proto(code.standing)?,
+            closed: ids(&code.closed)?,
         })
     }
 }

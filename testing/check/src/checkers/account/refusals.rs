@@ -12,7 +12,7 @@ use crate::timeline::Timeline;
 pub const NAME: &str = "refused_with_effect";
 
 /// Reasons that report a ticket's terminal state rather than the failure of one call. TICKET_EXPIRED is terminal only
-/// from a watch, because it can also mean that one approval expired.
+/// from a watch, because it can also mean that one approval expired. So is TICKET_ALREADY_USED, for a superseded code.
 pub(crate) const TERMINAL_REASONS: [&str; 5] =
     ["TICKET_CANCELLED", "TICKET_LOCKED", "TICKET_DENIED", "COMPANION_LIMIT_REACHED", "DEVICE_KEY_ALREADY_LINKED"];
 
@@ -55,7 +55,9 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
         match op.outcome {
             Outcome::Refused(refusal) => {
                 let is_expired = !is_approval && refusal.reason == "TICKET_EXPIRED";
-                if is_expired || TERMINAL_REASONS.contains(&refusal.reason.as_str()) {
+                let is_superseded =
+                    matches!(op.op, Operation::WatchLinked { .. }) && refusal.reason == "TICKET_ALREADY_USED";
+                if is_expired || is_superseded || TERMINAL_REASONS.contains(&refusal.reason.as_str()) {
                     terminal.entry(ticket).or_insert(op.id);
                 }
                 if is_approval {
@@ -122,10 +124,12 @@ mod tests {
 
     #[test]
     fn failed_ticket_cannot_link() {
-        let mut history = HistoryBuilder::base();
-        history.refuse("web4", watch("t4", "k4"), "TICKET_CANCELLED");
-        history.link_s4("k4");
-        assert_eq!(findings(check, &history), ["refused_with_effect s4"]);
+        for reason in ["TICKET_CANCELLED", "TICKET_ALREADY_USED"] {
+            let mut history = HistoryBuilder::base();
+            history.refuse("web4", watch("t4", "k4"), reason);
+            history.link_s4("k4");
+            assert_eq!(findings(check, &history), ["refused_with_effect s4"]);
+        }
     }
 
     #[test]
