@@ -63,6 +63,8 @@ faults! {
     /// Reads fail although the data is intact.
     ReadError = "read_error",
     DiskFull = "disk_full",
+    /// Free space falls below the point at which a node avoids leading, but writes still succeed.
+    DiskLow = "disk_low",
     SlowDisk = "slow_disk",
     /// Bits flip in the Raft log or the stored vote.
     BitRotLog = "bit_rot_log",
@@ -70,6 +72,10 @@ faults! {
     BitRotState = "bit_rot_state",
     /// A node loses its data directory.
     Wipe = "wipe",
+    /// A node restarts from an older copy of its data directory.
+    OlderCopy = "older_copy",
+    /// A replica loses an intact state machine record.
+    StateDivergence = "state_divergence",
     /// A process is frozen and later resumed.
     Pause = "pause",
     ClockSkew = "clock_skew",
@@ -82,6 +88,12 @@ faults! {
     LeaderTransfer = "leader_transfer",
     /// A node restarts with a wrong configuration, and later with the correct one.
     BadConfig = "bad_config",
+    /// A node on the first release restarts on the current one.
+    Upgrade = "upgrade",
+    /// A node restarts on the first release.
+    Rollback = "rollback",
+    /// An operator tries to raise the cluster version.
+    FinalizeUpgrade = "finalize_upgrade",
     /// Nodes run with unusual Raft settings.
     Knobs = "knobs",
     /// Many devices pair at once.
@@ -169,6 +181,8 @@ pub enum Injection {
     ReadError { node: usize, reads: u32 },
     /// Limits the disk's free space.
     DiskFull { node: usize, free_bytes: u64, for_ms: u64 },
+    /// Leaves only the reserve for sign-outs free.
+    DiskLow { node: usize, for_ms: u64 },
     /// Delays each sync by up to `sync_ms_max`.
     SlowDisk { node: usize, sync_ms_max: u64, for_ms: u64 },
     /// Flips one bit in each of `records` log records, which may include the vote.
@@ -177,6 +191,10 @@ pub enum Injection {
     BitRotState { node: usize, records: u32 },
     /// Erases the data directory and restarts the node after `down_ms`.
     Wipe { node: usize, down_ms: u64 },
+    /// Copies the disk. After `age_ms`, once the other nodes are healthy, restarts the node from that copy.
+    OlderCopy { node: usize, age_ms: u64, down_ms: u64 },
+    /// Deletes a state machine record that no client depends on.
+    StateDivergence { node: usize },
     /// Freezes the process.
     Pause { node: usize, for_ms: u64 },
     /// Offsets the wall clock.
@@ -193,6 +211,12 @@ pub enum Injection {
     LeaderTransfer { node: usize, to: usize },
     /// Restarts the process without its region's keys, and again with them when the fault heals.
     BadConfig { node: usize, for_ms: u64 },
+    /// Restarts a node of the first release on the current one.
+    Upgrade { node: usize, down_ms: u64 },
+    /// Restarts the node on the first release, unless the upgrade may have been finalized.
+    Rollback { node: usize, down_ms: u64 },
+    /// Sends FinalizeUpgrade to the node.
+    FinalizeUpgrade { node: usize },
 }
 
 /// Matches every [`Injection`] whose only target is its `node` field, and binds that field.
@@ -217,6 +241,12 @@ macro_rules! single_node {
             | Self::ClockDrift { node: $node, .. }
             | Self::ClockJump { node: $node, .. }
             | Self::ReplyLost { node: $node, .. }
+            | Self::DiskLow { node: $node, .. }
+            | Self::OlderCopy { node: $node, .. }
+            | Self::StateDivergence { node: $node }
+            | Self::Upgrade { node: $node, .. }
+            | Self::Rollback { node: $node, .. }
+            | Self::FinalizeUpgrade { node: $node }
     };
 }
 
@@ -254,6 +284,12 @@ impl Injection {
             Self::ReplyLost { .. } => Fault::ReplyLost,
             Self::LeaderTransfer { .. } => Fault::LeaderTransfer,
             Self::BadConfig { .. } => Fault::BadConfig,
+            Self::DiskLow { .. } => Fault::DiskLow,
+            Self::OlderCopy { .. } => Fault::OlderCopy,
+            Self::StateDivergence { .. } => Fault::StateDivergence,
+            Self::Upgrade { .. } => Fault::Upgrade,
+            Self::Rollback { .. } => Fault::Rollback,
+            Self::FinalizeUpgrade { .. } => Fault::FinalizeUpgrade,
         }
     }
 
@@ -272,6 +308,7 @@ impl Injection {
             | Self::NamesGone { for_ms, .. }
             | Self::BadConfig { for_ms, .. }
             | Self::DiskFull { for_ms, .. }
+            | Self::DiskLow { for_ms, .. }
             | Self::SlowDisk { for_ms, .. }
             | Self::Pause { for_ms, .. } => *for_ms,
             _ => 0,
@@ -279,7 +316,7 @@ impl Injection {
     }
 
     /// Retargets the fault at current cluster members. A single target that is not a member is mapped to one. A list
-    /// drops its non-members but keeps at least one node.
+    /// drops its non-members but keeps at least one node. A pair stays two different nodes.
     pub fn retarget(&mut self, members: &[usize]) {
         let retarget =
             |node: &mut usize| *node = if members.contains(node) { *node } else { members[*node % members.len()] };
@@ -294,10 +331,26 @@ impl Injection {
                 nodes.retain(|node| members.contains(node));
             }
             Self::PartialPartition { a, b, .. } | Self::LeaderTransfer { node: a, to: b } => {
-                [a, b].into_iter().for_each(retarget)
+                [&mut *a, &mut *b].into_iter().for_each(retarget);
+                if a == b {
+                    *b = members.iter().copied().find(|member| member != a).unwrap_or(*a);
+                }
             }
             single_node!(node) => retarget(node),
             _ => {}
+        }
+    }
+
+    /// Every node that the fault names.
+    pub fn targets(&self) -> Vec<usize> {
+        match self {
+            Self::Partition { nodes, .. }
+            | Self::OneWayPartition { nodes, .. }
+            | Self::PowerLoss { nodes, .. }
+            | Self::RestartStorm { nodes, .. } => nodes.clone(),
+            Self::PartialPartition { a, b, .. } | Self::LeaderTransfer { node: a, to: b } => vec![*a, *b],
+            single_node!(node) => vec![*node],
+            _ => Vec::new(),
         }
     }
 
@@ -378,5 +431,21 @@ impl FaultCounts {
     /// The kinds that have fired, in declaration order.
     pub fn iter(&self) -> impl Iterator<Item = (Fault, u64)> {
         self.0.iter().map(|(fault, times)| (*fault, *times))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn retargeted_pair_is_two_members() {
+        let members = [0, 2, 7];
+        for (a, b) in (0..9).flat_map(|a| (0..9).map(move |b| (a, b))).filter(|(a, b)| a != b) {
+            let mut injection = Injection::PartialPartition { a, b, for_ms: 1 };
+            injection.retarget(&members);
+            let targets = injection.targets();
+            assert!(targets[0] != targets[1] && targets.iter().all(|node| members.contains(node)), "{injection:?}");
+        }
     }
 }

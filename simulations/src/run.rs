@@ -10,6 +10,7 @@ use anyhow::Context as _;
 use kindred_check::{Body, Event, Note, Operation, Outcome};
 use kindred_machine::SimulatedClock;
 
+use crate::faults::Fault;
 use crate::scenarios::file::Scenario;
 use crate::summary::{OutcomeCounts, PlannedFaultSummary, Summary, Violation};
 use crate::workload::checks::log_checks::LogObserver;
@@ -84,7 +85,8 @@ fn run_scenario(args: &Args) -> anyhow::Result<Summary> {
     let filter =
         Filter { only: args.only_faults.clone(), without: args.without_faults.clone(), until_ms: args.until_ms };
     if let Some(word) = filter.unknown().first() {
-        anyhow::bail!("`{word}` is not a fault name or a plan index such as #12");
+        let names: Vec<_> = Fault::ALL.iter().map(|fault| fault.as_str()).collect();
+        anyhow::bail!("`{word}` is not a plan index such as #12, or one of the faults: {}", names.join(", "));
     }
     if let Some(out) = &args.out {
         std::fs::create_dir_all(out).with_context(|| format!("cannot create {}", out.display()))?;
@@ -96,11 +98,21 @@ fn run_scenario(args: &Args) -> anyhow::Result<Summary> {
     }
 }
 
+/// Fails if a fault filter has an index that is not in a plan of this length.
+fn check_plan_indexes(args: &Args, planned: usize) -> anyhow::Result<()> {
+    let words = args.only_faults.iter().flatten().chain(&args.without_faults);
+    let mut indexes = words.filter_map(|word| word.strip_prefix('#')?.parse::<usize>().ok());
+    let Some(index) = indexes.find(|index| *index >= planned) else { return Ok(()) };
+    let valid = planned.checked_sub(1).map_or("no planned faults".to_owned(), |last| format!("faults #0 to #{last}"));
+    anyhow::bail!("there is no fault #{index}: seed {} of scenario {} has {valid}", args.seed, args.scenario)
+}
+
 /// Runs a scenario written in Rust. It checks its own results and records no history.
 fn run_rust_scenario(script: scenarios::Script, args: &Args, history: Option<&Path>) -> anyhow::Result<Summary> {
     anyhow::ensure!(args.network == Network::Tonic, "scenario {} needs --network tonic", args.scenario);
+    check_plan_indexes(args, 0)?;
     if let Some(path) = history {
-        std::fs::write(path, "")?;
+        std::fs::write(path, "").with_context(|| format!("cannot write {}", path.display()))?;
     }
     let violations = match script(args.seed) {
         Ok(()) => Vec::new(),
@@ -111,6 +123,7 @@ fn run_rust_scenario(script: scenarios::Script, args: &Args, history: Option<&Pa
 
 fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Result<Summary> {
     let scenario = Scenario::find(&args.scenario)?;
+    check_plan_indexes(args, scenario.workload_spec(args.seed, &Filter::default())?.plan.len())?;
     let spec = Rc::new(scenario.workload_spec(args.seed, filter)?);
     let mut world = scenario.build((args.seed, args.network), filter)?;
     let run_state = RunState::new(history)?;
@@ -148,7 +161,7 @@ const CLIENT_RNG_STREAM: u64 = 100;
 fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summary {
     let events = run_state.recorder.events();
     let report = kindred_check::check_history(&events);
-    let mut violations = run_state.violations();
+    let mut violations = [world.violations(), &run_state.violations()].concat();
     violations.extend(report.violations.iter().map(|violation| convert_violation(violation, &events)));
     let operations = count_operations(&events);
     // Checks that a gateway answers locally succeed during any outage, so they do not count.

@@ -5,12 +5,14 @@ use std::time::Duration;
 
 use anyhow::{Context as _, bail};
 use serde::Deserialize;
-use toml::{Table, Value};
+use toml::Table;
 
-use crate::faults::{FAILPOINTS, Fault, Injection};
+use super::fault_table::{node_index, parse_fault, parse_planned_fault};
+use super::names::Names;
+use crate::faults::{Fault, Injection};
 use crate::workload::clients::mix::Mix;
-use crate::workload::plan::{ClientFault, Event, Filter, PlannedFault, TopologyEvent, numbered};
-use crate::workload::script::steps::{Step, Verb};
+use crate::workload::plan::{Event, Filter, TopologyEvent, numbered};
+use crate::workload::script::steps::{PRIMARY, Step, Verb};
 use crate::workload::spec::{LoadProfile, WorkloadSpec};
 use crate::world::setup::REGION_NAMES;
 use crate::world::{Network, Setup, World};
@@ -48,12 +50,15 @@ built_in! {
     "lost-key-reply",
     "lost-majority",
     "lost-renewal",
+    "low-disk",
+    "mixed-versions",
     "moves-that-break-off",
     "moving-homes",
     "moving-slots",
     "nearly-full",
     "new-phone",
     "old-state",
+    "older-copy",
     "outage",
     "own-session",
     "refused-keeps-credentials",
@@ -64,6 +69,7 @@ built_in! {
     "rolling-restart",
     "rot-does-not-travel",
     "shown-codes-hold",
+    "silent-divergence",
     "slow-hop",
     "sparse",
     "stale-list",
@@ -203,7 +209,7 @@ enum Expect {
 }
 
 fn phone() -> String {
-    "phone".into()
+    PRIMARY.into()
 }
 
 fn yes() -> bool {
@@ -225,7 +231,7 @@ impl Scenario {
     }
 
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let scenario: Self = toml::from_str(text)?;
+        let scenario: Self = toml::from_str(text.trim_start_matches('\u{feff}'))?;
         let RawWorld { nodes, regions, .. } = scenario.world;
         anyhow::ensure!((1..=27).contains(&nodes), "world.nodes must be between 1 and 27");
         anyhow::ensure!(
@@ -235,6 +241,7 @@ impl Scenario {
         );
         anyhow::ensure!(regions <= nodes, "world.regions must not exceed world.nodes");
         let RawWorld { founders, networks, .. } = &scenario.world;
+        anyhow::ensure!(!networks.is_empty(), "world.networks is empty; valid: tonic, messages");
         anyhow::ensure!(*founders <= nodes, "world.founders must not exceed world.nodes");
         // turmoil cannot resolve a host's name before the host has started.
         let is_supported = *founders == 0 || *networks == [Network::Messages];
@@ -293,6 +300,12 @@ impl Scenario {
         if is_unusual {
             world.count_fault(Fault::Knobs);
         }
+        let spec = self.workload_spec(seed, filter)?;
+        for node in world.members() {
+            world
+                .set_first_release(node, is_upgraded_first(&spec, node))
+                .map_err(|error| anyhow::anyhow!("{error}"))?;
+        }
         Ok(world)
     }
 
@@ -309,8 +322,8 @@ impl Scenario {
             spec.validate_interval_ms = think_time_ms / 4..think_time_ms;
             spec.abandon_ratio = f64::from(self.run.hasty_per_mille.min(1_000)) / 1_000.0;
             spec.waits_for_tickets = self.run.patient;
-            let plan =
-                self.fault.iter().map(|fault| parse_planned_fault(fault, &spec)).collect::<anyhow::Result<_>>()?;
+            let parse = |(fault, number)| parse_planned_fault(fault, &spec).with_context(|| format!("fault {number}"));
+            let plan = self.fault.iter().zip(1_usize..).map(parse).collect::<anyhow::Result<_>>()?;
             spec.plan = filter.apply(numbered(plan));
         } else if !self.fault.is_empty() {
             bail!("[[fault]] cannot be combined with run.swarm, which generates the faults");
@@ -319,9 +332,24 @@ impl Scenario {
             spec.mix = mix.clone();
         }
         spec.topology_events.clone_from(&self.run.upheavals);
-        spec.script = self.step.iter().map(|step| parse_step(step, &nodes)).collect::<anyhow::Result<_>>()?;
+        let mut names = Names::new(setup.region_names());
+        for (raw, number) in self.step.iter().zip(1_usize..) {
+            let step = parse_step(raw, &nodes).and_then(|step| names.check(&step).map(|()| step));
+            spec.script.push(step.with_context(|| format!("step {number}"))?);
+        }
         Ok(spec)
     }
+}
+
+/// Whether the node's first change of release is an upgrade, so that it must start on the first release.
+fn is_upgraded_first(spec: &WorkloadSpec, node: usize) -> bool {
+    let planned = spec.plan.iter().filter_map(|planned| match &planned.event {
+        Event::World(injection) => Some(injection),
+        Event::Clients(_) => None,
+    });
+    let injections = planned.chain(spec.script.iter().filter_map(|step| step.injection.as_ref()));
+    let mut faults = injections.filter(|injection| injection.node() == Some(node)).map(Injection::fault);
+    faults.find(|fault| matches!(fault, Fault::Upgrade | Fault::Rollback)) == Some(Fault::Upgrade)
 }
 
 /// The leading comment of a scenario file, as one line.
@@ -343,7 +371,11 @@ fn parse_step(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
         Some(Expect::Any(words)) => words.clone(),
     };
     let event = raw.fault.as_ref().map(|fault| parse_fault(fault.clone(), nodes)).transpose()?;
-    let injection = if let Some(Event::World(injection)) = event { Some(injection) } else { None };
+    let injection = match event {
+        Some(Event::Clients(fault)) => bail!("{} needs random load, so it belongs in a [[fault]] table", fault.fault),
+        Some(Event::World(injection)) => Some(injection),
+        None => None,
+    };
     anyhow::ensure!(
         injection.is_some() == (raw.verb == Verb::Fault),
         "a step must have a `fault` table if and only if it has do = \"fault\""
@@ -367,89 +399,12 @@ fn parse_step(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
     })
 }
 
-fn parse_planned_fault(table: &Table, spec: &WorkloadSpec) -> anyhow::Result<PlannedFault> {
-    let mut table = table.clone();
-    let at = table.remove("at").context("a fault needs `at`, such as \"12.5s\"")?;
-    let at_ms = parse_ms(at.as_str().context("`at` must be a duration such as \"12.5s\"")?)?;
-    anyhow::ensure!(
-        at_ms < spec.fault_phase_ms,
-        "a fault at {at_ms} ms would never fire: it must come before the end of run.storm"
-    );
-    let event = parse_fault(table, &spec.nodes)?;
-    if let Event::Clients(ClientFault { account, .. }) = event {
-        anyhow::ensure!(
-            account < spec.accounts,
-            "there is no account {account}: the index is zero-based and must be less than run.accounts"
-        );
-    }
-    Ok(PlannedFault { index: 0, at_ms, event })
-}
-
-/// Parses a fault table. Node names become indexes, and durations become milliseconds in the matching `_ms` field.
-fn parse_fault(table: Table, nodes: &[String]) -> anyhow::Result<Event> {
-    let kind = table
-        .get("fault")
-        .and_then(Value::as_str)
-        .context("a fault needs the key `fault`, which names its kind")?
-        .to_owned();
-    let fault = Fault::from_name(&kind).with_context(|| format!("unknown fault `{kind}`"))?;
-    let mut fields = Table::new();
-    for (key, value) in table {
-        let (key, value) = match (key.as_str(), value) {
-            ("node" | "a" | "b" | "to", Value::String(name)) => {
-                (key, Value::Integer(node_index(&name, nodes)?.try_into()?))
-            }
-            ("nodes", Value::Array(names)) => {
-                let all = names.iter().map(|name| {
-                    let name = name.as_str().context("`nodes` must be a list of node names")?;
-                    Ok(Value::Integer(node_index(name, nodes)?.try_into()?))
-                });
-                (key, Value::Array(all.collect::<anyhow::Result<_>>()?))
-            }
-            ("for" | "down" | "extra" | "every" | "skew" | "by" | "sync_max", Value::String(text)) => {
-                let name = if key == "sync_max" { "sync_ms_max".into() } else { format!("{key}_ms") };
-                (name, Value::Integer(parse_signed_ms(&text)?))
-            }
-            (_, value) => (key, value),
-        };
-        fields.insert(key, value);
-    }
-    if fault.is_client_fault() {
-        let number = |key: &str| fields.get(key).and_then(Value::as_integer).map(u64::try_from).transpose();
-        let account = usize::try_from(number("account")?.unwrap_or(0))?;
-        let (amount, for_ms) = (number("amount")?.unwrap_or(1), number("for_ms")?.unwrap_or(0));
-        return Ok(Event::Clients(ClientFault { fault, account, amount, for_ms }));
-    }
-    let given: Vec<String> = fields.keys().cloned().collect();
-    let injection = Injection::deserialize(Value::Table(fields)).with_context(|| format!("fault {kind}"))?;
-    let Value::Table(known) = Value::try_from(&injection)? else { bail!("fault {kind}") };
-    if let Some(unknown) = given.iter().find(|key| !known.contains_key(*key)) {
-        bail!(
-            "fault {kind} has no key `{unknown}`; valid keys: {}",
-            known.keys().cloned().collect::<Vec<_>>().join(", ")
-        );
-    }
-    if let Injection::CrashAtPoint { point, .. } = &injection {
-        anyhow::ensure!(
-            FAILPOINTS.contains(&point.as_str()),
-            "unknown failpoint `{point}`; valid failpoints: {}",
-            FAILPOINTS.join(", ")
-        );
-    }
-    Ok(Event::World(injection))
-}
-
-fn node_index(name: &str, nodes: &[String]) -> anyhow::Result<usize> {
-    let at = nodes.iter().position(|node| node == name);
-    at.with_context(|| format!("unknown node `{name}`; valid nodes: {}", nodes.join(", ")))
-}
-
-fn parse_ms(text: &str) -> anyhow::Result<u64> {
+pub(super) fn parse_ms(text: &str) -> anyhow::Result<u64> {
     u64::try_from(parse_signed_ms(text)?).with_context(|| format!("duration `{text}` must not be negative"))
 }
 
 /// Parses a duration such as `12.5s`, `300ms`, `2m` or `-1h`.
-fn parse_signed_ms(text: &str) -> anyhow::Result<i64> {
+pub(super) fn parse_signed_ms(text: &str) -> anyhow::Result<i64> {
     let units = [("ms", 1.0), ("s", 1_000.0), ("m", 60_000.0), ("h", 3_600_000.0), ("d", 86_400_000.0)];
     let parsed = units.iter().find_map(|(unit, factor)| {
         let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
@@ -465,6 +420,8 @@ fn parse_signed_ms(text: &str) -> anyhow::Result<i64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::faults::FAILPOINTS;
+    use crate::workload::plan::PlannedFault;
 
     #[test]
     fn built_in_scenarios_parse_and_have_descriptions() {
@@ -504,6 +461,12 @@ mod tests {
     }
 
     #[test]
+    fn file_may_have_a_byte_order_mark_and_crlf() {
+        let scenario = Scenario::parse("\u{feff}# Saved on Windows.\r\n[[step]]\r\ndo = 'heal'\r\n").unwrap();
+        assert!(scenario.is_scripted());
+    }
+
+    #[test]
     fn errors_name_the_invalid_value() {
         let parse_error = |text: &str| format!("{:#}", Scenario::parse(text).unwrap_err());
         let fault = |rest: &str| parse_error(&format!("[run]\naccounts = 1\n[[fault]]\nat = \"1s\"\n{rest}"));
@@ -514,6 +477,11 @@ mod tests {
         let point = "fault = 'crash_at_point'\nnode = 'boston-0'\nskip = 0\ndown = '1s'\npoint = 'link.sinced'";
         assert!(fault(point).contains("link.synced"));
         assert!(fault("fault = 'stampede'\naccount = 1").contains("no account 1"));
+        assert!(fault("fault = 'stampede'\namonut = 9").contains("`amonut`; valid: fault, account, amount, for"));
+        assert!(fault("fault = 'stampede'\naccount = 'alice'").contains("alice"));
+        assert!(fault("fault = 'crash'\nnode = 3\ndown = '1s'").contains("unknown node 3"));
+        assert!(fault("fault = 'crash'\nnode = 'boston-0'\ndwon = '1s'").contains("missing field `down`"));
+        assert!(fault("fault = 'leader_transfer'\nnode = 'boston-0'\nto = 'boston-0'").contains("twice"));
         assert!(parse_error("[[fault]]\nat = '1h'\nfault = 'stampede'").contains("run.storm"));
         assert!(parse_error("[[step]]\ndo = \"dance\"").contains("dance"));
     }

@@ -1,6 +1,8 @@
 //! Scenarios: scripts written in Rust, which check their own results, and the loader for scenario files.
 
+mod fault_table;
 pub mod file;
+mod names;
 pub mod owner;
 mod recovery;
 mod typed_code;

@@ -2,13 +2,15 @@
 
 use std::path::PathBuf;
 
+use anyhow::Context as _;
+
 use crate::world::Network;
 use crate::{run, trace};
 
 use super::child::{Job, NONE};
 use super::list;
 use super::output::{self, Exit, Output, duration, exit, fields, print, thousands};
-use super::summary::Summary;
+use super::summary::{REPLAY, Summary};
 
 /// The filter for `--trace` without a value.
 pub const TRACE_DEFAULT: &str =
@@ -82,6 +84,7 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         trace::init(filter);
     }
     let Job { scenario, seed, mutant, only_faults, without_faults, until_ms, .. } = job.clone();
+    let replay_file = args.out.as_ref().map(|out| out.join(REPLAY));
     let run_args = run::Args { scenario, seed, network, out: args.out, mutant, only_faults, without_faults, until_ms };
     // The panic message is already on standard error. The exit code distinguishes a panic from a violation.
     let Ok(summary) = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| run::run(&run_args))) else {
@@ -89,6 +92,9 @@ pub fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     };
     if let Some(misuse) = summary.misuse {
         return Err(Exit::usage(misuse));
+    }
+    if let Some(path) = replay_file {
+        std::fs::write(&path, job.command() + "\n").with_context(|| format!("cannot write {}", path.display()))?;
     }
     match output {
         Output::Json => output::json(&serde_json::to_value(&summary)?)?,

@@ -7,6 +7,8 @@ pub use crate::summary::{OutcomeCounts, PlannedFaultSummary, Summary, Violation}
 
 pub const FILE: &str = "summary.json";
 pub const HISTORY: &str = "history.jsonl";
+/// The command that replays the run, including its fault filters.
+pub const REPLAY: &str = "replay.txt";
 
 impl Summary {
     pub fn read(dir: &Path) -> anyhow::Result<Self> {

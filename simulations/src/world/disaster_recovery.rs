@@ -47,6 +47,10 @@ impl World {
             self.emit(EventKind::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
         }
         self.survivor = Some(survivor);
+        self.checks.failures.on_new_data(survivor);
+        self.checks.versions.on_recovery();
+        // The recovery uses the current release, and so do the nodes that replace the lost ones.
+        self.members().into_iter().try_for_each(|node| self.set_first_release(node, false))?;
         self.heal()
     }
 

@@ -22,7 +22,7 @@ pub enum EventKind {
     /// The simulator killed a process or cut its machine's power.
     Killed {
         node: usize,
-        /// `crash`, `power_loss`, `wipe` or `torn_write`.
+        /// `crash`, `power_loss`, `wipe`, `older_copy` or `torn_write`.
         cause: &'static str,
         /// Unsynced write batches that were lost.
         lost: usize,
@@ -90,6 +90,7 @@ impl EventKind {
             }
             Self::Died { node, death: ExitCause::Storage(_) } => kill(*node, "sync_error", None),
             Self::Died { node, death: ExitCause::Start(_) } => kill(*node, "start", None),
+            Self::Died { node, death: ExitCause::Panic(_) } => kill(*node, "panic", None),
             Self::Paused { node } => Note::Freeze { node: name(*node) },
             Self::Resumed { node } => Note::Thaw { node: name(*node) },
             Self::Injected(Injection::Pause { .. }) | Self::Healed(Injection::Pause { .. }) => return None,

@@ -40,6 +40,7 @@ impl World {
                 | Fault::ReadError
                 | Fault::ReplyLost
                 | Fault::NamesGone
+                | Fault::OlderCopy
         ) || (fault <= Fault::FeedReorder && self.has_per_message_faults());
         // The injection's event precedes the events that it causes. If it fails, all of them are discarded.
         let position = self.observer.events.len();
@@ -53,9 +54,15 @@ impl World {
         if !is_counted_on_firing {
             self.fault_counts.add(fault);
         }
+        if !matches!(fault, Fault::DiskLow | Fault::OlderCopy | Fault::StateDivergence | Fault::FinalizeUpgrade) {
+            self.end_calm();
+        }
         if is_lasting(injection) {
             self.active_faults.insert(id, injection.clone());
             self.update_network();
+            if let Injection::DiskFull { node, .. } | Injection::DiskLow { node, .. } = injection {
+                self.update_free_space(*node);
+            }
             if injection.for_ms() > 0 {
                 self.schedule_after(injection.for_ms(), ScheduledAction::Heal(id));
             }
@@ -70,6 +77,7 @@ impl World {
             self.heal_fault(id)?;
         }
         self.schedule.clear();
+        self.disk_copies.clear();
         self.network.stop_dropping_replies();
         for sim_node in self.nodes.clone() {
             sim_node.clock.reset();
@@ -94,12 +102,12 @@ impl World {
         self.impaired.iter().copied()
     }
 
-    /// Whether the replica has corrupt records. Nothing scrubs the disk, so they may go unnoticed for a long time.
+    /// Whether the replica has corrupt records. Those in its log may go unnoticed for a long time.
     pub fn is_corrupt(&self, node: usize, shard: ShardId) -> bool {
         self.corrupt_replicas.contains_key(&(node, shard))
     }
 
-    fn next_id(&mut self) -> u64 {
+    pub(super) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
     }
@@ -143,10 +151,20 @@ impl World {
         self.network.set_conditions(conditions);
     }
 
+    /// Gives the node's disk the least free space of its active faults.
+    pub(super) fn update_free_space(&self, node: usize) {
+        let limits = self.active_faults.values().filter_map(|injection| match injection {
+            Injection::DiskFull { node: target, free_bytes, .. } if *target == node => Some(*free_bytes),
+            Injection::DiskLow { node: target, .. } if *target == node => Some(LOW_FREE_BYTES),
+            _ => None,
+        });
+        self.nodes[node].disk().set_free_bytes(limits.min());
+    }
+
     fn heal_fault(&mut self, id: u64) -> Result<(), SimError> {
         let Some(injection) = self.active_faults.remove(&id) else { return Ok(()) };
         match &injection {
-            Injection::DiskFull { node, .. } => self.node(*node)?.disk().set_free_bytes(None),
+            Injection::DiskFull { node, .. } | Injection::DiskLow { node, .. } => self.update_free_space(*node),
             Injection::SlowDisk { node, .. } => self.node(*node)?.set_sync_delay(0),
             Injection::Pause { node, .. } => self.resume(*node)?,
             Injection::NamesGone { node, .. } => self.node(*node)?.resolver.set_failing(false),
@@ -162,15 +180,7 @@ impl World {
         if !self.network.supports(fault) {
             return Err(InjectError::Network(fault));
         }
-        let targets: Vec<usize> = match injection {
-            Injection::Partition { nodes, .. }
-            | Injection::OneWayPartition { nodes, .. }
-            | Injection::PowerLoss { nodes, .. }
-            | Injection::RestartStorm { nodes, .. } => nodes.clone(),
-            Injection::PartialPartition { a, b, .. } => vec![*a, *b],
-            Injection::LeaderTransfer { node, to } => vec![*node, *to],
-            other => other.node().into_iter().collect(),
-        };
+        let targets = injection.targets();
         if targets.iter().any(|node| !self.members.contains(node)) {
             return Err(InjectError::Node(fault));
         }
@@ -183,6 +193,8 @@ impl World {
                 | Fault::Pause
                 | Fault::LeaderTransfer
                 | Fault::BadConfig
+                | Fault::Upgrade
+                | Fault::Rollback
         );
         let is_running = |node: &usize| self.is_up(*node) && !self.is_paused(*node);
         // A power loss needs only one of its nodes to be running.
@@ -198,7 +210,11 @@ impl World {
         // any moment.
         let endangers_quorum =
             fault != Fault::Wipe || self.lacks_voters() || targets.iter().any(|node| self.is_voter(*node));
-        if endangers_quorum && matches!(fault, Fault::Wipe | Fault::BitRotLog | Fault::BitRotState) {
+        let loses_data = matches!(
+            fault,
+            Fault::Wipe | Fault::BitRotLog | Fault::BitRotState | Fault::OlderCopy | Fault::StateDivergence
+        );
+        if endangers_quorum && loses_data {
             let mut impaired = self.impaired.clone();
             impaired.extend(targets);
             if impaired.len() > self.members.len().min(VOTERS).saturating_sub(1) / 2 || self.lacks_voters() {
@@ -261,6 +277,9 @@ impl World {
                 let sim_node = self.node(*node)?;
                 self.network.drop_replies(&sim_node, *answers);
             }
+            Injection::Upgrade { node, down_ms } => self.change_release(*node, false, *down_ms)?,
+            Injection::Rollback { node, down_ms } => self.change_release(*node, true, *down_ms)?,
+            Injection::FinalizeUpgrade { node } => self.finalize_upgrade(*node)?,
             other => self.apply_disk_or_clock_fault(other)?,
         }
         Ok(())
@@ -269,16 +288,15 @@ impl World {
     fn apply_disk_or_clock_fault(&mut self, injection: &Injection) -> Result<(), SimError> {
         match injection {
             Injection::ReadError { node, reads } => self.node(*node)?.read_faults.fail_next(*reads),
-            Injection::DiskFull { node, free_bytes, .. } => {
-                self.node(*node)?.disk().set_free_bytes(Some(*free_bytes));
-            }
+            Injection::OlderCopy { node, age_ms, down_ms } => self.copy_disk(*node, *age_ms, *down_ms)?,
+            Injection::StateDivergence { node } => self.drop_state_record(*node)?,
             Injection::SlowDisk { node, sync_ms_max, .. } => self.node(*node)?.set_sync_delay(*sync_ms_max),
             Injection::BitRotLog { node, records } => self.corrupt_records(*node, Column::Log, *records)?,
             Injection::BitRotState { node, records } => self.corrupt_records(*node, Column::State, *records)?,
             Injection::ClockSkew { node, skew_ms } => self.node(*node)?.clock.skew(*skew_ms),
             Injection::ClockDrift { node, ppm } => self.node(*node)?.clock.drift(*ppm),
             Injection::ClockJump { node, by_ms, monotonic } => self.node(*node)?.clock.jump(*by_ms, *monotonic),
-            // Message faults and partitions are derived from the active injections; see `update_network`.
+            // Message faults, partitions and free space are derived from the active injections.
             _ => {}
         }
         Ok(())
@@ -294,7 +312,7 @@ impl World {
         Ok(())
     }
 
-    fn restart_after(&mut self, node: usize, down_ms: u64) {
+    pub(super) fn restart_after(&mut self, node: usize, down_ms: u64) {
         if down_ms > 0 {
             self.schedule_after(down_ms, ScheduledAction::Start(node));
         }
@@ -325,6 +343,7 @@ impl World {
         if let Some(replica) = self.replica_id(node, shard) {
             self.corrupt_replicas.insert((node, shard), replica);
             self.impaired.insert(node);
+            self.expect_rebuild(node, shard);
         }
         Ok(())
     }
@@ -337,7 +356,8 @@ impl World {
             }
         }
         for node in self.impaired.clone() {
-            if self.is_ready(node) && !self.corrupt_replicas.keys().any(|(corrupt_node, _)| *corrupt_node == node) {
+            let is_corrupt = self.corrupt_replicas.keys().any(|(corrupt_node, _)| *corrupt_node == node);
+            if self.is_ready(node) && !is_corrupt && !self.checks.repairs.is_pending(node) {
                 self.impaired.remove(&node);
             }
         }
@@ -346,9 +366,14 @@ impl World {
 
 pub(super) const VOTERS: usize = kindred_core::limits::VOTERS_DEFAULT as usize;
 const DEFAULT_DOWN_MS: u64 = 500;
+/// Free space with `disk_low`: below the 256 MiB at which a node avoids leading, with most of the reserve left.
+const LOW_FREE_BYTES: u64 = 200 << 20;
 
 fn is_lasting(injection: &Injection) -> bool {
     let fault = injection.fault();
     fault <= Fault::PartialPartition
-        || matches!(fault, Fault::DiskFull | Fault::SlowDisk | Fault::Pause | Fault::NamesGone | Fault::BadConfig)
+        || matches!(
+            fault,
+            Fault::DiskFull | Fault::DiskLow | Fault::SlowDisk | Fault::Pause | Fault::NamesGone | Fault::BadConfig
+        )
 }

@@ -8,7 +8,7 @@ use kindred_core::id::{AccountId, Digest, ShardId};
 use kindred_core::model::{Ticket, TicketState as State};
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::decode_record;
-use kindred_store::engine::{Column, Pair, Read as _};
+use kindred_store::engine::{Column, Pair, Read};
 use kindred_store::keys::{self, MetaKey};
 
 use crate::world::World;
@@ -83,11 +83,17 @@ impl World {
 /// Reads a replica's current state generation, last applied index and records. `None` if the node has no replica.
 pub(super) fn state(sim_node: &SimNode, shard: ShardId) -> Option<((u32, u64), Vec<Pair>)> {
     let disk = sim_node.disk();
-    let applied = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
-    let (generation, log_id) = kindred_replica::state::decode_position(&applied)?;
+    let (generation, log_index) = position(disk.as_ref(), shard)?;
     let (from, to) = keys::state_range(shard, generation);
     let pairs = disk.scan(Column::State, &from, &to, usize::MAX).ok()?;
-    Some(((generation, log_id.map_or(0, |id| id.index)), pairs))
+    Some(((generation, log_index), pairs))
+}
+
+/// A replica's current state generation and last applied index.
+pub(super) fn position(disk: &dyn Read, shard: ShardId) -> Option<(u32, u64)> {
+    let applied = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Applied)).ok()??;
+    let (generation, log_id) = kindred_replica::state::decode_position(&applied)?;
+    Some((generation, log_id.map_or(0, |id| id.index)))
 }
 
 fn replica_state(sim_node: &SimNode, shard: ShardId) -> Option<ReplicaState> {

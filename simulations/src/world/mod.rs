@@ -4,6 +4,7 @@
 //!   World ─┬─ network: turmoil ("tonic"), or lockstep runtimes that exchange whole messages ("messages")
 //!          ├─ node: disk, clock and kill switch, which outlive each process
 //!          ├─ fault_injection: inject, heal, and scheduled restarts
+//!          ├─ checks: unexplained failures, repairs, low disk space and the cluster version
 //!          └─ observer: leaders, installed snapshots, applied entries
 //! ```
 //!
@@ -11,6 +12,7 @@
 //! [`World::step`] until all clients are done, with [`World::inject`] between steps. Read [`setup`] first.
 
 mod applied_state;
+mod checks;
 mod disaster_recovery;
 mod dns_faults;
 pub mod event;
@@ -22,6 +24,8 @@ mod observer;
 pub mod raft_logs;
 mod read_faults;
 pub mod setup;
+mod silent_faults;
+mod upgrades;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -79,7 +83,11 @@ pub struct World {
     corrupt_replicas: BTreeMap<(usize, ShardId), u64>,
     /// Per node, the downtime after a pending fault, such as a failpoint crash, kills it.
     down_ms: BTreeMap<usize, u64>,
+    /// Copies of disks that wait to be restored, by node.
+    disk_copies: BTreeMap<usize, silent_faults::DiskCopy>,
+    upgrade: upgrades::Upgrade,
     observer: WorldObserver,
+    checks: checks::Checks,
     restarts: u64,
     failpoint_crashes: BTreeMap<String, u64>,
 }
@@ -123,7 +131,10 @@ impl World {
             survivor: None,
             corrupt_replicas: BTreeMap::new(),
             down_ms: BTreeMap::new(),
+            disk_copies: BTreeMap::new(),
+            upgrade: upgrades::Upgrade::default(),
             observer,
+            checks: checks::Checks::default(),
             restarts: 0,
             failpoint_crashes: BTreeMap::new(),
             nodes: sim_nodes,
@@ -191,6 +202,8 @@ impl World {
         self.setup.peers = peers.chain(self.survivor).collect();
         let is_restart = self.network.start(&sim_node, &self.setup)?;
         self.restarts += u64::from(is_restart);
+        self.checks.repairs.on_start(node);
+        self.end_calm();
         self.update_network();
         self.emit(EventKind::Started { node, is_restart });
         Ok(())
@@ -249,6 +262,9 @@ impl World {
         let sim_node = self.node(node)?;
         sim_node.replace_disk(disk);
         self.observer.attach(&sim_node);
+        self.checks.failures.on_new_data(node);
+        self.checks.versions.on_new_disk(node);
+        self.update_free_space(node);
         self.corrupt_replicas.retain(|(corrupt, _), _| *corrupt != node);
         self.impaired.insert(node);
         Ok(())
@@ -266,6 +282,7 @@ impl World {
         self.paused.remove(&node);
         self.network.stop(&sim_node, is_machine_down);
         sim_node.clear_process();
+        self.checks.failures.on_exit(node);
         let disk = sim_node.disk();
         let unsynced = disk.unsynced() as u64;
         let torn = u64::from(disk.is_torn());
@@ -337,10 +354,12 @@ impl World {
     /// all clients are done. Fails if a client has failed or the time limit is reached.
     pub fn step(&mut self) -> Result<bool, SimError> {
         self.run_due_actions()?;
+        self.restore_due_copies()?;
         kindred_machine::set_time(self.elapsed());
         self.network.step()?;
         self.reap_dead_processes()?;
         self.observe();
+        self.run_checks();
         let mut clients = self.clients.borrow_mut();
         if let Some(error) = clients.first_error.take() {
             return Err(error);
@@ -378,8 +397,9 @@ impl World {
                         *self.failpoint_crashes.entry(point.clone()).or_default() += 1;
                     }
                     ExitCause::Storage(_) => self.fault_counts.add(Fault::SyncError),
-                    ExitCause::Start(_) => {}
+                    ExitCause::Start(_) | ExitCause::Panic(_) => {}
                 }
+                self.check_exit(node, &death);
                 self.emit(EventKind::Died { node, death: death.clone() });
                 // After a failed sync the kernel may have dropped its dirty pages, so only synced data survives.
                 let lose = if matches!(death, ExitCause::Storage(_)) { 1_000 } else { 0 };

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
+use kindred_core::cluster::version::Build;
 use kindred_core::id::AccountId;
 use kindred_node::{FailpointMode, Node, Options};
 use kindred_replica::Replicas;
@@ -35,6 +36,8 @@ pub enum ExitCause {
     /// The log writer failed.
     Storage(String),
     Start(String),
+    /// The named critical task panicked.
+    Panic(&'static str),
 }
 
 /// Mutes a process on the network at the instant it dies.
@@ -115,6 +118,7 @@ pub(super) struct SimNode {
     pub(super) resolver: Arc<Resolver>,
     /// Whether the next process starts with the wrong configuration.
     pub(super) misconfigured: AtomicBool,
+    pub(super) is_first_release: AtomicBool,
     pub(super) up: AtomicBool,
     starts: AtomicU64,
     sync_ms_max: Arc<AtomicU64>,
@@ -141,6 +145,7 @@ impl SimNode {
             read_faults: Arc::default(),
             resolver,
             misconfigured: false.into(),
+            is_first_release: false.into(),
             up: false.into(),
             starts: AtomicU64::new(0),
             sync_ms_max: Arc::default(),
@@ -152,6 +157,10 @@ impl SimNode {
 
     pub(super) fn is_up(&self) -> bool {
         self.up.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn build(&self) -> Build {
+        if self.is_first_release.load(Ordering::Relaxed) { Build::first_release() } else { Build::current("") }
     }
 
     pub(super) fn disk(&self) -> Arc<SimEngine> {
@@ -195,7 +204,9 @@ impl SimNode {
     pub(super) async fn run(self: Arc<Self>, setup: Setup) {
         let (sender, mut transfers) = unbounded_channel();
         *self.transfers.lock() = Some(sender);
-        let node = match Node::start(self.options(&setup)).await {
+        let options = self.options(&setup);
+        let critical = options.critical.clone();
+        let node = match Node::start(options).await {
             Ok(node) => node,
             Err(error) => {
                 self.kill_switch.die(ExitCause::Start(error.to_string()));
@@ -203,7 +214,9 @@ impl SimNode {
             }
         };
         *self.replicas.lock() = Arc::downgrade(node.replicas());
-        self.handle_transfers(node.replicas(), &mut transfers).await;
+        // As in `kindred serve`, a panic in a critical task ends the process.
+        let exit_on_panic = async { self.kill_switch.die(ExitCause::Panic(critical.panicked().await)) };
+        futures::future::join(exit_on_panic, self.handle_transfers(node.replicas(), &mut transfers)).await;
         std::future::pending().await
     }
 
@@ -252,7 +265,7 @@ impl SimNode {
             plaintext: Some(kindred_node::Plaintext { gateway: setup.client_role }),
             operations: None,
             tokens: kindred_node::TokenOptions::default(),
-            build: kindred_core::cluster::version::Build::current(""),
+            build: self.build(),
             cluster_id: None,
             critical: kindred_wire::tasks::CriticalTasks::default(),
         }

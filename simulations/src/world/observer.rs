@@ -9,7 +9,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kindred_check::log::AppliedState;
+use kindred_core::cluster::registry::RegistryStep;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, ClusterId, Digest, SessionId, ShardId, unhex};
+use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::Key;
 use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::LogEntry;
@@ -55,6 +58,8 @@ pub(super) struct TapState {
     /// Account digests already reported, by shard, index and term.
     reported: BTreeMap<(u32, u64, u64), Vec<(AccountId, Digest)>>,
     generations: BTreeMap<(usize, u32), u32>,
+    /// The highest cluster version that a recorded log entry sets or requires.
+    logged_version: ClusterVersion,
     applied: Vec<AppliedState>,
     installed: Vec<Event>,
     stats: RunStats,
@@ -80,6 +85,10 @@ impl WorldObserver {
 
     pub(super) fn stats(&self) -> RunStats {
         RunStats { leader_changes: self.leader_changes, ..self.tap_state.lock().stats }
+    }
+
+    pub(super) fn logged_version(&self) -> ClusterVersion {
+        self.tap_state.lock().logged_version
     }
 
     /// Records a node's claim to lead, and returns whether it is new. Claims from older terms are ignored. Two leaders
@@ -300,6 +309,9 @@ impl TapState {
         let term = log_id.leader_id.term;
         let cached = self.entries.entry((shard.0, index)).or_default();
         if cached.iter().all(|(known, _)| *known != term) {
+            if self.logged_version < ClusterVersion::LATEST {
+                self.logged_version = self.logged_version.max(version_of_entry(&data.0));
+            }
             cached.push((term, data.0));
         }
         if index > ENTRIES_KEPT {
@@ -322,6 +334,15 @@ impl TapState {
         let cached = self.entries.get(&(shard.0, index))?;
         cached.iter().find(|(known, _)| *known == term).map(|(_, data)| data.clone())
     }
+}
+
+fn version_of_entry(data: &Bytes) -> ClusterVersion {
+    let commands = codec::decode_entry(data).map(|entry| entry.commands).unwrap_or_default();
+    let versions = commands.iter().map(|envelope| match &envelope.command {
+        Command::Registry(RegistryStep::Finalize { version, .. }) => *version,
+        command => command.required_version(),
+    });
+    versions.max().unwrap_or_default()
 }
 
 /// The accounts whose records, tombstones or stubs are in the batch.

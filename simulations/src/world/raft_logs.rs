@@ -90,15 +90,25 @@ fn log(sim_node: &SimNode, shard: ShardId) -> Option<ReplicaLog> {
 fn entries(durable: &dyn Read, shard: ShardId) -> Option<(u64, Vec<Entry>)> {
     let end = keys::log_end(shard);
     let Some((last, _)) = durable.last(Column::Log, &keys::log(shard, 0), &end).ok()? else {
-        let purged = durable.get(Column::Meta, &keys::meta(shard, MetaKey::Purged)).ok()?;
-        let purged = purged.and_then(|record| LogId::decode(codec::unwrap_record(Kind::Purged, &record).ok()?).ok());
-        return Some((purged.map_or(0, |id| id.index + 1), Vec::new()));
+        return Some((purged(durable, shard).map_or(0, |id| id.index + 1), Vec::new()));
     };
     let (_, last) = keys::parse_log(&last).ok()?;
     let from = keys::log(shard, (last + 1).saturating_sub(TAIL_ENTRIES));
     let pairs = durable.scan(Column::Log, &from, &end, usize::MAX).ok()?;
     let entries: Vec<Entry> = pairs.iter().map(|(_, record)| entry(record)).collect::<Option<_>>()?;
     Some((entries.first().map_or(0, |first| first.index), entries))
+}
+
+fn purged(disk: &dyn Read, shard: ShardId) -> Option<LogId> {
+    let record = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Purged)).ok()??;
+    LogId::decode(codec::unwrap_record(Kind::Purged, &record).ok()?).ok()
+}
+
+/// The id of the last entry in the log, which may have been purged.
+pub(super) fn last_log_id(disk: &dyn Read, shard: ShardId) -> Option<LogId> {
+    let last = disk.last(Column::Log, &keys::log(shard, 0), &keys::log_end(shard)).ok()?;
+    let last = last.and_then(|(_, record)| LogEntry::decode(codec::unwrap_record(Kind::Entry, &record).ok()?).ok());
+    last.map(|entry| entry.log_id).max(purged(disk, shard))
 }
 
 fn entry(record: &bytes::Bytes) -> Option<Entry> {

@@ -60,6 +60,8 @@ fn usage_errors_exit_with_2_and_give_a_hint() {
     assert!(run_text("sweep link --gates weather", dir.path(), 2).contains("operations"));
     assert!(run_text("run link --trace off --output json", dir.path(), 2).contains("choose one"));
     assert!(run_text("run nothing-of-this-name", dir.path(), 2).contains("sim scenarios"));
+    assert!(run_text("run rolling-restart --only-faults #999", dir.path(), 2).contains("faults #0 to #2"));
+    assert!(run_text("run nowhere.toml", dir.path(), 2).contains("nowhere.toml"));
     assert!(run_text("judge nowhere.jsonl", dir.path(), 2).contains("docs/testing/history-format.md"));
     assert!(run_text("explain --dir nowhere", dir.path(), 2).contains("--out"));
 }
@@ -113,6 +115,23 @@ fn violating_history_is_detected_and_explained() {
     let explanation = run_json("explain --dir bad.jsonl --html none --account bob --output json", dir.path(), 1);
     let kinds: Vec<_> = explanation["events"].as_array().unwrap().iter().map(|event| &event["kind"]).collect();
     assert_eq!(kinds, ["fault", "fault"], "only the faults should pass a filter for another account");
+}
+
+#[test]
+fn timeline_has_the_fault_filters_in_its_replay_command() {
+    let dir = tempfile::tempdir().unwrap();
+    run_text("run add-only --without-faults crash --until-ms 9 --out kept", dir.path(), 0);
+    run_text("explain --dir kept --html page.html", dir.path(), 0);
+    let page = std::fs::read_to_string(dir.path().join("page.html")).unwrap();
+    assert!(page.contains("sim run add-only --seed 1 --network messages --without-faults crash --until-ms 9"));
+}
+
+#[test]
+fn scenarios_of_sick_nodes_inject_their_faults() {
+    let dir = tempfile::tempdir().unwrap();
+    for (scenario, fault) in [("older-copy", "older_copy"), ("silent-divergence", "state_divergence")] {
+        assert_eq!(run_json(&format!("run {scenario} --output json"), dir.path(), 0)["faults"][fault], 2);
+    }
 }
 
 #[test]

@@ -6,10 +6,13 @@ use std::time::Duration;
 use kindred_client::revocations::Feed;
 use kindred_client::{Client, request_id};
 use kindred_core::id::ShardId;
+use kindred_replica::state::FIRST_GENERATION;
 use kindred_simulations::faults::{Fault, InjectError, Injection};
 use kindred_simulations::scenarios::owner::Owner;
 use kindred_simulations::world::{EventKind, ExitCause, Network, Setup, World};
 use kindred_simulations::{SimError, clock};
+use kindred_store::engine::{Column, Read as _};
+use kindred_store::keys;
 use kindred_wire::pb::error::v1::Reason;
 use kindred_wire::pb::session::v1::ValidateRequest;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -68,6 +71,7 @@ fn assert_fires(network: Network, injection: &Injection) -> (World, Vec<EventKin
     let mut events = finish(&mut world);
     world.heal().unwrap();
     events.extend(world.take_events().into_iter().map(|event| event.kind));
+    assert_eq!(world.violations(), []);
     assert!(world.fault_counts().get(injection.fault()) > 0, "{} never fired", injection.fault());
     (world, events)
 }
@@ -225,6 +229,31 @@ fn data_loss_is_limited_to_a_minority_and_repaired() {
         }
         assert_eq!(world.impaired().collect::<Vec<_>>(), [0; 0], "{injection:?}: the replica was not rebuilt");
     }
+}
+
+#[test]
+fn silently_damaged_replica_gets_a_new_id() {
+    let older_copy = Injection::OlderCopy { node: 1, age_ms: 12_000, down_ms: 50 };
+    for injection in [older_copy, Injection::StateDivergence { node: 1 }] {
+        let mut world = world_after(Network::Messages, 8);
+        let ids = |world: &World| world.replica_states().iter().map(|it| (it.node, it.replica)).collect::<Vec<_>>();
+        let before = ids(&world);
+        world.inject(&injection).unwrap();
+        world.run_for(Duration::from_secs(25)).unwrap();
+        let rebuilt: Vec<_> = ids(&world).into_iter().filter(|id| !before.contains(id)).collect();
+        assert!(!rebuilt.is_empty() && rebuilt.iter().all(|(node, _)| *node == 1), "{injection:?}: {rebuilt:?}");
+        assert_eq!(world.violations(), []);
+    }
+}
+
+#[test]
+fn rebuild_without_an_injected_fault_is_a_violation() {
+    let mut world = world_after(Network::Messages, 8);
+    let (disk, (from, to)) = (world.disk(1).unwrap(), keys::state_range(ShardId(200), FIRST_GENERATION));
+    let (key, _) = disk.last(Column::State, &from, &to).unwrap().unwrap();
+    assert!(disk.corrupt(Column::State, &key, 0));
+    world.run_for(Duration::from_secs(15)).unwrap();
+    assert!(world.violations().iter().any(|found| found.rule == "unexplained_rebuild"), "{:?}", world.violations());
 }
 
 #[test]

@@ -43,7 +43,7 @@ pub fn html(record: &RunRecord) -> anyhow::Result<String> {
     };
     let data = Data {
         title: title.clone(),
-        replay,
+        replay: record.replay.clone().unwrap_or(replay),
         end_us: record.end_us.max(summary.simulated_ms * 1000),
         lanes: Lanes::new(record),
         rows: &record.rows,

@@ -9,7 +9,7 @@ use serde_json::{Map, Value};
 
 use crate::tool::format;
 use crate::tool::output::Exit;
-use crate::tool::summary::{HISTORY, Summary, Violation};
+use crate::tool::summary::{HISTORY, REPLAY, Summary, Violation};
 
 /// Maximum number of violations kept. A buggy build may produce one per operation.
 const VIOLATIONS_MAX: usize = 200;
@@ -18,6 +18,8 @@ const VIOLATIONS_MAX: usize = 200;
 pub struct RunRecord {
     /// The contents of summary.json, or the default for a bare history file.
     pub summary: Summary,
+    /// The command that replays the run, if its directory records one.
+    pub replay: Option<String>,
     pub rows: Vec<Row>,
     /// Violations from the summary and from checking the history again, earliest first.
     pub violations: Vec<Violation>,
@@ -78,7 +80,8 @@ impl RunRecord {
             "pass a directory written by `sim run --out DIR`, or a history file (docs/testing/history-format.md)";
         let events = kindred_check::read_file(&history).map_err(|error| Exit::usage(format!("{error}; {hint}")))?;
         let summary = if is_dir { Summary::read(path).unwrap_or_default() } else { Summary::default() };
-        Self::new(summary, &events)
+        let replay = std::fs::read_to_string(path.join(REPLAY)).ok().map(|line| line.trim_end().to_owned());
+        Ok(Self { replay, ..Self::new(summary, &events)? })
     }
 
     /// Pairs calls with replies and runs the checkers on the history.
@@ -111,7 +114,7 @@ impl RunRecord {
             }
         }
         let end_us = events.last().map_or(0, |event| event.at_us);
-        Ok(Self { summary, rows, violations, end_us })
+        Ok(Self { summary, replay: None, rows, violations, end_us })
     }
 
     /// Scenario and seed, for use in file names.

@@ -65,6 +65,12 @@ pub const ALL: &[FaultRate] = &[
     rate(Fault::StreamFlood, 1..3),
     rate(Fault::NamesGone, 1..4),
     rate(Fault::BadConfig, 1..3),
+    rate(Fault::DiskLow, 1..3),
+    rate(Fault::OlderCopy, 1..3),
+    rate(Fault::StateDivergence, 1..2),
+    rate(Fault::Upgrade, 2..6),
+    rate(Fault::Rollback, 1..3),
+    rate(Fault::FinalizeUpgrade, 1..4),
 ];
 
 /// Draws one event. Faults that destroy data hit only `victim`, so that a majority keeps the data.
@@ -163,6 +169,16 @@ fn machine_fault(fault: Fault, (victim, bounds): (usize, PlanBounds), rng: &mut 
         Fault::BitRotLog => Injection::BitRotLog { node: victim, records: rng.random_range(1..4) },
         Fault::BitRotState => Injection::BitRotState { node: victim, records: rng.random_range(1..6) },
         Fault::Wipe => Injection::Wipe { node: victim, down_ms },
+        Fault::OlderCopy => Injection::OlderCopy {
+            node: victim,
+            age_ms: rng.random_range(100..20_000),
+            down_ms: rng.random_range(50..3_000),
+        },
+        Fault::StateDivergence => Injection::StateDivergence { node: victim },
+        Fault::DiskLow => Injection::DiskLow { node, for_ms: rng.random_range(2_000..20_000) },
+        Fault::Upgrade => Injection::Upgrade { node, down_ms: rng.random_range(100..1_500) },
+        Fault::Rollback => Injection::Rollback { node, down_ms: rng.random_range(100..1_500) },
+        Fault::FinalizeUpgrade => Injection::FinalizeUpgrade { node },
         Fault::Pause => Injection::Pause { node, for_ms: rng.random_range(200..8_000) },
         Fault::BadConfig => Injection::BadConfig { node, for_ms: rng.random_range(2_000..15_000) },
         _ => return None,

@@ -9,7 +9,7 @@ use kindred_recorder::Token;
 use kindred_recorder::driver::{Reply, Route};
 use kindred_wire::token::Audience;
 
-use super::steps::{Step, Verb};
+use super::steps::{DEFAULT_GATEWAY, Step, Verb};
 use super::{MAX_ATTEMPTS, ScriptRunner, status};
 use crate::workload::clients::account::SimAccount;
 
@@ -39,7 +39,7 @@ impl ScriptRunner<'_> {
         if step.verb == Verb::Edge {
             return self.gateway_verdict(sim_account, (session, &token), step).await;
         }
-        let gateway = step.by.clone().unwrap_or_else(|| "gateway".into());
+        let gateway = step.by.clone().unwrap_or_else(|| DEFAULT_GATEWAY.into());
         let connection_key = (key, gateway.clone());
         let continues = match step.verb {
             Verb::Reconnect => self.connections.get(&connection_key).copied().unwrap_or_default(),

@@ -10,7 +10,7 @@ use kindred_wire::pb::admin::v1::NamedSession;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::UnlinkReply;
 
-use super::steps::{Step, Verb};
+use super::steps::{PRIMARY, Step, Verb};
 use super::{MAX_ATTEMPTS, ScriptRunner, outcome, status};
 use crate::workload::clients::account::SimAccount;
 
@@ -116,7 +116,7 @@ impl ScriptRunner<'_> {
         let result = result.await;
         if let Reply::Ok((member, _)) = &result {
             sim_account.adopt_primary(member.clone());
-            self.sessions.insert((step.account.clone(), "phone".into()), member.session);
+            self.sessions.insert((step.account.clone(), PRIMARY.into()), member.session);
         }
         status(result)
     }

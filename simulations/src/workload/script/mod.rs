@@ -22,7 +22,7 @@ use kindred_wire::pb::session::v1::why_signed_out_reply::Answer as WhyAnswer;
 use kindred_wire::reason::Reason;
 use tokio::time::sleep;
 
-use self::steps::{Step, Verb};
+use self::steps::{PRIMARY, Step, Verb};
 use super::clients::Clients;
 use super::clients::account::SimAccount;
 use super::operations::codes::wrong_code;
@@ -105,19 +105,14 @@ impl ScriptRunner<'_> {
                 sleep(Duration::from_millis(step.for_ms)).await;
                 return "ok".into();
             }
-            Verb::Start
-            | Verb::Drain
-            | Verb::Undrain
-            | Verb::Decommission
-            | Verb::Retire
-            | Verb::Settle
-            | Verb::VoteAtHome
-            | Verb::Recover => {
-                return self.node_step(step).await;
-            }
+            verb if verb.is_node_step() => return self.node_step(step).await,
             _ => {}
         }
         let Some(sim_account) = self.accounts.get(&step.account).cloned() else { return "NO_SUCH_ACCOUNT".into() };
+        // A link whose step accepts several results may have failed. The primary must not stand in for that device.
+        if step.devices().any(|name| !self.sessions.contains_key(&(step.account.clone(), name.clone()))) {
+            return "NOT_LINKED".into();
+        }
         match step.verb {
             Verb::Link
             | Verb::LinkByCode
@@ -143,7 +138,7 @@ impl ScriptRunner<'_> {
     }
 
     fn actor(step: &Step) -> Actor {
-        Actor::new(format!("{}/{}", step.account, step.by.as_deref().unwrap_or("phone")))
+        Actor::new(format!("{}/{}", step.account, step.by.as_deref().unwrap_or(PRIMARY)))
     }
 
     /// The acting device, with the account's current epoch.
@@ -194,7 +189,7 @@ impl ScriptRunner<'_> {
             return "NO_ANSWER".into();
         };
         self.clients.add_account(&sim_account);
-        self.sessions.insert((step.account.clone(), "phone".into()), sim_account.primary().session);
+        self.sessions.insert((step.account.clone(), PRIMARY.into()), sim_account.primary().session);
         self.accounts.insert(step.account.clone(), sim_account);
         "ok".into()
     }

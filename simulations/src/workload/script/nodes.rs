@@ -9,7 +9,7 @@ use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardStanding, Su
 use tokio::time::{Instant, sleep};
 
 use super::steps::{Step, Verb};
-use super::{ScriptRunner, status};
+use super::{ScriptRunner, outcome, status};
 use crate::trace;
 use crate::workload::run_state::WorldCommand;
 
@@ -46,6 +46,11 @@ impl ScriptRunner<'_> {
                     caller.client.set_region_policy(region, Survival::Zone, VOTERS_DEFAULT.into()).await
                 });
                 return status(result.await);
+            }
+            Verb::ClusterVersion => {
+                let (actor, route) = (operator(), Route::read(step.through));
+                let result = self.clients.retry(&actor, route, async |caller| caller.client.cluster_status().await);
+                return outcome(result.await, |status| status.cluster_version.to_string());
             }
             Verb::Drain => NodeState::Draining,
             Verb::Decommission => NodeState::Leaving,

@@ -4,6 +4,11 @@ use serde::Deserialize;
 
 use crate::faults::Injection;
 
+/// The name of every account's primary device.
+pub const PRIMARY: &str = "phone";
+/// The gateway of a connection step that names none.
+pub const DEFAULT_GATEWAY: &str = "gateway";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Verb {
@@ -67,9 +72,71 @@ pub enum Verb {
     VoteAtHome,
     /// Destroys all nodes except `at` and recovers the cluster from it.
     Recover,
+    /// Returns the cluster version.
+    ClusterVersion,
     Fault,
     Heal,
     Wait,
+}
+
+impl Verb {
+    /// Whether the step acts on a node or the cluster, as an operator.
+    pub fn is_node_step(self) -> bool {
+        matches!(
+            self,
+            Self::Start
+                | Self::Drain
+                | Self::Undrain
+                | Self::Decommission
+                | Self::Retire
+                | Self::Settle
+                | Self::VoteAtHome
+                | Self::Recover
+                | Self::ClusterVersion
+        )
+    }
+
+    pub fn needs_account(self) -> bool {
+        !self.is_node_step() && !matches!(self, Self::Fault | Self::Heal | Self::Wait)
+    }
+
+    /// Whether the step continues a pairing that an earlier step has opened.
+    pub fn needs_ticket(self) -> bool {
+        matches!(
+            self,
+            Self::Scan
+                | Self::Approve
+                | Self::ApproveAgain
+                | Self::ApproveOnce
+                | Self::Deny
+                | Self::Cancel
+                | Self::Watch
+        )
+    }
+
+    /// Whether the result can be an error reason or `NO_ANSWER`.
+    pub fn can_be_refused(self) -> bool {
+        let is_local = matches!(self, Self::Fault | Self::Heal | Self::Wait | Self::Start | Self::Recover | Self::Edge);
+        !is_local && !matches!(self, Self::Retire | Self::Settle | Self::Validate | Self::ApproveOnce)
+    }
+
+    /// The results other than error reasons, sign-out reasons, regions and numbers.
+    pub fn results(self) -> &'static [&'static str] {
+        match self {
+            Self::Validate => &["VALID", "SIGNED_OUT", "SUSPENDED", "UNDETERMINED", "NO_ANSWER"],
+            Self::Edge => &["VALID", "SIGNED_OUT", "SUSPENDED", "STALE", "NO_GATEWAY", "NO_TOKEN"],
+            Self::ComeBack | Self::Connect | Self::Reconnect => &["ok", "NO_TOKEN"],
+            Self::Unlink | Self::UnlinkAgain => &["ok", "SUSPENDED"],
+            Self::LinkByCode => &["ok", "REFUSED"],
+            Self::ApproveOnce => &["ok", "NO_ANSWER"],
+            Self::Retire | Self::Settle => &["ok", "NOT_YET"],
+            Self::Sweep => &["NOTHING", "WARNED", "ENDED", "REFUSED"],
+            Self::Why => &["ACTIVE"],
+            Self::Lives => &["ON_ITS_WAY"],
+            Self::List | Self::ClusterVersion => &[],
+            _ => &["ok"],
+        }
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]
@@ -100,4 +167,13 @@ pub struct Step {
     pub injection: Option<Injection>,
     /// The accepted outcomes: `ok`, an error reason, a verdict, a sign-out reason or a session count.
     pub expect: Vec<String>,
+}
+
+impl Step {
+    /// The devices that must have been linked before this step.
+    pub fn devices(&self) -> impl Iterator<Item = &String> {
+        let is_pairing = self.verb.needs_ticket() || matches!(self.verb, Verb::Open | Verb::Link | Verb::LinkByCode);
+        let actor = self.by.iter().filter(|_| !matches!(self.verb, Verb::Connect | Verb::Reconnect));
+        (!is_pairing).then_some(&self.companion).into_iter().chain(actor).chain(&self.replaces)
+    }
 }

@@ -1,0 +1,89 @@
+//! No log, node registry or data directory has a cluster version that a member does not support, and the version never
+//! falls (I25).
+
+use std::collections::BTreeMap;
+
+use kindred_core::cluster::registry::{NodeState, Registry};
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_store::state::StateView;
+
+use crate::world::World;
+use crate::world::final_state::position;
+
+#[derive(Default)]
+pub struct Versions {
+    /// The version of each node's data directory.
+    stored: BTreeMap<usize, ClusterVersion>,
+    /// For each version, the lowest applied index at which a registry had it.
+    reached_at: BTreeMap<ClusterVersion, u64>,
+    /// The most recent registry.
+    registry: Registry,
+}
+
+impl Versions {
+    pub fn on_new_disk(&mut self, node: usize) {
+        self.stored.remove(&node);
+    }
+
+    /// A disaster recovery may set the registry back.
+    pub fn on_recovery(&mut self) {
+        (self.reached_at, self.registry) = Default::default();
+    }
+}
+
+impl World {
+    pub(super) fn check_cluster_version(&mut self) {
+        self.members().into_iter().for_each(|node| self.read_versions(node));
+        let (version, place) = self.highest_version();
+        for node in self.members() {
+            let (name, supported) = (self.setup.name(node), self.nodes[node].build().supports);
+            let has_left = self.checks.versions.registry.nodes.get(&name).is_some_and(|it| it.state == NodeState::Gone);
+            if supported < version && !has_left {
+                let text = format!("{place} has cluster version {version}, but {name} supports only {supported}");
+                self.report("cluster_version", text);
+            }
+        }
+    }
+
+    /// The highest cluster version seen so far, and where.
+    pub(in crate::world) fn highest_version(&self) -> (ClusterVersion, &'static str) {
+        let Versions { stored, registry, .. } = &self.checks.versions;
+        let stored = stored.values().max().copied().unwrap_or_default();
+        let logged = (self.observer.logged_version(), "a log entry");
+        logged.max((stored, "a data directory")).max((registry.cluster_version, "the node registry"))
+    }
+
+    fn read_versions(&mut self, node: usize) {
+        if let Some(version) = self.replicas(node).map(|replicas| replicas.identity().cluster_version())
+            && let Some(before) = self.checks.versions.stored.insert(node, version).filter(|before| *before > version)
+        {
+            let text =
+                format!("the data directory of {} fell from version {before} to {version}", self.setup.name(node));
+            self.report("cluster_version", text);
+        }
+        let Some((applied, registry)) = self.stored_registry(node) else { return };
+        let (versions, version) = (&mut self.checks.versions, registry.cluster_version);
+        let first = versions.reached_at.entry(version).or_insert(applied);
+        *first = applied.min(*first);
+        let has_fallen = versions.reached_at.iter().any(|(other, at)| *other > version && *at <= applied);
+        if registry.version > versions.registry.version {
+            versions.registry = registry;
+        }
+        if has_fallen {
+            let text =
+                format!("the registry on {} fell to version {version} by entry {applied}", self.setup.name(node));
+            self.report("cluster_version", text);
+        }
+    }
+
+    /// The registry on the node's disk, and the applied index of its shard.
+    fn stored_registry(&self, node: usize) -> Option<(u64, Registry)> {
+        let (disk, shard) = (self.disk(node)?, *self.map.directory.first()?);
+        let (generation, applied) = position(disk.as_ref(), shard)?;
+        match StateView::new(disk.as_ref(), shard, generation).get(&Key::Registry).ok()?? {
+            Record::Registry(registry) => Some((applied, registry)),
+            _ => None,
+        }
+    }
+}

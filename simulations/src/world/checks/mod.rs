@@ -1,0 +1,70 @@
+//! Checkers for properties of the nodes themselves, which no client history shows.
+//!
+//! Deadlines count only *calm* time, in which every member runs and no fault disturbs the cluster.
+
+mod cluster_version;
+mod low_disk;
+mod repairs;
+mod unexplained;
+
+use std::time::Duration;
+
+pub(super) use self::repairs::{Divergence, RestoredReplica};
+use crate::faults::Fault;
+use crate::summary::Violation;
+use crate::world::World;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+#[derive(Default)]
+pub(super) struct Checks {
+    pub(super) repairs: repairs::Repairs,
+    pub(super) failures: unexplained::Failures,
+    pub(super) versions: cluster_version::Versions,
+    low_disk: low_disk::LowDiskLeaders,
+    calm_since: Duration,
+    next_poll: Duration,
+    violations: Vec<Violation>,
+}
+
+impl World {
+    /// The first violation of each rule that the world has checked so far.
+    pub fn violations(&self) -> &[Violation] {
+        &self.checks.violations
+    }
+
+    /// Runs after each step.
+    pub(super) fn run_checks(&mut self) {
+        let is_disturbed = self.active_faults.values().any(|injection| injection.fault() != Fault::DiskLow)
+            || self.member_nodes().any(|sim_node| !sim_node.is_up());
+        if is_disturbed {
+            self.end_calm();
+        }
+        if self.elapsed() < self.checks.next_poll {
+            return;
+        }
+        self.checks.next_poll = self.elapsed() + POLL_INTERVAL;
+        self.track_disk_copies();
+        // Repairs come first, because they find out which rebuilds a divergence explains.
+        self.check_repairs();
+        self.check_replica_failures();
+        self.check_low_disk_leaders();
+        self.check_cluster_version();
+    }
+
+    pub(super) fn end_calm(&mut self) {
+        self.checks.calm_since = self.elapsed();
+    }
+
+    /// How long the cluster has been calm, counting from `since` at the earliest.
+    pub(super) fn calm_for(&self, since: Duration) -> Duration {
+        self.elapsed().saturating_sub(since.max(self.checks.calm_since))
+    }
+
+    fn report(&mut self, rule: &str, detail: String) {
+        if self.checks.violations.iter().all(|known| known.rule != rule) {
+            let at_us = Some(self.now_us());
+            self.checks.violations.push(Violation { at_us, ..Violation::new(rule, detail) });
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! A replica whose state has diverged (I14), or whose log has gone backwards (I26), is replaced in time.
+
+use std::time::Duration;
+
+use kindred_core::id::ShardId;
+use kindred_core::state_machine::state::Key;
+use kindred_store::engine::{Column, Read as _};
+use kindred_store::keys;
+
+use crate::world::World;
+use crate::world::final_state::position;
+
+/// Calm time for two rounds of checksums on an idle shard, and a rebuild.
+const DIVERGENCE_TIMEOUT: Duration = Duration::from_secs(40);
+/// Calm time for a handshake and a rebuild.
+const RESTORE_TIMEOUT: Duration = Duration::from_secs(20);
+
+#[derive(Default)]
+pub struct Repairs {
+    pub divergences: Vec<Divergence>,
+    pub restored: Vec<RestoredReplica>,
+}
+
+/// A record that one replica has lost.
+pub struct Divergence {
+    pub node: usize,
+    pub shard: ShardId,
+    pub key: Key,
+    /// Every intact replica that has applied this entry has the record.
+    pub log_index: u64,
+    pub since: Duration,
+}
+
+/// A replica from an older copy, whose peers have seen its log longer.
+pub struct RestoredReplica {
+    pub node: usize,
+    pub shard: ShardId,
+    pub replica: u64,
+    /// The last entry in the copy.
+    pub log_index: u64,
+    pub since: Duration,
+}
+
+impl Repairs {
+    /// Peers keep log positions in memory, so one that restarts may accept a restored replica.
+    pub fn on_start(&mut self, node: usize) {
+        self.restored.retain(|restored| restored.node == node);
+    }
+
+    pub fn is_pending(&self, node: usize) -> bool {
+        self.divergences.iter().any(|divergence| divergence.node == node)
+            || self.restored.iter().any(|restored| restored.node == node)
+    }
+}
+
+impl World {
+    pub(super) fn check_repairs(&mut self) {
+        let Repairs { mut divergences, mut restored } = std::mem::take(&mut self.checks.repairs);
+        divergences.retain(|divergence| self.check_divergence(divergence));
+        restored.retain(|restored| self.check_restored(restored));
+        self.checks.repairs = Repairs { divergences, restored };
+    }
+
+    /// Returns whether the replicas still disagree about the record.
+    fn check_divergence(&mut self, divergence: &Divergence) -> bool {
+        let Divergence { node, shard, ref key, log_index, since } = *divergence;
+        let has_record = |member: usize| {
+            let disk = self.disk(member)?;
+            let (generation, _) = position(disk.as_ref(), shard).filter(|(_, applied)| *applied >= log_index)?;
+            Some(disk.get(Column::State, &keys::state(shard, generation, key)).ok()?.is_some())
+        };
+        let found: Vec<_> = self.members.iter().filter_map(|member| Some((*member, has_record(*member)?))).collect();
+        // A snapshot can spread the divergence. The majority then wins, even against the only intact replica.
+        if found.iter().any(|(member, has_record)| *member != node && !has_record) {
+            self.members().into_iter().for_each(|member| self.expect_rebuild(member, shard));
+        }
+        let differs = found.iter().any(|(_, has_record)| *has_record != found[0].1);
+        if differs && self.calm_for(since) > DIVERGENCE_TIMEOUT {
+            let (name, seconds) = (self.setup.name(node), DIVERGENCE_TIMEOUT.as_secs());
+            let text =
+                format!("{name} lost a record of shard {shard}, and the replicas still differ after {seconds} s");
+            self.report("divergence_undetected", text);
+        }
+        // A power loss may have set the replica back to before `log_index`.
+        differs || position(self.nodes[node].disk().as_ref(), shard).is_some_and(|(_, applied)| applied < log_index)
+    }
+
+    /// Returns whether the replica still has its old id.
+    fn check_restored(&mut self, restored: &RestoredReplica) -> bool {
+        let RestoredReplica { node, shard, replica, log_index, since } = *restored;
+        if !self.members.contains(&node) || self.replica_id(node, shard) != Some(replica) {
+            return false;
+        }
+        let applied = position(self.nodes[node].disk().as_ref(), shard).map_or(0, |(_, applied)| applied);
+        if applied > log_index || self.calm_for(since) > RESTORE_TIMEOUT {
+            let text = format!(
+                "the log of shard {shard} on {} went back to entry {log_index}, but the replica has kept its id and \
+                 is at entry {applied}",
+                self.setup.name(node)
+            );
+            self.report("older_copy_serves", text);
+        }
+        true
+    }
+}
