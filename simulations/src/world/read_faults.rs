@@ -7,6 +7,8 @@ use bytes::Bytes;
 use kindred_store::engine::{Batch, Column, Durability, Engine, Error, Pair, Read};
 use kindred_store::simulated::SimEngine;
 
+const UNLIMITED_FREE_BYTES: u64 = 1 << 40;
+
 /// Counts a node's pending and past injected read errors. It outlives the node's processes.
 #[derive(Default)]
 pub(super) struct ReadFaults {
@@ -74,6 +76,7 @@ impl Engine for FaultyEngine {
     }
 
     fn free_bytes(&self) -> Result<Option<u64>, Error> {
-        self.disk.free_bytes()
+        // A node takes `None` as "unknown" and would keep its last measurement after the disk has room again.
+        Ok(self.disk.free_bytes()?.or(Some(UNLIMITED_FREE_BYTES)))
     }
 }

@@ -119,7 +119,7 @@ impl World {
             let (from, to) = keys::state_range(shard, generation);
             for (stored, _) in disk.scan(Column::State, &from, &to, usize::MAX)? {
                 if let Ok((_, _, key @ Key::Timer(RESULT_TTL_MS.., Timer::Removals(_)))) = keys::parse_state(&stored) {
-                    timers.push((stored, Divergence { node, shard, key, log_index, since: self.elapsed() }));
+                    timers.push((stored, Divergence { node, shard, key, log_index, since: Some(self.elapsed()) }));
                 }
             }
         }

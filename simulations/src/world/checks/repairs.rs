@@ -28,7 +28,8 @@ pub struct Divergence {
     pub key: Key,
     /// Every intact replica that has applied this entry has the record.
     pub log_index: u64,
-    pub since: Duration,
+    /// Since when the replicas have differed, if they do. A snapshot in transit can make them differ again.
+    pub since: Option<Duration>,
 }
 
 /// A replica from an older copy, whose peers have seen its log longer.
@@ -48,7 +49,7 @@ impl Repairs {
     }
 
     pub fn is_pending(&self, node: usize) -> bool {
-        self.divergences.iter().any(|divergence| divergence.node == node)
+        self.divergences.iter().any(|divergence| divergence.node == node && divergence.since.is_some())
             || self.restored.iter().any(|restored| restored.node == node)
     }
 }
@@ -56,13 +57,13 @@ impl Repairs {
 impl World {
     pub(super) fn check_repairs(&mut self) {
         let Repairs { mut divergences, mut restored } = std::mem::take(&mut self.checks.repairs);
-        divergences.retain(|divergence| self.check_divergence(divergence));
+        divergences.iter_mut().for_each(|divergence| divergence.since = self.check_divergence(divergence));
         restored.retain(|restored| self.check_restored(restored));
         self.checks.repairs = Repairs { divergences, restored };
     }
 
-    /// Returns whether the replicas still disagree about the record.
-    fn check_divergence(&mut self, divergence: &Divergence) -> bool {
+    /// Returns since when the replicas have disagreed about the record, if they do.
+    fn check_divergence(&mut self, divergence: &Divergence) -> Option<Duration> {
         let Divergence { node, shard, ref key, log_index, since } = *divergence;
         let has_record = |member: usize| {
             let disk = self.disk(member)?;
@@ -70,19 +71,24 @@ impl World {
             Some(disk.get(Column::State, &keys::state(shard, generation, key)).ok()?.is_some())
         };
         let found: Vec<_> = self.members.iter().filter_map(|member| Some((*member, has_record(*member)?))).collect();
-        // A snapshot can spread the divergence. The majority then wins, even against the only intact replica.
-        if found.iter().any(|(member, has_record)| *member != node && !has_record) {
-            self.members().into_iter().for_each(|member| self.expect_rebuild(member, shard));
+        if found.iter().all(|(_, has_record)| *has_record == found[0].1) {
+            return None;
         }
-        let differs = found.iter().any(|(_, has_record)| *has_record != found[0].1);
-        if differs && self.calm_for(since) > DIVERGENCE_TIMEOUT {
+        // A snapshot can spread the divergence. The majority then wins, even against the only intact replica.
+        let has_spread = found.iter().any(|(member, has_record)| *member != node && !has_record);
+        for (member, has_record) in found {
+            if has_spread || !has_record {
+                self.expect_rebuild(member, shard);
+            }
+        }
+        self.impaired.extend(self.members.get(&node));
+        let since = since.unwrap_or(self.elapsed());
+        if self.calm_for(since) > DIVERGENCE_TIMEOUT {
             let (name, seconds) = (self.setup.name(node), DIVERGENCE_TIMEOUT.as_secs());
-            let text =
-                format!("{name} lost a record of shard {shard}, and the replicas still differ after {seconds} s");
+            let text = format!("{name} lost a record of shard {shard}; the replicas still differ after {seconds} s");
             self.report("divergence_undetected", text);
         }
-        // A power loss may have set the replica back to before `log_index`.
-        differs || position(self.nodes[node].disk().as_ref(), shard).is_some_and(|(_, applied)| applied < log_index)
+        Some(since)
     }
 
     /// Returns whether the replica still has its old id.
