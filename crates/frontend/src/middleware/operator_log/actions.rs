@@ -172,10 +172,27 @@ impl Action for admin::ImportAccountsRequest {
     }
 
     fn counts(reply: &Self::Reply) -> Option<String> {
-        let results = reply.results.iter();
-        let imported = results.filter(|item| matches!(item.result, Some(import_result::Result::Installed(_)))).count();
-        Some(format!("imported={imported} refused={}", reply.results.len() - imported))
+        Some(import_counts(&reply.results))
     }
+}
+
+impl Action for admin::ImportDeletedAccountsRequest {
+    type Reply = admin::ImportDeletedAccountsReply;
+    const METHOD: &'static str = "ImportDeletedAccounts";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("accounts={}", self.items.len())))
+    }
+
+    fn counts(reply: &Self::Reply) -> Option<String> {
+        Some(import_counts(&reply.results))
+    }
+}
+
+fn import_counts(results: &[admin::ImportResult]) -> String {
+    let is_imported = |item: &&admin::ImportResult| matches!(item.result, Some(import_result::Result::Installed(_)));
+    let imported = results.iter().filter(is_imported).count();
+    format!("imported={imported} refused={}", results.len() - imported)
 }
 
 impl Action for admin::SweepSessionsRequest {

@@ -106,7 +106,7 @@ async fn log_export(
     let mut exported = 0;
     let record = move |page: &Result<ExportAccountsReply, Status>| match page {
         Ok(page) => {
-            exported += page.accounts.len();
+            exported += page.accounts.len() + page.deleted_accounts.len();
             entry.counts = Some(format!("exported={exported}"));
             if page.done {
                 entry.outcome = OK;

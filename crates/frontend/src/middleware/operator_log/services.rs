@@ -51,6 +51,7 @@ delegate! {
         }
         logged {
             import_accounts(admin::ImportAccountsRequest);
+            import_deleted_accounts(admin::ImportDeletedAccountsRequest);
             sweep_sessions(admin::SweepSessionsRequest);
             move_account(admin::MoveAccountRequest);
             rotate_region_key(admin::RotateRegionKeyRequest);
