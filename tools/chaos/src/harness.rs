@@ -58,7 +58,10 @@ impl<'a> Run<'a> {
                 let text = format!("--data {}: the directory is not empty; choose an empty or new one", data.display());
                 return Err(Exit::error(exit::USAGE, text));
             }
-            Some(data) => std::fs::create_dir_all(data).map(|()| (data.clone(), None))?,
+            Some(data) => {
+                std::fs::create_dir_all(data).with_context(|| format!("create {}", data.display()))?;
+                (data.clone(), None)
+            }
             None => tempfile::Builder::new().prefix(prefix).tempdir().map(|dir| (dir.path().to_owned(), Some(dir)))?,
         };
         let history = args.history.clone().unwrap_or_else(|| root.join("history.jsonl"));

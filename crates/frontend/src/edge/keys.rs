@@ -115,7 +115,7 @@ impl ServiceContext {
 
     fn find_key<'a>(&self, ring: &'a KeyRing, name: &str) -> Result<Option<&'a RegionKey>, Failure> {
         if name.is_empty() || name.len() > NAME_BYTES_MAX {
-            return Err(invalid("name"));
+            return Err(invalid("name").expecting(format!("a key name of 1 to {NAME_BYTES_MAX} bytes")));
         }
         Ok(ring.keys.keys.iter().find(|key| self.region_key_name(key) == name))
     }

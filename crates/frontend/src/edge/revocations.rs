@@ -413,7 +413,11 @@ pub(crate) fn subscribed_shards(ctx: &ServiceContext, requested: &[u32]) -> Resu
         return Ok(all);
     }
     let requested: BTreeSet<_> = requested.iter().copied().map(ShardId).collect();
-    if requested.is_subset(&all) { Ok(requested) } else { Err(invalid("shards")) }
+    if requested.is_subset(&all) {
+        Ok(requested)
+    } else {
+        Err(invalid("shards").expecting(kindred_wire::expected::one_of(all)))
+    }
 }
 
 /// Whether the position came from this cluster's feed. After an export and import, a gateway still has positions from

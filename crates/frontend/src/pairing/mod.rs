@@ -9,6 +9,7 @@ mod watch_ticket;
 
 use kindred_core::crypto::request_hash::METHOD_SCAN;
 use kindred_core::id::{RequestId, Slot, TicketId};
+use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
 use kindred_core::model::{Method, Rejection, Role, Scan, TicketState};
 use kindred_core::state_machine::command::{Command, Decision, Envelope, Principal};
 use kindred_core::state_machine::outcome::Outcome;
@@ -92,7 +93,12 @@ impl ServiceContext {
         // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
         let slot = Slot::of(device_key.as_bytes());
         let id = TicketId::compose(self.shards().region(), slot, &device_key, &proof.request);
-        let method = convert::decode_method(request.method, &request.account)?;
+        let method = convert::decode_method(request.method, &request.account).map_err(|error| match error.0 {
+            "account" => {
+                Failure::from(error).expecting(format!("1 to {ACCOUNT_ID_BYTES_MAX} bytes for a code, and none for QR"))
+            }
+            _ => error.into(),
+        })?;
         // The leader fills in the region's ticket key.
         let command = Command::Open { ticket: id, device_key, method, requester, key: None };
         let (_, committed) = self.submit_ticket(&id, SignedRequest { proof, key }.submission(command)).await?;

@@ -231,9 +231,11 @@ impl Progress {
         };
         let printed = self.refused.values().sum::<u64>();
         match output {
-            Output::Json => output::json(&json!({ "account": format_account(account), "refused": reason }))?,
+            Output::Json => output::json(
+                &json!({ "account": format_account(account), "refused": reason, "advice": refusal.advice }),
+            )?,
             Output::Table if printed < PRINTED_REFUSALS_MAX => {
-                bar.suspend(|| eprintln!("{}: {reason}", format_account(account)))
+                bar.suspend(|| eprintln!("{}: {reason}: {}", format_account(account), refusal.advice))
             }
             Output::Table => {}
         }

@@ -80,7 +80,7 @@ enum Mode {
 }
 
 pub fn main() -> std::process::ExitCode {
-    kindred_cli::process::run_tool(run(clap::Parser::parse()))
+    kindred_cli::process::run_tool(run(kindred_cli::output::parse_args()))
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
