@@ -1,5 +1,6 @@
 //! Starts, signals and kills `kindred serve` processes. Callers write the configuration files.
 
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::sync::Arc;
@@ -127,6 +128,8 @@ impl Drop for NodeProcess {
 
 fn serve_command(mut command: Command, dir: &Path) -> Command {
     command.arg("serve").arg("--config").arg(dir.join("kindred.toml")).arg("--lifeline").stdin(Stdio::piped());
+    // Ctrl-C must reach only the parent. A node would take the parent's SIGTERM for a second signal.
+    command.process_group(0);
     command
 }
 

@@ -140,10 +140,13 @@ impl Setup {
 }
 
 fn fit_open_files(config: &Config, limits: &mut Limits) -> anyhow::Result<Option<String>> {
-    let mut listeners = [
+    let mut listeners = vec![
         ("limits.connections_max", &mut limits.connections_max),
         ("limits.node_connections_max", &mut limits.node_connections_max),
     ];
+    if config.listen.web != OFF {
+        listeners.push(("listen.web", &mut limits.web_connections_max));
+    }
     let reserved = STORE_FILES + kindred_node::operations::CONNECTIONS_MAX + config.cluster.peers.len();
     open_files::fit(reserved, &mut listeners)
 }

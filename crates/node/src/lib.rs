@@ -254,7 +254,8 @@ impl Node {
             critical.spawn("health reporter", readiness.clone().report(health.0)),
             critical.spawn("gateway fencing", close_when_fenced(replicas.clone(), open)),
         ];
-        monitors.extend(web.map(|listener| critical.spawn("web listener", web::run(listener, signer, env.clone()))));
+        let web = web.map(|listener| web::run(listener, signer, limits.web_connections_max, env.clone()));
+        monitors.extend(web.map(|web| critical.spawn("web listener", web)));
         if let Some((listener, render)) = operations {
             let handles = operations::NodeHandles { readiness, log_writer: options.log_writer, env };
             monitors.push(critical.spawn("operations listener", operations::run(handles, listener, render)));

@@ -7,6 +7,8 @@ pub struct Limits {
     /// Maximum gateway and operator connections. Any more are closed before the handshake.
     pub connections_max: usize,
     pub node_connections_max: usize,
+    /// Maximum connections to the listener for public keys and status lists. It has no configuration key.
+    pub web_connections_max: usize,
     pub streams_per_connection_max: u32,
     /// Maximum total size of one call's header names and values.
     pub header_bytes_max: u32,
@@ -33,6 +35,7 @@ impl Default for Limits {
         Self {
             connections_max: 4_096,
             node_connections_max: 256,
+            web_connections_max: 256,
             streams_per_connection_max: 1_024,
             header_bytes_max: 16 * 1024,
             request_bytes_max: kindred_frontend::REQUEST_BYTES_MAX,

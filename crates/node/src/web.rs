@@ -13,8 +13,6 @@ use kindred_frontend::edge::keys::TOKEN_PATH;
 use kindred_frontend::edge::signing::TokenSigner;
 use kindred_wire::net::{Listener, Net};
 
-const CONNECTIONS_MAX: usize = 256;
-
 pub struct Options {
     /// The network to listen on. It must not use TLS.
     pub net: Arc<dyn Net>,
@@ -23,9 +21,9 @@ pub struct Options {
 }
 
 /// Serves public keys, issuer metadata and status lists until dropped.
-pub(crate) async fn run(listener: Box<dyn Listener>, signer: Arc<TokenSigner>, env: Env) {
+pub(crate) async fn run(listener: Box<dyn Listener>, signer: Arc<TokenSigner>, connections_max: usize, env: Env) {
     let router = Router::new().route(TOKEN_PATH, post(refuse_grant)).fallback(document).with_state(signer);
-    crate::listeners::plaintext::serve(listener, router, CONNECTIONS_MAX, &env).await;
+    crate::listeners::plaintext::serve(listener, router, connections_max, &env).await;
 }
 
 /// The token endpoint, which the issuer metadata must name (RFC 6749 §5.2).

@@ -69,8 +69,17 @@ enum Command {
 }
 
 pub fn main() -> ExitCode {
-    let Cli { command, output } = kindred_cli::output::parse_args();
-    let done = match command {
+    // The simulator has its own exit codes. The shared entry point only handles a closed standard output.
+    let mut code = None;
+    let unfinished = kindred_cli::process::main(|| {
+        code = Some(output::finish(dispatch(kindred_cli::output::parse_args())));
+        Ok(())
+    });
+    code.unwrap_or(unfinished)
+}
+
+fn dispatch(Cli { command, output }: Cli) -> anyhow::Result<u8> {
+    match command {
         Command::Run(args) => run::run(args, output),
         Command::Sweep(args) => block_on(sweep::run(args, output)),
         Command::Twice(args) => block_on(twice::run(args, output)),
@@ -78,8 +87,7 @@ pub fn main() -> ExitCode {
         Command::Mutants(args) => block_on(mutants::run(args, output)),
         Command::Scenarios => list::run(output),
         Command::Judge(args) => judge::run(&args, output),
-    };
-    output::finish(done)
+    }
 }
 
 /// Runs a subcommand that waits for child processes. `sim run` does not use it, because a world has its own runtimes.

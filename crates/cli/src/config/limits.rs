@@ -101,6 +101,7 @@ impl Limits {
             connection_age: Duration::from_millis(self.connection_age_ms),
             node_connection_age: Duration::from_millis(self.node_connection_age_ms),
             connection_grace: Duration::from_millis(self.connection_grace_ms),
+            ..kindred_node::Limits::default()
         }
     }
 }

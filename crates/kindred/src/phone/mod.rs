@@ -13,6 +13,7 @@ use std::path::PathBuf;
 use kindred_cli::connect::{self, ClusterArgs, RpcContext as _, is_final, rpc_error};
 use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output};
+use kindred_cli::process::signals::{self, Hangup};
 use kindred_client::{Approve, Client, Error, LinkedDevice, Qr};
 use kindred_core::id::{DeviceKey, SessionId, TicketId};
 use kindred_wire::convert::raw;
@@ -178,9 +179,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if let Command::Register { account, home, name } = &args.command {
         return register(&client, &args, account, home, name.as_deref()).await;
     }
+    if let Command::Watch = args.command {
+        signals::install(Hangup::Stops)?;
+        let watch = async { Phone::open(client, &args).await?.watch().await };
+        return signals::unless_interrupted(watch).await.unwrap_or(Ok(()));
+    }
     let mut phone = Phone::open(client, &args).await?;
     match args.command {
-        Command::Register { .. } => Ok(()),
+        Command::Register { .. } | Command::Watch => Ok(()),
         Command::Pair { code: Some(code), number, yes, replacing, .. } => {
             phone.pair_code(&TypedCode::parse(&code, number.as_deref())?, yes, parse_replacing(replacing)?).await
         }
@@ -205,7 +211,6 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Approve { qr, replacing, .. } => {
             phone.approve(&parse_qr(&qr.unwrap_or_default())?, parse_replacing(replacing)?).await
         }
-        Command::Watch => phone.watch().await,
         Command::Deny { ticket } => phone.deny(&parse_ticket(&ticket)?).await,
         Command::List => phone.list().await,
         Command::Reconcile { list, adopt } => phone.reconcile(list, adopt).await,

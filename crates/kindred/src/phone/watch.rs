@@ -2,7 +2,6 @@
 
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Output};
-use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::records::{describe_device, device_json, json_list, printable, session_json, tombstone_json};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
@@ -13,14 +12,9 @@ use super::Phone;
 use super::show::change_lines;
 
 impl Phone {
-    /// Prints changes and link requests until Ctrl-C or account deletion. Fails on an event that is inconsistent with
-    /// the local view.
+    /// Prints changes and link requests until the account is deleted. Fails on an event that is inconsistent with the
+    /// local view.
     pub(super) async fn watch(&self) -> anyhow::Result<()> {
-        signals::install(Hangup::Stops)?;
-        signals::unless_interrupted(self.print_events()).await.unwrap_or(Ok(()))
-    }
-
-    async fn print_events(&self) -> anyhow::Result<()> {
         let (mut view, _) = self.verified_list().await?;
         let from = view.version();
         if self.output == Output::Table {
