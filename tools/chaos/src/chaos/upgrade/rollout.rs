@@ -145,8 +145,9 @@ impl Rollout<'_, '_, '_> {
             let name = &node.name;
             let counters = wait_for(&format!("{name} to compare state checksums"), async || {
                 Ok(Some(Counters::read(node).await?).filter(|now| now.checksum_comparisons >= COMPARISONS_PER_NODE))
-            });
-            ensure!(counters.await?.checksum_mismatches == 0, "the state of {name} differs from that of a peer");
+            })
+            .await?;
+            ensure!(counters.checksum_mismatches == 0, "the state of {name} differs from that of a peer");
         }
         Ok(())
     }
