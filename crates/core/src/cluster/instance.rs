@@ -1,7 +1,7 @@
 //! Tells apart clusters that present the same id, which happens after a move by export and import.
 //!
 //! Gateways keep feed positions and a key set version, and tokens hold status list indexes. These count from zero in
-//! every cluster, so each carries the instance. Otherwise a number from the old cluster would be taken for the new one's.
+//! every cluster, so each carries the instance. Otherwise the new cluster would take an old number for its own.
 //!
 //! ```text
 //!   feed position     offset

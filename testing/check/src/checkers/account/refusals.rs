@@ -7,14 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Violation;
 use crate::history::{Operation, Outcome};
-use crate::timeline::Timeline;
+use crate::timeline::{Op, Timeline};
 
 pub const NAME: &str = "refused_with_effect";
 
 /// Reasons that report a ticket's terminal state rather than the failure of one call. TICKET_EXPIRED is terminal only
-/// from a watch, because it can also mean that one approval expired. So is TICKET_ALREADY_USED, for a superseded code.
+/// from a watch, because it can also mean that one approval expired.
 pub(crate) const TERMINAL_REASONS: [&str; 5] =
     ["TICKET_CANCELLED", "TICKET_LOCKED", "TICKET_DENIED", "COMPANION_LIMIT_REACHED", "DEVICE_KEY_ALREADY_LINKED"];
+
+/// Whether a watch reported that its code was superseded. From other calls, the same reason decides nothing.
+pub(crate) fn is_superseded(op: &Op<'_>) -> bool {
+    matches!(op.op, Operation::WatchLinked { .. }) && op.reason() == Some("TICKET_ALREADY_USED")
+}
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -55,9 +60,7 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
         match op.outcome {
             Outcome::Refused(refusal) => {
                 let is_expired = !is_approval && refusal.reason == "TICKET_EXPIRED";
-                let is_superseded =
-                    matches!(op.op, Operation::WatchLinked { .. }) && refusal.reason == "TICKET_ALREADY_USED";
-                if is_expired || is_superseded || TERMINAL_REASONS.contains(&refusal.reason.as_str()) {
+                if is_expired || is_superseded(op) || TERMINAL_REASONS.contains(&refusal.reason.as_str()) {
                     terminal.entry(ticket).or_insert(op.id);
                 }
                 if is_approval {
