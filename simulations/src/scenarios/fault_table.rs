@@ -84,7 +84,7 @@ fn parse_client_fault(fault: Fault, fields: &Table) -> anyhow::Result<ClientFaul
     let number = |key: &str, default: u64| {
         let Some(value) = fields.get(key) else { return Ok(default) };
         let number = value.as_integer().and_then(|number| u64::try_from(number).ok());
-        number.with_context(|| format!("`{key}` must be a number from 0 up, not {value}"))
+        number.with_context(|| format!("`{key}` must be a number from 0 up, not {value:?}"))
     };
     let account = usize::try_from(number("account", 0)?)?;
     Ok(ClientFault { fault, account, amount: number("amount", 1)?, for_ms: number("for_ms", 0)? })
