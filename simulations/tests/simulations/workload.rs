@@ -34,6 +34,10 @@ fn swarm_run_is_deterministic() {
     let (first, second) = (run("default", 1, &[]), run("default", 1, &["--until-ms", "1000000"]));
     assert_eq!((&first.0, &first.1), (&second.0, &second.1));
     assert!(first.1.lines().count() > 200, "{}", first.1);
+    // A checker proves nothing about a rule that the workload never runs into.
+    for reached in ["ACCOUNT_EXISTS", "SESSION_PINNED", "TICKET_LOCKED", "TICKET_DENIED", "TOKEN_KEY", "age_ms"] {
+        assert!(first.1.contains(reached), "the history has no {reached}");
+    }
 }
 
 #[test]
