@@ -105,7 +105,9 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     }
     let reader = Reader::open(&args.file).map_err(Exit::usage)?;
     let target = if info.instance == 0 { cluster.to_string() } else { format!("{cluster}/{}", info.instance) };
-    let mut progress = Progress::open(args, hex(&reader.header.export_id), target)?;
+    // Release 0.1.0 skips deleted accounts, so its checkpoint must not count for a file that has some.
+    let export_id = hex(&reader.header.export_id) + if checked.deleted > 0 { "+deleted" } else { "" };
+    let mut progress = Progress::open(args, export_id, target)?;
     let preflight =
         Preflight { extent: checked, source: ClusterId::from_slice(&reader.header.cluster), target: cluster };
     for warning in preflight.warnings(args) {

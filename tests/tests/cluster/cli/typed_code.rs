@@ -114,6 +114,8 @@ async fn typed_code_links_only_with_the_matching_number_and_reports_supersession
             pair_by_code(&cli);
             supersede_code(&cli, "ann");
             supersede_code(&cli, "nobody");
+            assert_eq!(cli.phone(&["delete", "--yes"]).0, 0);
+            supersede_code(&cli, "ann");
         })
         .await
         .unwrap();
