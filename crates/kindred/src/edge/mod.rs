@@ -25,7 +25,6 @@ use kindred_cli::output::Exit;
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::process::{self, open_files};
 use kindred_client::gateway::{Gateway, Options};
-use kindred_core::env::Env;
 use kindred_wire::net::{Listener, Net, Tcp};
 use kindred_wire::tasks::CriticalTasks;
 use tokio::sync::Notify;
