@@ -1,58 +1,88 @@
-//! Load of the fault phase beside each account's own: short-lived accounts, and work that makes up for outages.
+//! Load of the fault phase on accounts of its own: short-lived ones, and others that make up for outages.
 
+use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_recorder::driver::Route;
+use futures::future::join_all;
+use kindred_recorder::driver::{Driver, LinkOptions, Route, TestAccount};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
+use rand::seq::IndexedRandom as _;
 use tokio::time::{sleep, timeout};
 
 use super::clients::Clients;
-use super::clients::account::SimAccount;
 use super::operations::{pins, registration};
 use super::run_state::{Phase, RunState};
 use super::spec::WorkloadSpec;
 
 const RNG_STREAM: u64 = 1_200;
-/// Primaries catch up while fewer calls than this have succeeded, in percent. A run is vacuous below 50.
-const SUCCESS_PERCENT_MIN: u64 = 60;
+/// The delay between attempts. The regular clients already flood a cluster that is down with retries.
+const BACKOFF: Duration = Duration::from_secs(1);
+/// The reserve works while fewer calls than this have succeeded, in percent. A run is vacuous below 50.
+const SUCCESS_PERCENT_MIN: u64 = 62;
+const RESERVE_ACCOUNTS: u64 = 16;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Operations that a primary runs before it checks again that the account is served.
-const BURST: usize = 4;
+
+/// Runs until the fault phase ends.
+pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
+    let driver = clients.with_backoff(BACKOFF);
+    let reserve =
+        (0..RESERVE_ACCOUNTS).map(|index| run_reserve(clients, &driver, index, spec.rng(RNG_STREAM + 1 + index)));
+    tokio::join!(run_short_lived(clients, &driver, spec.rng(RNG_STREAM)), join_all(reserve));
+}
 
 /// Alternates between a registration race and an attack on a pin, each on a new account.
-pub async fn run_new_accounts(clients: &Clients, spec: &WorkloadSpec) {
-    let mut rng = spec.rng(RNG_STREAM);
+async fn run_short_lived(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRng) {
     for number in 0_u32.. {
-        let pause = Duration::from_millis(rng.random_range(2_000..20_000));
+        let pause = Duration::from_millis(rng.random_range(2_000..15_000));
         if timeout(pause, clients.run_state.wait(Phase::Heal)).await.is_ok() {
             return;
         }
         match number % 2 {
-            0 => registration::race(clients, &format!("raced{number}"), &mut rng).await,
-            _ => _ = pins::attack_pin(clients, &format!("old{number}"), &mut rng).await,
+            0 => registration::race((driver.as_ref(), clients.node_count()), &format!("raced{number}"), &mut rng).await,
+            _ => _ = pins::attack_pin((driver, clients.node_count()), &format!("old{number}"), &mut rng).await,
         }
     }
 }
 
-/// Runs operations without think time while too many calls have failed and the account is served. Regular clients spend
-/// an outage retrying, so without this a run with heavy faults would change little state between them.
-pub async fn catch_up(sim_account: &SimAccount, spec: &WorkloadSpec, task: u32, mut rng: StdRng) {
-    let (clients, actor) = (&sim_account.clients, sim_account.actor(&format!("phone catches up {task}")));
-    let is_due = || clients.run_state.phase() == Phase::Faults && is_behind(&clients.run_state);
-    while clients.run_state.phase() == Phase::Faults {
-        let route = Route { gives_up: true, ..Route::read(rng.random_range(0..clients.node_count())) };
-        let list = clients.retry(&actor, route, async |caller| caller.list(&sim_account.account).await);
-        if !is_due() || sim_account.is_locked() || sim_account.pending().is_some() || list.await.ok().is_none() {
-            sleep(POLL_INTERVAL).await;
-            continue;
+/// Links and unlinks without think time while too many calls have failed. The regular clients spend an outage
+/// retrying, so without this a run with heavy faults would change little state between them.
+async fn run_reserve(clients: &Clients, driver: &Arc<Driver>, index: u64, mut rng: StdRng) {
+    let mut account: Option<TestAccount> = None;
+    for round in 0_u32.. {
+        if clients.run_state.phase() != Phase::Faults {
+            return;
         }
-        for _ in 0..BURST {
-            let action = spec.mix.choose(&mut rng).filter(|_| is_due() && sim_account.pending().is_none());
-            let Some(action) = action else { break };
-            sim_account.perform(action, &actor, spec, &mut rng).await;
+        match &account {
+            _ if !is_behind(&clients.run_state) => sleep(POLL_INTERVAL).await,
+            Some(account) => change_sessions(account, clients.node_count(), &mut rng).await,
+            None => {
+                let home = rng.random_range(0..driver.regions.len());
+                account = TestAccount::register(driver, &format!("reserve{index}.{round}"), home).await;
+            }
         }
     }
+}
+
+/// Links, replaces or unlinks a companion, and reads the result through another node.
+async fn change_sessions(account: &TestAccount, nodes: usize, rng: &mut StdRng) {
+    let (actor, companions) = (account.actor("phone"), account.companions());
+    let (companion_at, primary_at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
+    // The more companions there are, the likelier one ends, so that the account stays below its limit.
+    let target = companions.choose(rng).filter(|_| rng.random_range(0..3) < companions.len()).map(|one| one.session);
+    match target {
+        Some(target) if rng.random_bool(0.5) => {
+            account.unlink(&actor, &account.primary(), target, Route::write(primary_at)).await;
+        }
+        replaces => {
+            let options = LinkOptions { replaces, ..LinkOptions::via(companion_at, primary_at) };
+            if account.link(&actor, &options).await.is_none() {
+                // The link may have added a companion that no client knows.
+                account.unlink_others(&actor, Route::write(primary_at)).await;
+            }
+        }
+    }
+    account.list(&actor, primary_at + 1).await;
 }
 
 fn is_behind(run_state: &RunState) -> bool {

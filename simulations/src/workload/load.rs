@@ -29,8 +29,6 @@ use super::{extra_load, script};
 const RECENT_SESSIONS: usize = 40;
 /// Share of approvals that are not retried, so that the cluster must finish an interrupted link by itself.
 const GIVE_UP_RATIO: f64 = 0.3;
-/// Tasks per account that make up for failed calls.
-const CATCH_UP_TASKS: u32 = 2;
 
 /// Runs the load, the script and the topology events until the fault phase ends.
 pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
@@ -43,12 +41,9 @@ pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
             tasks.push(Box::pin(run_primary(sim_account, spec, task, StdRng::from_rng(&mut rng))));
         }
         tasks.push(Box::pin(run_client_faults(sim_account, StdRng::from_rng(&mut rng))));
-        for task in (0..CATCH_UP_TASKS).filter(|_| spec.script.is_empty()) {
-            tasks.push(Box::pin(extra_load::catch_up(sim_account, spec, task, StdRng::from_rng(&mut rng))));
-        }
     }
     if spec.script.is_empty() {
-        tasks.push(Box::pin(extra_load::run_new_accounts(clients, spec)));
+        tasks.push(Box::pin(extra_load::run(clients, spec)));
     }
     for node in 0..clients.gateway_count {
         tasks.push(Box::pin(run_validator(clients, node, spec)));
@@ -87,7 +82,7 @@ async fn run_client_faults(sim_account: &SimAccount, mut rng: StdRng) {
 }
 
 impl SimAccount {
-    pub(super) async fn perform(&self, action: Action, actor: &Actor, spec: &WorkloadSpec, rng: &mut StdRng) {
+    async fn perform(&self, action: Action, actor: &Actor, spec: &WorkloadSpec, rng: &mut StdRng) {
         let nodes = self.clients.node_count();
         let (first_node, at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
         let abandon_after = rng.random_bool(spec.abandon_ratio).then(|| Duration::from_millis(rng.random_range(1..80)));

@@ -1,58 +1,58 @@
 //! A companion that tries every way to end a pinned sibling. A pin matters only once that companion's quarantine is
 //! over, and no run lasts a day, so the account is imported with old companions.
 
+use std::sync::Arc;
+
 use kindred_client::{Device, LinkedDevice, request_id};
 use kindred_core::id::{AccountId, ClaimId, SessionId};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
-use kindred_recorder::driver::{Actor, LinkOptions, Route, TestAccount, device_info};
+use kindred_recorder::driver::{Actor, Driver, LinkOptions, Route, TestAccount, device_info};
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::admin::v1::{AccountBundle, ImportItem};
 use kindred_wire::pb::session::v1::{Role, SessionRecord};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use crate::workload::clients::Clients;
-
 /// The primary, the acting companion, the pinned one and a bystander.
 const SESSIONS: usize = 4;
 
 /// Imports the account `name`, pins a companion, attacks it from a sibling, and finally unpins and unlinks it.
-pub async fn attack_pin(clients: &Clients, name: &str, rng: &mut StdRng) -> Option<()> {
-    let (node, home) = (rng.random_range(0..clients.node_count()), rng.random_range(0..clients.regions.len()));
+pub async fn attack_pin((driver, nodes): (&Arc<Driver>, usize), name: &str, rng: &mut StdRng) -> Option<()> {
+    let (node, home) = (rng.random_range(0..nodes), rng.random_range(0..driver.regions.len()));
     let route = Route::write(node);
-    let [primary, sibling, pinned, _] = import(clients, name, home, route).await?;
-    let account = TestAccount::new(&clients.driver, name, home, primary);
+    let [primary, sibling, pinned, _] = import(driver, name, home, route).await?;
+    let account = TestAccount::new(driver, name, home, primary);
     let (phone, actor) = (account.actor("phone"), account.actor("old companion"));
     let pin = async |is_pinned: bool| {
-        let (primary, request) = (account.primary(), request_id(&clients.env));
+        let (primary, request) = (account.primary(), request_id(&driver.env));
         let target = (&pinned.session, is_pinned);
-        clients.retry(&phone, route, async |caller| caller.pin(&primary, target, request).await).await.ok()
+        driver.retry(&phone, route, async |caller| caller.pin(&primary, target, request).await).await.ok()
     };
     pin(true).await?;
     // The pin must survive a migration and a change of the session's record.
-    let request = request_id(&clients.env);
+    let request = request_id(&driver.env);
     if rng.random_bool(0.3) {
-        let to = &clients.regions[(home + 1) % clients.regions.len()];
-        clients.retry(&phone, route, async |caller| caller.move_home(&account.account, to, request).await).await;
+        let to = &driver.regions[(home + 1) % driver.regions.len()];
+        driver.retry(&phone, route, async |caller| caller.move_home(&account.account, to, request).await).await;
     } else if rng.random_bool(0.3) {
-        let device = clients.device();
-        clients.retry(&phone, route, async |caller| caller.rotate_key(&pinned, &device, request).await).await;
+        let device = driver.device();
+        driver.retry(&phone, route, async |caller| caller.rotate_key(&pinned, &device, request).await).await;
     }
     let target = if rng.random_bool(0.2) { account.primary().session } else { pinned.session };
     account.unlink(&actor, &sibling, target, route).await;
     let (approver, replaces) = (Some(sibling.clone()), Some(pinned.session));
     account.link(&actor, &LinkOptions { approver, replaces, ..LinkOptions::via(home, node) }).await;
-    let request = request_id(&clients.env);
-    let others = clients.retry(&actor, route, async |caller| caller.unlink_others(&sibling, request).await);
+    let request = request_id(&driver.env);
+    let others = driver.retry(&actor, route, async |caller| caller.unlink_others(&sibling, request).await);
     account.observe_epoch(others.await.ok()?.auth_epoch);
     pin(false).await?;
     account.unlink(&actor, &sibling, pinned.session, route).await.map(drop)
 }
 
 /// Imports an account of new devices and returns them, the primary first.
-async fn import(clients: &Clients, name: &str, home: usize, route: Route) -> Option<[LinkedDevice; SESSIONS]> {
-    let (account, home_region) = (AccountId::new(name.as_bytes())?, &clients.regions[home]);
-    let devices = [(); SESSIONS].map(|()| (SessionId(clients.env.random()), clients.device()));
+async fn import(driver: &Driver, name: &str, home: usize, route: Route) -> Option<[LinkedDevice; SESSIONS]> {
+    let (account, home_region) = (AccountId::new(name.as_bytes())?, &driver.regions[home]);
+    let devices = [(); SESSIONS].map(|()| (SessionId(driver.env.random()), driver.device()));
     let record = |(seq, (session, device)): (u64, &(SessionId, Device))| SessionRecord {
         session: raw(session.as_bytes()),
         seq,
@@ -76,12 +76,12 @@ async fn import(clients: &Clients, name: &str, home: usize, route: Route) -> Opt
         sessions: (1..).zip(&devices).map(record).collect(),
         ..AccountBundle::default()
     };
-    let request_id = raw(request_id(&clients.env).as_bytes());
+    let request_id = raw(request_id(&driver.env).as_bytes());
     let item = ImportItem { request_id, account: Some(bundle), ..ImportItem::default() };
     let operator = Actor::new(format!("{name}/operator"));
-    let installed = clients.retry(&operator, route, async |caller| caller.import(&account, &item).await).await.ok()?;
+    let installed = driver.retry(&operator, route, async |caller| caller.import(&account, &item).await).await.ok()?;
     Some(devices.map(|(session, device)| {
-        clients.add_session(&account, session);
+        driver.add_session(&account, session);
         let (account, home_region) = (account.clone(), home_region.clone());
         LinkedDevice { device, account, session, auth_epoch: installed.auth_epoch, home_region }
     }))

@@ -5,18 +5,15 @@ use std::time::Duration;
 use kindred_client::request_id;
 use kindred_core::id::AccountId;
 use kindred_recorder::RecordingClient;
-use kindred_recorder::driver::{Actor, Route, device_info};
+use kindred_recorder::driver::{Actor, Driver, Route, device_info};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use crate::workload::clients::Clients;
-
 /// Registers `name` from two phones, each through its own node and for its own home region, then lists the account. The
 /// first phone sometimes abandons its attempt, which may leave a claim without an account.
-pub async fn race(clients: &Clients, name: &str, rng: &mut StdRng) {
+pub async fn race((driver, nodes): (&Driver, usize), name: &str, rng: &mut StdRng) {
     let Some(account) = AccountId::new(name.as_bytes()) else { return };
-    let mut draw_place =
-        || (Route::write(rng.random_range(0..clients.node_count())), rng.random_range(0..clients.regions.len()));
+    let mut draw_place = || (Route::write(rng.random_range(0..nodes)), rng.random_range(0..driver.regions.len()));
     let ((mut first_route, first_home), (second_route, second_home)) = (draw_place(), draw_place());
     // The second phone starts during any step of the first one's registration, or soon after.
     let mut delay = Duration::from_millis(rng.random_range(0..150));
@@ -26,12 +23,12 @@ pub async fn race(clients: &Clients, name: &str, rng: &mut StdRng) {
         delay += abandon_after;
     }
     let register = async |role: &str, route: Route, home: usize| {
-        let (device, request, info) = (clients.device(), request_id(&clients.env), device_info("phone", name));
+        let (device, request, info) = (driver.device(), request_id(&driver.env), device_info("phone", name));
         let attempt = async |caller: RecordingClient<'_>| {
-            caller.register(&device, &account, (&info, &clients.regions[home]), request).await
+            caller.register(&device, &account, (&info, &driver.regions[home]), request).await
         };
-        if let Some((primary, _)) = clients.retry(&Actor::new(format!("{name}/{role}")), route, attempt).await.ok() {
-            clients.add_session(&account, primary.session);
+        if let Some((primary, _)) = driver.retry(&Actor::new(format!("{name}/{role}")), route, attempt).await.ok() {
+            driver.add_session(&account, primary.session);
         }
     };
     let second = async {
@@ -40,5 +37,5 @@ pub async fn race(clients: &Clients, name: &str, rng: &mut StdRng) {
     };
     tokio::join!(register("phone", first_route, first_home), second);
     let reader = Actor::new(format!("{name}/auditor"));
-    clients.retry(&reader, Route::read(second_route.first), async |caller| caller.list(&account).await).await;
+    driver.retry(&reader, Route::read(second_route.first), async |caller| caller.list(&account).await).await;
 }

@@ -148,6 +148,9 @@ pub struct WriteTarget {
     pub ticket: Option<TicketId>,
 }
 
+/// A write and the node that it was sent to.
+type WriteInFlight = Weak<(usize, WriteTarget)>;
+
 pub struct Connections {
     /// The cluster id that devices sign for.
     pub cluster: ClusterId,
@@ -160,6 +163,7 @@ pub struct Connections {
 }
 
 /// Sends the requests of a workload and tracks the sessions that it creates.
+#[derive(Clone)]
 pub struct Driver {
     pub recorder: Arc<Recorder>,
     pub env: Env,
@@ -169,9 +173,9 @@ pub struct Driver {
     nodes: Vec<Client>,
     selector: Arc<dyn NodeSelector>,
     timing: Timing,
-    sessions: Mutex<Vec<KnownSession>>,
-    suspended: Mutex<BTreeSet<SessionId>>,
-    in_flight: Mutex<Vec<Weak<(usize, WriteTarget)>>>,
+    sessions: Arc<Mutex<Vec<KnownSession>>>,
+    suspended: Arc<Mutex<BTreeSet<SessionId>>>,
+    in_flight: Arc<Mutex<Vec<WriteInFlight>>>,
 }
 
 impl Driver {
@@ -199,6 +203,11 @@ impl Driver {
             suspended,
             in_flight,
         })
+    }
+
+    /// A driver that shares this one's connections and sessions, but waits `backoff` between attempts.
+    pub fn with_backoff(&self, backoff: Duration) -> Arc<Self> {
+        Arc::new(Self { timing: Timing { backoff, ..self.timing }, ..self.clone() })
     }
 
     pub fn device(&self) -> Device {
