@@ -4,8 +4,9 @@ use std::path::Path;
 use std::process::Stdio;
 
 use kindred_cli::launcher::free_ports;
+use kindred_tests::cluster::EXTRA_NODE;
 use kindred_tests::http::send_request;
-use kindred_tests::{REGIONS, run_test};
+use kindred_tests::{Cluster, REGIONS, run_test};
 use kindred_wire::token::Audience;
 use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
@@ -109,6 +110,24 @@ async fn echo(mut stream: BufReader<TcpStream>) -> std::io::Result<()> {
     stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{head}received {received} bytes").as_bytes()).await
 }
 
+/// Makes only this region's shard lose its quorum: gives two of its three votes to the region's nodes, and kills them.
+async fn break_quorum_of_region(cluster: &mut Cluster, region: usize) {
+    let (map, names): (_, Vec<_>) = (cluster.shard_map(), cluster.nodes.iter().map(|node| node.name.clone()).collect());
+    let place = async |cluster: &Cluster, shard: u32, voters: String| {
+        let args = ["shard", "move", &shard.to_string(), "--to", &voters];
+        wait_for("the shard to move", async || ctl(cluster, &args).await.unwrap()).await;
+    };
+    for (shard, _) in map.shards() {
+        place(cluster, shard.0, names.join(",")).await;
+    }
+    cluster.add(REGIONS[region], 0).unwrap();
+    cluster.wait_serving().await.unwrap();
+    place(cluster, map.regions[region].shards[0].0.0, format!("{},{EXTRA_NODE},{}", names[region], names[0])).await;
+    for node in [region, names.len()] {
+        cluster.nodes[node].kill();
+    }
+}
+
 #[tokio::test]
 async fn documented_nginx_config_passes_uploads_and_every_verdict() {
     run_test(async {
@@ -142,9 +161,7 @@ async fn documented_nginx_config_passes_uploads_and_every_verdict() {
         assert_eq!([&refused["reason"], &refused["credentials"]], ["USER_UNLINKED_FROM_PRIMARY", "DISCARD"]);
 
         // An unlink becomes a suspension while the home shard has no quorum.
-        let shard = cluster.shard_map().regions[1].shards[0].0.0.to_string();
-        ctl(&cluster, &["shard", "move", &shard, "--to", &cluster.nodes[1].name]).await.unwrap().unwrap();
-        cluster.nodes[1].kill();
+        break_quorum_of_region(&mut cluster, 1).await;
         let suspended = client.unlink(&phone, &tablet.session, users.request_id()).await.unwrap();
         assert!(suspended.suspension.is_some(), "{suspended:?}");
         nginx.wait_for_status(&tablet_token, 403).await;
