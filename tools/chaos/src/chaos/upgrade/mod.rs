@@ -1,11 +1,11 @@
 //! `kindred chaos upgrade`: upgrades a cluster node by node under load, rolls it back, upgrades it again and finalizes.
 //!
 //! ```text
-//!  rollout ──restarts with either binary──► three node processes ◄── old_cli (checks its own results)
-//!     └──reads──► metrics                            ▲
-//!                                                 workload ──history──► kindred-check ──► outcome
+//!  rollout ──restarts with either binary──► three node processes ◄──calls── workload, old_cli
+//!     └──reads──► metrics                                                └──history──► kindred-check ──► outcome
 //! ```
 
+mod cli;
 mod metrics;
 mod old_cli;
 mod outcome;
@@ -19,7 +19,8 @@ use kindred_cli::output::{self, Exit, Output};
 use kindred_cli::process::server_binary;
 use kindred_recorder::driver::Timing;
 
-use self::old_cli::{Cli, OldCli};
+use self::cli::Cli;
+use self::old_cli::OldCli;
 use self::outcome::{Outcome, RunRecord};
 use self::rollout::Rollout;
 use super::final_checks::verify_after_power_loss;
@@ -73,16 +74,13 @@ async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecor
     let (mut cluster, failpoints, harness) = run.start(Topology::Loopback, None, Timing::DEFAULT).await?;
     let world = World::new(harness)?;
     let (old, new) = (Cli::new(old, &cluster), Cli::new(&server_binary()?, &cluster));
-    let old_cli = OldCli::new(&old)?;
+    let old_cli = OldCli::new(&old, &world)?;
     let mut injector = Injector::new(&world, &mut cluster, failpoints, seed);
     let mut follower = edge::follower(&world);
     let rollout = async {
-        let rollout = Rollout { injector: &mut injector, old: &old, new: &new, old_cli: &old_cli, record }.run();
-        let result = tokio::select! {
-            biased;
-            error = old_cli.run_until_error() => Err(error),
-            result = rollout => result,
-        };
+        let rollout = Rollout { injector: &mut injector, old: &old, new: &new, old_cli: &old_cli, record };
+        let rollout = async { rollout.run().await.map(|()| world.end()) };
+        let result = tokio::try_join!(rollout, old_cli.run());
         world.end();
         result
     };
@@ -92,7 +90,7 @@ async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecor
         rolled_out?;
         eprintln!("verifying {} sessions after a power loss", world.session_count());
         verify_after_power_loss(&mut injector).await?;
-        old_cli.verify_accounts().await?;
+        old_cli.list_accounts().await?;
         metrics::collect(&injector.cluster.nodes, &mut record.counters).await
     };
     let verified = edge::while_following(&mut follower, verify).await;

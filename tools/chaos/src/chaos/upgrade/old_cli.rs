@@ -1,164 +1,202 @@
-//! The earlier release's command line as a client.
-//!
-//! The CLI does not reveal a request before it sends it, so its calls cannot go into the history. It has accounts of
-//! its own instead, and each result is compared with the only correct one.
+//! The earlier release's command line as a client. Its registrations, links, lists and unlinks go into the history.
 
-use std::cell::RefCell;
-use std::path::{Path, PathBuf};
+use std::cell::Cell;
 use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, ensure};
-use kindred_cli::cluster::{Cluster, REGIONS};
-use kindred_cli::launcher;
+use kindred_check::{Answer, Level, Operation, SetMember, Tombstone};
+use kindred_cli::cluster::REGIONS;
 use kindred_cli::output::exit;
-use serde_json::Value;
+use kindred_client::{Qr, request_id};
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
-use tokio::process::Command;
 
-/// How often a command runs while its exit code says that the outcome is unknown.
-const ATTEMPTS_MAX: usize = 5;
-
-/// A `kindred` binary and the cluster that its commands go to.
-pub(super) struct Cli {
-    pub(super) binary: PathBuf,
-    addresses: Vec<String>,
-    tls: Option<PathBuf>,
-}
-
-impl Cli {
-    pub(super) fn new(binary: &Path, cluster: &Cluster) -> Self {
-        Self { binary: binary.to_owned(), addresses: cluster.gateways(), tls: cluster.tls.clone() }
-    }
-
-    /// A command that tries the given nodes in turn.
-    fn command(&self, nodes: &[usize], args: &[&str]) -> Command {
-        let addresses: Vec<_> = nodes.iter().map(|node| self.addresses[*node].as_str()).collect();
-        let mut command = Command::from(launcher::command(&self.binary, None));
-        command.args(args).args(["--output", "json", "--address", &addresses.join(",")]);
-        match &self.tls {
-            Some(dir) => command.arg("--tls").arg(dir),
-            None => command.arg("--plaintext"),
-        };
-        command.stdin(Stdio::null()).kill_on_drop(true);
-        command
-    }
-
-    /// Runs a command and fails unless it ends with the exit code `expected`.
-    pub(super) async fn expect(&self, expected: u8, nodes: &[usize], args: &[&str]) -> anyhow::Result<Output> {
-        let mut output = self.command(nodes, args).output().await?;
-        for _ in 1..ATTEMPTS_MAX {
-            if output.status.code() == Some(exit::UNAVAILABLE.into()) {
-                output = self.command(nodes, args).output().await?;
-            }
-        }
-        let (command, error) = (args.join(" "), String::from_utf8_lossy(&output.stderr));
-        ensure!(output.status.code() == Some(expected.into()), "`kindred {command}`: {}: {error}", output.status);
-        Ok(output)
-    }
-
-    /// Runs a command that must succeed, and returns the last line of its output.
-    pub(super) async fn json(&self, nodes: &[usize], args: &[&str]) -> anyhow::Result<Value> {
-        let text = String::from_utf8(self.expect(exit::OK, nodes, args).await?.stdout)?;
-        let line = text.lines().last().unwrap_or_default();
-        serde_json::from_str(line).with_context(|| format!("`kindred {}` printed `{line}`", args.join(" ")))
-    }
-}
+use super::cli::Cli;
+use crate::chaos::world::World;
 
 pub(super) struct OldCli<'a> {
     cli: &'a Cli,
+    world: &'a World,
     key_files: tempfile::TempDir,
-    /// For each completed round, the sessions that its account must have.
-    accounts: RefCell<Vec<Vec<Value>>>,
+    rounds: Cell<usize>,
 }
 
 impl<'a> OldCli<'a> {
-    pub(super) fn new(cli: &'a Cli) -> anyhow::Result<Self> {
+    pub(super) fn new(cli: &'a Cli, world: &'a World) -> anyhow::Result<Self> {
         let key_files = tempfile::Builder::new().prefix("kindred-keys-").tempdir()?;
-        Ok(Self { cli, key_files, accounts: RefCell::default() })
+        Ok(Self { cli, world, key_files, rounds: Cell::new(0) })
     }
 
+    /// The number of completed rounds.
     pub(super) fn rounds(&self) -> usize {
-        self.accounts.borrow().len()
+        self.rounds.get()
     }
 
-    pub(super) async fn run_until_error(&self) -> anyhow::Error {
-        loop {
-            let number = self.rounds();
-            match self.round(number).await {
-                Ok(sessions) => self.accounts.borrow_mut().push(sessions),
-                Err(error) => return error.context(format!("the earlier CLI failed on account cli-{number}")),
-            }
-        }
-    }
-
-    /// Checks that every account still has the sessions that its round left.
-    pub(super) async fn verify_accounts(&self) -> anyhow::Result<()> {
-        for (number, sessions) in self.accounts.take().iter().enumerate() {
-            self.expect_sessions(&[0, 1, 2], &self.key_file(number, "phone"), sessions).await?;
+    pub(super) async fn run(&self) -> anyhow::Result<()> {
+        while !self.world.is_over() {
+            let round = self.round(self.rounds());
+            round.run().await.with_context(|| format!("the earlier CLI failed on account {}", round.account))?;
+            self.rounds.set(self.rounds() + 1);
         }
         Ok(())
     }
 
-    fn key_file(&self, number: usize, device: &str) -> String {
-        self.key_files.path().join(format!("{number}-{device}.json")).display().to_string()
+    /// Lists every account again, so that the checkers can tell if a session was lost.
+    pub(super) async fn list_accounts(&self) -> anyhow::Result<()> {
+        for number in 0..self.rounds() {
+            self.round(number).list().await?;
+        }
+        Ok(())
     }
 
-    /// Registers an account, links two devices and unlinks one. Returns the remaining sessions.
-    async fn round(&self, number: usize) -> anyhow::Result<Vec<Value>> {
-        // Successive rounds cover every combination of first node and home region.
-        let (nodes, home) = (&[0, 1, 2].map(|node| (node + number) % 3), REGIONS[number / 3 % 3]);
-        let [phone, laptop, tablet] = ["phone", "laptop", "tablet"].map(|device| self.key_file(number, device));
-        let (cli, account) = (self.cli, format!("cli-{number}"));
-        let registered = cli.json(nodes, &["phone", "--keys", &phone, "register", &account, "--home", home]).await?;
-        let mut sessions = vec![registered["session"].clone()];
-        for companion in [&laptop, &tablet] {
-            sessions.push(self.link(nodes, &phone, companion).await?);
-        }
-        self.expect_sessions(nodes, &phone, &sessions).await?;
-        cli.expect(exit::OK, nodes, &["token", "--keys", &laptop]).await?;
+    /// Successive rounds cover every combination of first node and home region.
+    fn round(&self, number: usize) -> Round<'_> {
+        let (nodes, home) = ([0, 1, 2].map(|node| (node + number) % 3), REGIONS[number / 3 % 3]);
+        Round { client: self, account: format!("cli-{number}"), nodes, home }
+    }
+}
 
-        let ended = sessions.remove(1);
-        cli.json(nodes, &["phone", "--keys", &phone, "unlink", ended.as_str().unwrap_or_default()]).await?;
-        let refusal = cli.expect(exit::REFUSED, nodes, &["token", "--keys", &laptop]).await?.stderr;
+/// The life of one account.
+struct Round<'a> {
+    client: &'a OldCli<'a>,
+    account: String,
+    nodes: [usize; 3],
+    home: &'static str,
+}
+
+impl Round<'_> {
+    /// Registers the account, links two devices, unlinks one, and looks at the result as an operator.
+    async fn run(&self) -> anyhow::Result<()> {
+        let (cli, nodes, account) = (self.client.cli, &self.nodes, self.account.as_str());
+        let register = Operation::Register { account: account.to_owned(), device_key: self.device("phone") };
+        let registered =
+            |reply: &Value| Answer { session: text(&reply["session"]), ..versioned(&reply["set_version"]) };
+        self.phone(register, &["register", account, "--home", self.home], registered).await?;
+        let laptop = self.link("laptop").await?;
+        self.link("tablet").await?;
+        self.list().await?;
+        cli.expect(exit::OK, nodes, &["token", "--keys", &self.key_file("laptop")]).await?;
+
+        self.unlink(&laptop).await?;
+        let refusal = cli.expect(exit::REFUSED, nodes, &["token", "--keys", &self.key_file("laptop")]).await?.stderr;
         let refusal = String::from_utf8_lossy(&refusal);
         ensure!(refusal.contains("SIGNED_OUT"), "the token of an unlinked device was refused with: {refusal}");
-        cli.expect(exit::OK, nodes, &["token", "--keys", &tablet]).await?;
-        self.expect_sessions(nodes, &phone, &sessions).await?;
+        cli.expect(exit::OK, nodes, &["token", "--keys", &self.key_file("tablet")]).await?;
+        self.list().await?;
 
-        let shown = cli.json(nodes, &["ctl", "account", &account, "show"]).await?;
-        ensure!(shown["sessions"] == 2 && shown["home_region"] == home, "`ctl account show` printed {shown}");
+        let shown = cli.json(nodes, &["ctl", "account", account, "show"]).await?;
+        ensure!(shown["sessions"] == 2 && shown["home_region"] == self.home, "`ctl account show` printed {shown}");
         for (subject, key) in [("node", "nodes"), ("shard", "shards"), ("keys", "keys")] {
             let listed = cli.json(nodes, &["ctl", subject, "list"]).await?;
             ensure!(listed[key].as_array().is_some_and(|all| all.len() >= 3), "`ctl {subject} list` printed {listed}");
         }
-        Ok(sessions)
+        Ok(())
     }
 
-    /// Links a companion and returns its session, on which both devices must agree.
-    async fn link(&self, nodes: &[usize], phone: &str, companion: &str) -> anyhow::Result<Value> {
-        let args = ["companion", "--keys", companion];
-        let mut child = self.cli.command(nodes, &args).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
+    /// Names a device, and its key, in the history.
+    fn device(&self, device: &str) -> String {
+        format!("{}/{device}", self.account)
+    }
+
+    fn key_file(&self, device: &str) -> String {
+        self.client.key_files.path().join(format!("{}-{device}.json", self.account)).display().to_string()
+    }
+
+    /// Runs a `kindred phone` command and records it as one operation, including its retries.
+    async fn phone(&self, op: Operation, args: &[&str], answer: impl Fn(&Value) -> Answer) -> anyhow::Result<Value> {
+        let (recorder, keys) = (&self.client.world.recorder, self.key_file("phone"));
+        let pending = recorder.call(&self.device("phone"), op);
+        let reply =
+            self.client.cli.json(&self.nodes, &[&["phone", "--keys", keys.as_str()][..], args].concat()).await?;
+        recorder.ok(pending, answer(&reply));
+        Ok(reply)
+    }
+
+    /// Links a companion and returns its session.
+    async fn link(&self, device: &str) -> anyhow::Result<String> {
+        let (recorder, device_key) = (&self.client.world.recorder, self.device(device));
+        let opening = recorder.call(&device_key, Operation::Open { device_key: device_key.clone() });
+        let mut command = self.client.cli.command(&self.nodes, &["companion", "--keys", &self.key_file(device)]);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn()?;
         let mut events = BufReader::new(child.stdout.take().context("the companion has no output")?).lines();
-        let offered: Value = serde_json::from_str(&events.next_line().await?.unwrap_or_default()).unwrap_or_default();
-        let mut receipt = Value::Null;
-        if let Some(qr) = offered["qr"].as_str() {
-            receipt = self.cli.json(nodes, &["phone", "--keys", phone, "pair", "--yes", qr]).await?;
-        }
-        let mut last = Value::Null;
+        let mut event: Value = serde_json::from_str(&events.next_line().await?.unwrap_or_default()).unwrap_or_default();
+        let qr = text(&event["qr"]).unwrap_or_default();
+        let Some(ticket) = Qr::parse(&qr).and_then(|qr| qr.ticket()).map(|ticket| ticket.to_string()) else {
+            let _ = child.start_kill();
+            anyhow::bail!("`kindred companion` showed no QR code: {event} {:?}", child.wait_with_output().await?);
+        };
+        recorder.ok(opening, Answer { ticket: Some(ticket.clone()), ..Answer::default() });
+
+        let watch = Operation::WatchLinked { ticket: ticket.clone(), device_key: device_key.clone() };
+        let watching = recorder.call(&device_key, watch);
+        let (account, request) = (self.account.clone(), format!("approve {ticket}"));
+        let approve = Operation::Approve { account, ticket, device_key, request, replaces: None };
+        let linked = |receipt: &Value| Answer {
+            session: text(&receipt["session"]),
+            seq: receipt["seq"].as_u64(),
+            sessions: members(&receipt["sessions_after"], |id| (id, None)),
+            ..versioned(&receipt["version_after"])
+        };
+        let receipt = self.phone(approve, &["pair", "--yes", &qr], linked).await?;
         while let Some(line) = events.next_line().await? {
-            last = serde_json::from_str(&line)?;
+            event = serde_json::from_str(&line)?;
         }
         let Output { status, stderr, .. } = child.wait_with_output().await?;
         ensure!(status.success(), "`kindred companion`: {status}: {}", String::from_utf8_lossy(&stderr));
-        let session = receipt["session"].clone();
-        ensure!(session.is_string() && last["session"]["session"] == session, "the devices saw {receipt} and {last}");
+        // The companion prints only its session, so the rest of the receipt is the phone's.
+        let session = text(&event["session"]["session"]).with_context(|| format!("the companion printed {event}"))?;
+        let account = text(&event["account"]);
+        recorder.ok(watching, Answer { account, session: Some(session.clone()), ..linked(&receipt) });
         Ok(session)
     }
 
-    async fn expect_sessions(&self, nodes: &[usize], phone: &str, expected: &[Value]) -> anyhow::Result<()> {
-        let listed = self.cli.json(nodes, &["phone", "--keys", phone, "list"]).await?;
-        let sessions = listed["sessions"].as_array().into_iter().flatten().map(|session| &session["session"]);
-        ensure!(sessions.eq(expected), "expected the sessions {}, but found {listed}", Value::from(expected));
+    async fn list(&self) -> anyhow::Result<()> {
+        let list = Operation::List { account: self.account.clone(), level: Level::Linearizable };
+        let listed = |reply: &Value| Answer {
+            sessions: members(&reply["sessions"], |record| (&record["session"], record["seq"].as_u64())),
+            ..versioned(&reply["set_version"])
+        };
+        let reply = self.phone(list, &["list"], listed).await?;
+        ensure!(reply["sessions"].is_array() && reply["set_version"].is_u64(), "`phone list` printed {reply}");
         Ok(())
     }
+
+    async fn unlink(&self, session: &str) -> anyhow::Result<()> {
+        // The history needs the request id in advance. The CLI takes it from the key file, as after an interruption.
+        let (request, keys) = (request_id(&self.client.world.env).to_string(), self.key_file("phone"));
+        let mut file: Value = serde_json::from_slice(&std::fs::read(&keys)?)?;
+        file["pending"] = json!({ "act": format!("unlink {session}"), "request": request });
+        std::fs::write(&keys, file.to_string())?;
+
+        let unlink = Operation::Unlink { account: self.account.clone(), session: session.to_owned(), request };
+        let unlinked = |reply: &Value| Answer {
+            tombstones: tombstone(&reply["tombstone"]).into_iter().collect(),
+            ..versioned(&reply["tombstone"]["set_version"])
+        };
+        let reply = self.phone(unlink, &["unlink", session], unlinked).await?;
+        ensure!(tombstone(&reply["tombstone"]).is_some(), "`phone unlink` printed {reply}");
+        Ok(())
+    }
+}
+
+fn text(value: &Value) -> Option<String> {
+    value.as_str().map(str::to_owned)
+}
+
+fn versioned(set_version: &Value) -> Answer {
+    Answer { set_version: set_version.as_u64(), ..Answer::default() }
+}
+
+fn members(list: &Value, id_and_seq: fn(&Value) -> (&Value, Option<u64>)) -> Option<Vec<SetMember>> {
+    list.as_array()?.iter().map(id_and_seq).map(|(id, seq)| Some(SetMember { id: text(id)?, seq })).collect()
+}
+
+fn tombstone(printed: &Value) -> Option<Tombstone> {
+    Some(Tombstone {
+        session: text(&printed["session"]["session"])?,
+        reason: text(&printed["reason"])?,
+        command: text(&printed["command"])?,
+        log_index: printed["log_index"].as_u64()?,
+        set_version: printed["set_version"].as_u64()?,
+    })
 }

@@ -8,8 +8,9 @@ use kindred_cli::launcher::{NodeProcess, Signal};
 use kindred_cli::output::exit;
 use tokio::time::{Instant, sleep};
 
+use super::cli::Cli;
 use super::metrics::{self, Counters};
-use super::old_cli::{Cli, OldCli};
+use super::old_cli::OldCli;
 use super::outcome::{Phase, RunRecord};
 use crate::chaos::injector::Injector;
 use crate::harness::millis;
