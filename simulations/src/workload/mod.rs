@@ -54,9 +54,10 @@ pub async fn main(
     spec: Rc<WorkloadSpec>,
 ) -> Result<(), SimError> {
     let clients = Clients::connect(run_state.clone(), env, node_clients).await?;
+    // The phases' future is large, and spawning a simulated host copies this function's future on the stack many times.
     tokio::select! {
         biased;
-        () = run_phases(&run_state, &clients, &spec) => {}
+        () = Box::pin(run_phases(&run_state, &clients, &spec)) => {}
         () = run_observers(&clients, &spec) => {}
     }
     run_state.advance_to(Phase::Done);
@@ -102,7 +103,9 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
         let mut rng = spec.rng(LAST_ACCOUNT_RNG_STREAM);
         let (home, node) = (rng.random_range(0..clients.regions.len()), rng.random_range(0..clients.node_count()));
         match SimAccount::register(clients, "last", home, spec.accounts).await {
-            Some(last) => _ = tokio::join!(outcomes::end_tickets(&last, node), retired_keys::retire_key(&last)),
+            Some(last) => {
+                _ = tokio::join!(Box::pin(outcomes::end_tickets(&last, node)), retired_keys::retire_key(&last))
+            }
             None => run_state.report_violation(Violation::new("liveness", "registration fails after healing")),
         }
     }
