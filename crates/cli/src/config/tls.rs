@@ -15,12 +15,25 @@ pub const MISSING_SECTION_HINT: &str = "add [tls] with mode = \"mutual\" and the
      network only, with mode = \"plaintext\"";
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(rename_all = "lowercase", try_from = "String")]
 pub enum Mode {
     /// Mutual TLS 1.3 on both gRPC listeners and on all outgoing connections.
     Mutual,
     /// No authentication: each listener grants a fixed role to every client.
     Plaintext,
+}
+
+/// The `config` crate's own error for an unknown variant does not list the valid ones.
+impl TryFrom<String> for Mode {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        match text.as_str() {
+            "mutual" => Ok(Self::Mutual),
+            "plaintext" => Ok(Self::Plaintext),
+            _ => Err(format!("invalid value `{text}`, expected `mutual` or `plaintext`")),
+        }
+    }
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]

@@ -119,7 +119,7 @@ const INVALID_EDITS: &[(&str, &str, &str)] = &[
     ("heartbeat_ms = 75", "snapshot_every_entries = 10000001", "snapshot_every_entries"),
     ("log = \"info\"", "log = \"info,kindred=loud\"", "telemetry.log"),
     ("mode = \"mutual\"\n", "", "mode"),
-    ("mode = \"mutual\"", "mode = \"none\"", "none"),
+    ("mode = \"mutual\"", "mode = \"none\"", "`none`, expected `mutual` or `plaintext`"),
     ("mode = \"mutual\"", "mode = \"plaintext\"", "tls.certificate"),
     ("mode = \"mutual\"", "mode = \"mutual\"\nplaintext_role = \"operator\"", "tls.plaintext_role"),
     ("mode = \"mutual\"", "mode = \"mutual\"\nreload_interval_ms = 5", "tls.reload_interval_ms"),
