@@ -110,8 +110,8 @@ fn read_deleted(
         home: RegionIndex(0),
         home_epoch: 1,
         auth_epoch: 1,
-        // Deleting the imported account raises it again.
-        set_version: deletion.set_version.saturating_sub(1),
+        // Deleting the imported account ends no session, and so keeps this version.
+        set_version: deletion.set_version,
         set_digest: Digest([0; Digest::LEN]),
         next_session_seq: stubs.last().map_or(0, |stub| stub.seq) + 1,
         companion_limit: COMPANION_LIMIT_DEFAULT,
