@@ -134,7 +134,7 @@ fn invalid_request_gives_the_valid_values(shell: &Shell) {
     shell.fails(&["phone", "--keys", "new.json", "register", "new", "--name", &"n".repeat(129)], INVALID, "128 bytes");
     shell.fails(&["ctl", "account", "ann", "move", "--to", "mars"], INVALID, &regions);
     shell.fails(&["ctl", "node", "drain", "mars-0"], USAGE, &format!("{}-0", REGIONS[0]));
-    shell.fails(&["ctl", "shard", "transfer-leader", "7", "--to", "mars-0"], INVALID, "one of: 0, 100");
+    shell.fails(&["ctl", "shard", "transfer-leader", "7", "--to", "mars-0"], INVALID, "one of: 1, 100");
     shell.fails(&["ctl", "shard", "transfer-leader", "100", "--to", "mars-0"], INVALID, &format!("{}-0", REGIONS[0]));
     shell.fails(&["ctl", "account", "ann", "unpin", &"0".repeat(32)], (3, "SESSION_UNKNOWN"), "unpin: ");
 }
