@@ -50,7 +50,12 @@ async fn audit(world: &World, lane: usize, accounts: &[AccountId], known: &[Know
     Ok(())
 }
 
-async fn await_verdict(world: &World, actor: &str, first: usize, known: &KnownSession) -> anyhow::Result<()> {
+pub(super) async fn await_verdict(
+    world: &World,
+    actor: &str,
+    first: usize,
+    known: &KnownSession,
+) -> anyhow::Result<()> {
     let deadline = Instant::now() + VERDICT_TIMEOUT;
     for node in (0..world.node_count()).cycle().skip(first) {
         let result = world.recording(node, actor).validate((&known.account, known.session), Level::Linearizable).await;

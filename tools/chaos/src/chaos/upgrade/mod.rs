@@ -90,7 +90,7 @@ async fn run_rollout(run: &Run<'_>, old: &Path, seed: u64, record: &mut RunRecor
         rolled_out?;
         eprintln!("verifying {} sessions after a power loss", world.session_count());
         verify_after_power_loss(&mut injector).await?;
-        old_cli.list_accounts().await?;
+        old_cli.audit().await?;
         metrics::collect(&injector.cluster.nodes, &mut record.counters).await
     };
     let verified = edge::while_following(&mut follower, verify).await;

@@ -1,6 +1,6 @@
 //! The earlier release's command line as a client. Its registrations, links, lists and unlinks go into the history.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::process::{Output, Stdio};
 
 use anyhow::{Context as _, ensure};
@@ -8,10 +8,13 @@ use kindred_check::{Answer, Level, Operation, SetMember, Tombstone};
 use kindred_cli::cluster::REGIONS;
 use kindred_cli::output::exit;
 use kindred_client::{Qr, request_id};
+use kindred_core::id::{AccountId, SessionId, unhex};
+use kindred_recorder::driver::KnownSession;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt as _, BufReader};
 
 use super::cli::Cli;
+use crate::chaos::final_checks::await_verdict;
 use crate::chaos::world::World;
 
 pub(super) struct OldCli<'a> {
@@ -19,12 +22,13 @@ pub(super) struct OldCli<'a> {
     world: &'a World,
     key_files: tempfile::TempDir,
     rounds: Cell<usize>,
+    sessions: RefCell<Vec<KnownSession>>,
 }
 
 impl<'a> OldCli<'a> {
     pub(super) fn new(cli: &'a Cli, world: &'a World) -> anyhow::Result<Self> {
         let key_files = tempfile::Builder::new().prefix("kindred-keys-").tempdir()?;
-        Ok(Self { cli, world, key_files, rounds: Cell::new(0) })
+        Ok(Self { cli, world, key_files, rounds: Cell::new(0), sessions: RefCell::default() })
     }
 
     /// The number of completed rounds.
@@ -41,10 +45,13 @@ impl<'a> OldCli<'a> {
         Ok(())
     }
 
-    /// Lists every account again, so that the checkers can tell if a session was lost.
-    pub(super) async fn list_accounts(&self) -> anyhow::Result<()> {
+    /// Reads every account and session again, so that the checkers can tell if a write was lost.
+    pub(super) async fn audit(&self) -> anyhow::Result<()> {
         for number in 0..self.rounds() {
             self.round(number).list().await?;
+        }
+        for known in self.sessions.take() {
+            await_verdict(self.world, "auditor of the CLI", 0, &known).await?;
         }
         Ok(())
     }
@@ -108,7 +115,13 @@ impl Round<'_> {
         let pending = recorder.call(&self.device("phone"), op);
         let reply =
             self.client.cli.json(&self.nodes, &[&["phone", "--keys", keys.as_str()][..], args].concat()).await?;
-        recorder.ok(pending, answer(&reply));
+        let answer = answer(&reply);
+        if let Some(session) = &answer.session {
+            let account = AccountId::new(self.account.as_bytes()).context("invalid account id")?;
+            let session = unhex(session).and_then(|id| SessionId::from_slice(&id)).context("invalid session id")?;
+            self.client.sessions.borrow_mut().push(KnownSession { account, session });
+        }
+        recorder.ok(pending, answer);
         Ok(reply)
     }
 
