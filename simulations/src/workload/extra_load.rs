@@ -1,34 +1,50 @@
 //! Load of the fault phase on accounts of its own: short-lived ones, and others that make up for outages.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kindred_recorder::driver::{Driver, LinkOptions, Route, TestAccount};
+use kindred_recorder::driver::{Driver, LinkOptions, Route, TestAccount, Timing};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
 use super::operations::{pins, registration};
-use super::run_state::{Phase, RunState};
+use super::run_state::Phase;
 use super::spec::WorkloadSpec;
+use crate::clock;
 
 const RNG_STREAM: u64 = 1_200;
 /// The delay between attempts. The regular clients already flood a cluster that is down with retries.
 const BACKOFF: Duration = Duration::from_secs(1);
 /// The reserve works while fewer calls than this have succeeded, in percent. A run is vacuous below 50.
 const SUCCESS_PERCENT_MIN: u64 = 62;
-const RESERVE_ACCOUNTS: u64 = 16;
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// It also works until successes outnumber failures by this much per fault so far, so that dense faults get more work.
+const SURPLUS_PER_FAULT: u64 = 20;
+const RESERVE_ACCOUNTS: usize = 16;
+/// How long the reserve retries a request, and how long after its last success it assumes an outage.
+const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Accounts that link and unlink without think time while too many calls have failed. The regular clients spend an
+/// outage retrying, so without them a run with heavy faults would change little state between the faults.
+struct Reserve<'a> {
+    clients: &'a Clients,
+    spec: &'a WorkloadSpec,
+    driver: Arc<Driver>,
+    last_success: Cell<Instant>,
+}
 
 /// Runs until the fault phase ends.
 pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
-    let driver = clients.with_backoff(BACKOFF);
-    let reserve =
-        (0..RESERVE_ACCOUNTS).map(|index| run_reserve(clients, &driver, index, spec.rng(RNG_STREAM + 1 + index)));
-    tokio::join!(run_short_lived(clients, &driver, spec.rng(RNG_STREAM)), join_all(reserve));
+    let (driver, last_success) = (clients.with_retries(RESERVE_TIMEOUT, BACKOFF), Cell::new(Instant::now()));
+    let reserve = Reserve { clients, spec, driver, last_success };
+    let driver = clients.with_retries(Timing::DEFAULT.deadline, BACKOFF);
+    let accounts = (0..RESERVE_ACCOUNTS).map(|index| reserve.run(index));
+    tokio::join!(run_short_lived(clients, &driver, spec.rng(RNG_STREAM)), join_all(accounts));
 }
 
 /// Alternates between a registration race and an attack on a pin, each on a new account.
@@ -45,27 +61,39 @@ async fn run_short_lived(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRn
     }
 }
 
-/// Links and unlinks without think time while too many calls have failed. The regular clients spend an outage
-/// retrying, so without this a run with heavy faults would change little state between them.
-async fn run_reserve(clients: &Clients, driver: &Arc<Driver>, index: u64, mut rng: StdRng) {
-    let mut account: Option<TestAccount> = None;
-    for round in 0_u32.. {
-        if clients.run_state.phase() != Phase::Faults {
-            return;
-        }
-        match &account {
-            _ if !is_behind(&clients.run_state) => sleep(POLL_INTERVAL).await,
-            Some(account) => change_sessions(account, clients.node_count(), &mut rng).await,
-            None => {
-                let home = rng.random_range(0..driver.regions.len());
-                account = TestAccount::register(driver, &format!("reserve{index}.{round}"), home).await;
+impl Reserve<'_> {
+    async fn run(&self, index: usize) {
+        let (mut rng, regions) = (self.spec.rng(RNG_STREAM + 1 + index as u64), self.driver.regions.len());
+        let mut account: Option<TestAccount> = None;
+        for round in 0_u32.. {
+            if self.clients.run_state.phase() != Phase::Faults {
+                return;
+            }
+            // During an outage, only one account per region keeps trying.
+            let is_awake = index < regions || self.last_success.get().elapsed() < RESERVE_TIMEOUT;
+            if !is_awake || !self.is_needed() {
+                sleep(POLL_INTERVAL).await;
+            } else if let Some(account) = &account {
+                if change_sessions(account, self.clients.node_count(), &mut rng).await {
+                    self.last_success.set(Instant::now());
+                }
+            } else {
+                account =
+                    TestAccount::register(&self.driver, &format!("reserve{index}.{round}"), index % regions).await;
             }
         }
     }
+
+    fn is_needed(&self) -> bool {
+        let (successes, calls) = self.clients.run_state.recorder.node_successes();
+        let faults = self.spec.plan.partition_point(|fault| Duration::from_millis(fault.at_ms) <= clock::now()) as u64;
+        successes * 100 < calls * SUCCESS_PERCENT_MIN || successes * 2 < calls + faults * SURPLUS_PER_FAULT
+    }
 }
 
-/// Links, replaces or unlinks a companion, and reads the result through another node.
-async fn change_sessions(account: &TestAccount, nodes: usize, rng: &mut StdRng) {
+/// Links, replaces or unlinks a companion, and reads the result through another node. Returns whether that
+/// read was answered.
+async fn change_sessions(account: &TestAccount, nodes: usize, rng: &mut StdRng) -> bool {
     let (actor, companions) = (account.actor("phone"), account.companions());
     let (companion_at, primary_at) = (rng.random_range(0..nodes), rng.random_range(0..nodes));
     // The more companions there are, the likelier one ends, so that the account stays below its limit.
@@ -82,10 +110,5 @@ async fn change_sessions(account: &TestAccount, nodes: usize, rng: &mut StdRng) 
             }
         }
     }
-    account.list(&actor, primary_at + 1).await;
-}
-
-fn is_behind(run_state: &RunState) -> bool {
-    let (successes, calls) = run_state.recorder.node_successes();
-    successes * 100 < calls * SUCCESS_PERCENT_MIN
+    account.list(&actor, primary_at + 1).await
 }

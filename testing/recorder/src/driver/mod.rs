@@ -205,9 +205,9 @@ impl Driver {
         })
     }
 
-    /// A driver that shares this one's connections and sessions, but waits `backoff` between attempts.
-    pub fn with_backoff(&self, backoff: Duration) -> Arc<Self> {
-        Arc::new(Self { timing: Timing { backoff, ..self.timing }, ..self.clone() })
+    /// A driver that shares this one's connections and sessions, but retries with another deadline and backoff.
+    pub fn with_retries(&self, deadline: Duration, backoff: Duration) -> Arc<Self> {
+        Arc::new(Self { timing: Timing { deadline, backoff, ..self.timing }, ..self.clone() })
     }
 
     pub fn device(&self) -> Device {
