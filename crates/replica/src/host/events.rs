@@ -6,6 +6,9 @@ use kindred_core::id::ShardId;
 
 use crate::replica::Replica;
 
+/// A new leader has no acknowledgements for a moment, so one poll without a quorum is not reported.
+const QUORUM_LOST_POLLS: u32 = 2;
+
 /// What was last logged about each shard.
 #[derive(Default)]
 pub(super) struct ShardEvents(BTreeMap<ShardId, Logged>);
@@ -16,8 +19,8 @@ struct Logged {
     leader: Option<(String, u64)>,
     /// The nodes of the voters and of the learners.
     members: [String; 2],
-    /// Whether the replica had contact with a leader that has a quorum. `None` until it first has.
-    has_quorum: Option<bool>,
+    /// Consecutive polls without contact with a leader that has a quorum. `None` until the first contact.
+    polls_without_quorum: Option<u32>,
 }
 
 impl ShardEvents {
@@ -37,20 +40,16 @@ impl ShardEvents {
             tracing::info!(shard, voters = members[0], learners = members[1], "membership changed");
             logged.members = members;
         }
-        let has_quorum = replica.has_recent_leader_contact();
-        match (logged.has_quorum, has_quorum) {
-            (None, false) => return,
-            (Some(true), false) => {
-                let voters = &logged.members[0];
-                tracing::warn!(
-                    shard,
-                    voters,
-                    "quorum lost: no contact with a leader that has a majority of the voters"
-                );
+        if replica.has_recent_leader_contact() {
+            if logged.polls_without_quorum.replace(0) >= Some(QUORUM_LOST_POLLS) {
+                tracing::info!(shard, "quorum restored");
             }
-            (Some(false), true) => tracing::info!(shard, "quorum restored"),
-            _ => {}
+        } else if let Some(polls) = &mut logged.polls_without_quorum {
+            *polls = polls.saturating_add(1);
+            if *polls == QUORUM_LOST_POLLS {
+                let voters = &logged.members[0];
+                tracing::warn!(shard, voters, "quorum lost: no contact with a leader that has a majority");
+            }
         }
-        logged.has_quorum = Some(has_quorum);
     }
 }
