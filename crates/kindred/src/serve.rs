@@ -13,6 +13,7 @@ use kindred_cli::region_keys::KekFile;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_node::{FailpointMode, Limits, Node, Options, Plaintext, RaftOptions, TokenOptions};
 use kindred_rocks::RocksEngine;
+use kindred_store::engine;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tasks::CriticalTasks;
@@ -25,8 +26,6 @@ use crate::telemetry;
 const CLOSE_POLLS_MAX: u32 = 300;
 const CLOSE_POLL_INTERVAL: Duration = Duration::from_millis(10);
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
-/// RocksDB's `max_open_files` (`crates/rocks/src/options.rs`).
-const STORE_FILES: usize = 512;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -75,7 +74,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let data_dir = &setup.config.node.data_dir;
     let opening = || format!("open data directory {}", data_dir.display());
     std::fs::create_dir_all(data_dir).with_context(opening)?;
-    let engine = RocksEngine::open(data_dir).with_context(opening)?;
+    let engine = RocksEngine::open(data_dir).map_err(store_error).with_context(opening)?;
     let served = runtime.block_on(serve(&setup, &engine, reload));
     // Dropping the runtime drops all tasks, which also stops the log writer's thread.
     drop(runtime);
@@ -97,7 +96,7 @@ fn check(file: &Path, overrides: Overrides, output: Output) -> anyhow::Result<()
 /// Fails if the data directory belongs to another node, other settings or a newer binary. A node may be using it.
 fn check_store(config: &Config) -> anyhow::Result<()> {
     let data_dir = &config.node.data_dir;
-    let engine = RocksEngine::open_read_only(data_dir);
+    let engine = RocksEngine::open_read_only(data_dir).map_err(store_error);
     let Some(engine) = engine.with_context(|| format!("read data directory {}", data_dir.display()))? else {
         return Ok(());
     };
@@ -105,6 +104,16 @@ fn check_store(config: &Config) -> anyhow::Result<()> {
     let settings = kindred_node::shared_settings((&map, config.cluster.id()?), &tokens(config), raft(config));
     kindred_replica::check_data_dir(&*engine, &config.node.name, (&settings, &map), crate::build().supports)
         .map_err(|error| start_error(error.into(), config))
+}
+
+fn store_error(error: engine::Error) -> anyhow::Error {
+    match error {
+        engine::Error::Corrupt(_) => anyhow::anyhow!(
+            "{error}. If the other nodes have a quorum, wipe this data directory and start the node, which rebuilds it \
+             from them; otherwise see docs/how-to/disaster-recovery.md"
+        ),
+        error => error.into(),
+    }
 }
 
 fn start_error(error: kindred_node::Error, config: &Config) -> anyhow::Error {
@@ -147,7 +156,7 @@ fn fit_open_files(config: &Config, limits: &mut Limits) -> anyhow::Result<Option
     if config.listen.web != OFF {
         listeners.push(("listen.web", &mut limits.web_connections_max));
     }
-    let reserved = STORE_FILES + kindred_node::operations::CONNECTIONS_MAX + config.cluster.peers.len();
+    let reserved = usize::from(kindred_rocks::OPEN_FILES_MAX) + kindred_node::operations::CONNECTIONS_MAX + config.cluster.peers.len();
     open_files::fit(reserved, &mut listeners)
 }
 

@@ -26,3 +26,4 @@ mod snapshot;
 mod wal;
 
 pub use engine::RocksEngine;
+pub use options::OPEN_FILES_MAX;

@@ -7,6 +7,8 @@ use rocksdb::{
 };
 
 const MIB: usize = 1024 * 1024;
+/// The most files that a store keeps open.
+pub const OPEN_FILES_MAX: u16 = 512;
 
 pub(crate) fn database() -> Options {
     let mut options = Options::default();
@@ -24,7 +26,7 @@ pub(crate) fn database() -> Options {
     options.set_atomic_flush(true);
     options.set_max_total_wal_size(256 * MIB as u64);
     options.set_db_write_buffer_size(128 * MIB);
-    options.set_max_open_files(512);
+    options.set_max_open_files(OPEN_FILES_MAX.into());
     options.set_max_background_jobs(2);
     // Sync SST files incrementally, so that a log sync never waits behind one large burst.
     options.set_bytes_per_sync(MIB as u64);
