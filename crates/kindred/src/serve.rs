@@ -156,7 +156,9 @@ fn fit_open_files(config: &Config, limits: &mut Limits) -> anyhow::Result<Option
     if config.listen.web != OFF {
         listeners.push(("listen.web", &mut limits.web_connections_max));
     }
-    let reserved = usize::from(kindred_rocks::OPEN_FILES_MAX) + kindred_node::operations::CONNECTIONS_MAX + config.cluster.peers.len();
+    let reserved = usize::from(kindred_rocks::OPEN_FILES_MAX)
+        + kindred_node::operations::CONNECTIONS_MAX
+        + config.cluster.peers.len();
     open_files::fit(reserved, &mut listeners)
 }
 

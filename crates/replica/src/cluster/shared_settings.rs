@@ -93,7 +93,7 @@ impl SettingsCheck {
                 match *agreement {
                     Agreement::Agrees | Agreement::NeedsRestart(_) => Agreement::NeedsRestart(text),
                     _ if CHANGEABLE.contains(&difference.key) => Agreement::Refused(format!(
-                        "{text}; correct the configuration, or change the cluster's value with `kindred ctl setting set`"
+                        "{text}; correct the configuration, or change the cluster's with `kindred ctl setting set`"
                     )),
                     _ => Agreement::Refused(format!("{text}; correct the configuration")),
                 }

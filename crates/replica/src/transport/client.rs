@@ -323,8 +323,8 @@ impl PeerConnection {
                         Err(status) => return describe_status(status),
                     };
                     last_received = Instant::now();
-                    let pongs = frames.frames.iter().filter(|frame| frame.kind() == Kind::Ping && frame.correlation == 0);
-                    pongs.for_each(|_| round_trip.on_response(&self.name));
+                    let is_pong = |frame: &&Frame| frame.kind() == Kind::Ping && frame.correlation == 0;
+                    frames.frames.iter().filter(is_pong).for_each(|_| round_trip.on_response(&self.name));
                     self.dispatch(frames);
                     // A busy stream never reaches the branches below, and the reports need pings too.
                     if last_ping.elapsed() < PING_INTERVAL_MAX {
