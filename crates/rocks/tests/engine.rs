@@ -168,6 +168,40 @@ fn gap_between_wal_files_fails_open() {
 }
 
 #[test]
+fn deleted_wal_fails_open() {
+    let directory = populated_store(10, true);
+    fs::remove_file(write_ahead_log(directory.path())).unwrap();
+    assert!(expect_corrupt(directory.path()).contains("write-ahead log (*.log) is missing"));
+}
+
+/// Runs again in a mount namespace of its own, where the directory in `SMALL_DISK` is a tmpfs.
+#[test]
+fn full_disk_leaves_no_gap() {
+    let Some(disk) = std::env::var_os("SMALL_DISK").map(PathBuf::from) else {
+        let (disk, mut command) = (TempDir::new().unwrap(), std::process::Command::new("unshare"));
+        let script = r#"mount -t tmpfs -o size=200m tmpfs "$SMALL_DISK" && exec "$0" --exact full_disk_leaves_no_gap"#;
+        command.args(["-rm", "sh", "-c", script]).arg(std::env::current_exe().unwrap());
+        let output = command.env("SMALL_DISK", disk.path()).output().unwrap();
+        return assert!(output.status.success(), "{output:?}");
+    };
+    for waits_for_recovery in [false, true] {
+        let store = TempDir::new_in(&disk).unwrap();
+        let engine = RocksEngine::open(store.path()).unwrap();
+        fs::write(disk.join("filler"), vec![0; 192 << 20]).unwrap();
+        let large = |n: u32| vec![Write::Put(Column::Log, n.to_be_bytes().to_vec(), Bytes::from(vec![7; 50_000]))];
+        let written = (0..1_000).take_while(|n| engine.commit(large(*n), Durability::Synced).is_ok()).count();
+        assert!((1..1_000).contains(&written), "{written} batches fit");
+        fs::remove_file(disk.join("filler")).unwrap();
+        let is_writable = || {
+            std::thread::park_timeout(std::time::Duration::from_millis(100));
+            engine.commit(put(2_000), Durability::Synced).is_ok()
+        };
+        assert!(!waits_for_recovery || (0..600).any(|_| is_writable()), "the store stays read-only");
+        assert!(count(&reopen(engine)) >= written + usize::from(waits_for_recovery));
+    }
+}
+
+#[test]
 fn batch_missing_from_the_middle_of_a_wal_fails_open() {
     let directory = store_with_edited_wal(100, |bytes| {
         let offsets = record_offsets(bytes);

@@ -68,6 +68,8 @@ pub struct NodeInfo {
     /// Its values of the shared settings. The first release reports none.
     pub settings: Settings,
     pub is_short_of_disk: bool,
+    /// Its key file or its order of regions does not fit the stored region keys.
+    pub has_wrong_keys: bool,
 }
 
 /// What one node knows about the cluster without asking a leader. It may be out of date.
@@ -84,7 +86,8 @@ pub struct LocalView {
 /// owner, and waits briefly if the migration is in progress. Afterwards [`Shards::map`] is at least as new as the
 /// answer.
 pub trait Shards: Send + Sync + 'static {
-    /// The cluster id that devices sign. `None` until this node has joined a cluster; until then no shard answers.
+    /// The cluster id that devices sign. `None` until this node has joined a cluster, and while its settings differ
+    /// from the cluster's.
     fn cluster(&self) -> Option<ClusterId>;
     /// Tells this cluster from others with the same id. Meaningful only once [`Self::cluster`] is known.
     fn instance(&self) -> Instance {

@@ -89,6 +89,10 @@ fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<
             Some(node) if node.build.supports < ClusterVersion::LATEST => {
                 blockers.push(format!("node {name} supports only cluster version {}; upgrade it", node.build.supports));
             }
+            // Version 1 stores no region names, so this is the only sign that all nodes have the order wrong.
+            Some(node) if node.has_wrong_keys => blockers.push(format!(
+                "node {name} cannot decrypt the region keys; check its key file and the order of cluster.regions"
+            )),
             Some(node) => {
                 let (first, settings) = agreed.get_or_insert_with(|| (name, node.settings.recorded()));
                 let (here, there) = (format!("on node {name}"), format!("on node {first}"));
@@ -132,7 +136,13 @@ mod tests {
             let settings = Settings::default().with(settings::ISSUER, issuer).with("raft.heartbeat_ms", name);
             (
                 name.into(),
-                NodeInfo { build, cluster_version: ClusterVersion::INITIAL, settings, is_short_of_disk: false },
+                NodeInfo {
+                    build,
+                    cluster_version: ClusterVersion::INITIAL,
+                    settings,
+                    is_short_of_disk: false,
+                    has_wrong_keys: issuer == "wrong keys",
+                },
             )
         });
         check_members(&registry, &LocalView { nodes: nodes.collect(), ..LocalView::default() })
@@ -151,5 +161,7 @@ mod tests {
             check(&[("a", new(), "x"), ("b", new(), "y"), ("c", new(), "x")]).unwrap_err(),
             ["tokens.issuer is `y` on node b but `x` on node a"]
         );
+        let blockers = check(&[("a", new(), "x"), ("b", new(), "x"), ("c", new(), "wrong keys")]).unwrap_err();
+        assert!(blockers[0].starts_with("node c cannot decrypt"), "{blockers:?}");
     }
 }

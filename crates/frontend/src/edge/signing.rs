@@ -231,11 +231,8 @@ impl TokenSigner {
     }
 
     fn build_ring(&self, keys: RegionKeys) -> Result<KeyRing, Failure> {
-        let issuer = match (&self.issuer, self.shards.cluster()) {
-            (Some(issuer), _) => issuer.clone(),
-            (None, Some(cluster)) => format!("https://{cluster}.kindred.invalid"),
-            (None, None) => return Err(unavailable()),
-        };
+        let cluster = self.shards.cluster().ok_or_else(unavailable)?;
+        let issuer = self.issuer.clone().unwrap_or_else(|| format!("https://{cluster}.kindred.invalid"));
         let map = self.shards.map();
         let name = |region: RegionIndex| map.regions.get(usize::from(region.0)).map(|r| r.name.clone());
         let token_keys = || keys.keys.iter().filter(|key| key.purpose == Purpose::Token);

@@ -21,11 +21,17 @@ impl Tolerance {
         let voters = || shard.members.iter().filter(|member| member.votes);
         let healthy = voters().filter(|member| member.is_heard && member.behind <= VOTER_LAG_MAX);
         let node = |name: &str| topology.nodes.iter().find(|node| node.name == name).cloned().unwrap_or_default();
-        let healthy: Vec<_> = healthy.map(|member| node(&member.node)).collect();
+        let healthy: Vec<_> = healthy.map(|member| (node(&member.node), !member.lacks_keys)).collect();
         let (quorum, majority) = (!shard.leader.is_empty(), voters().count() / 2 + 1);
-        let spare = if quorum { healthy.len().saturating_sub(majority) } else { 0 };
+        // Besides a majority, a voter that has the region's keys must remain to lead.
+        let may_lead = healthy.iter().filter(|(_, has_keys)| *has_keys).count();
+        let spare = if quorum { healthy.len().saturating_sub(majority).min(may_lead.saturating_sub(1)) } else { 0 };
         let survives = |is_same: fn(&NodeStanding, &NodeStanding) -> bool| {
-            spare > 0 && healthy.iter().all(|lost| healthy.iter().filter(|node| is_same(node, lost)).count() <= spare)
+            let survives_without = |(lost, _): &(NodeStanding, bool)| {
+                let left = || healthy.iter().filter(|(node, _)| !is_same(node, lost));
+                left().count() >= majority && left().any(|(_, has_keys)| *has_keys)
+            };
+            spare > 0 && healthy.iter().all(survives_without)
         };
         let zone = survives(|a, b| a.region == b.region && a.zone == b.zone);
         Self { quorum, nodes: spare, zone, region: survives(|a, b| a.region == b.region) }
@@ -65,7 +71,7 @@ mod tests {
 
     use super::*;
 
-    /// Each voter is two letters, its region and its zone. An uppercase one is unreachable.
+    /// Each voter is two letters, its region and its zone. An uppercase one is unreachable; zone x has no keys.
     fn tolerance(leader: &str, voters: &str) -> String {
         let (nodes, members) = (0..)
             .zip(voters.split(' '))
@@ -73,7 +79,10 @@ mod tests {
                 let (name, is_heard, (region, zone)) = (format!("n{n}"), site == site.to_lowercase(), site.split_at(1));
                 let node =
                     NodeStanding { name: name.clone(), region: region.into(), zone: zone.into(), ..Default::default() };
-                (node, MemberStanding { node: name, votes: true, is_heard, ..Default::default() })
+                (
+                    node,
+                    MemberStanding { node: name, votes: true, is_heard, lacks_keys: zone == "x", ..Default::default() },
+                )
             })
             .unzip();
         let shard = ShardStanding { leader: leader.into(), members, ..Default::default() };
@@ -88,6 +97,8 @@ mod tests {
             ("ea ea ua", "1 node"),
             ("ea ua AA", "nothing"),
             ("ea", "nothing"),
+            ("ea ux ax", "nothing"),
+            ("ea eb ux ax ax", "1 node or a zone"),
             ("ea eb ua ub aa", "2 nodes or a region"),
             ("ea eb ua ub AA", "1 node or a zone"),
         ] {

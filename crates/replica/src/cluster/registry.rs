@@ -76,13 +76,14 @@ impl Compact for AddressBook {
 /// Follows the registry and keeps this node's entry up to date.
 pub(crate) async fn run(replicas: Arc<Replicas>) {
     loop {
-        if replicas.cluster().is_some() {
+        if replicas.identity().cluster().is_some() {
             if load_local(&replicas) || fetch_from_leader(&replicas).await {
                 update_rejection(&replicas);
             }
             announce_to_wiped_peers(&replicas).await;
         }
-        let is_announced = replicas.cluster().is_some() && !is_up_to_date(&replicas) && announce(&replicas).await;
+        let is_announced =
+            replicas.identity().cluster().is_some() && !is_up_to_date(&replicas) && announce(&replicas).await;
         sleep(if is_announced { ANNOUNCE_COOLDOWN } else { POLL_INTERVAL }).await;
     }
 }

@@ -20,6 +20,7 @@ use prost::Message as _;
 use crate::cluster::identity::Identity;
 use crate::error::Error;
 use crate::host::disk_space::DiskSpace;
+use crate::host::region_keys::Keyring;
 use crate::raft::log_store::LogStore;
 use crate::state::State;
 use crate::transport::frames::proto::{NodeReport, ReplicaReport};
@@ -44,6 +45,7 @@ impl PeerReport {
             cluster_version: ClusterVersion(report.cluster_version).max(ClusterVersion::INITIAL),
             settings: Settings(report.settings),
             is_short_of_disk: report.is_short_of_disk,
+            has_wrong_keys: report.has_wrong_keys,
         };
         Some(Self { info, replicas: report.replicas, remembered: report.remembered })
     }
@@ -74,6 +76,7 @@ pub struct Reports {
     build: Build,
     settings: Settings,
     disk_space: Arc<DiskSpace>,
+    keyring: Arc<Keyring>,
     replicas: Mutex<Replicas>,
 }
 
@@ -91,8 +94,13 @@ struct LocalReplica {
 }
 
 impl Reports {
-    pub(crate) fn new(identity: Arc<Identity>, build: Build, settings: Settings, disk_space: Arc<DiskSpace>) -> Self {
-        Self { identity, build, settings, disk_space, replicas: Mutex::default() }
+    pub(crate) fn new(
+        identity: Arc<Identity>,
+        (build, settings): (Build, Settings),
+        disk_space: Arc<DiskSpace>,
+        keyring: Arc<Keyring>,
+    ) -> Self {
+        Self { identity, build, settings, disk_space, keyring, replicas: Mutex::default() }
     }
 
     pub(crate) fn settings(&self) -> &Settings {
@@ -105,6 +113,7 @@ impl Reports {
             cluster_version: self.identity.cluster_version(),
             settings: self.settings.clone(),
             is_short_of_disk: self.disk_space.is_low(),
+            has_wrong_keys: self.keyring.undecryptable_reason().is_some(),
         }
     }
 
@@ -123,7 +132,7 @@ impl Reports {
 
     /// Encodes this node's report. `remembered` are the receiver's own positions, for a handshake.
     pub(crate) fn encode(&self, remembered: Vec<ReplicaReport>) -> Bytes {
-        let NodeInfo { build, cluster_version, settings, is_short_of_disk } = self.info();
+        let NodeInfo { build, cluster_version, settings, is_short_of_disk, has_wrong_keys } = self.info();
         let report = NodeReport {
             version: build.version,
             commit: build.commit,
@@ -131,6 +140,7 @@ impl Reports {
             cluster_version: cluster_version.0,
             settings: settings.0,
             is_short_of_disk,
+            has_wrong_keys,
             replicas: self.replicas.lock().open.values().map(LocalReplica::report).collect(),
             remembered,
         };

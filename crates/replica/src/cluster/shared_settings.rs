@@ -68,8 +68,10 @@ enum Agreement {
     /// The node has not seen an up-to-date registry yet.
     #[default]
     Unknown,
+    /// The registry has no settings to compare with.
+    Unrecorded,
     Agrees,
-    /// The node has differed since it started, and must not receive traffic.
+    /// The node has differed since it started, and serves no devices.
     Refused(String),
     /// An operator changed a setting while the node ran. It keeps serving, so that nodes can restart one at a time.
     NeedsRestart(String),
@@ -80,13 +82,18 @@ impl SettingsCheck {
         match &*self.0.lock() {
             Agreement::Unknown => Some("this node has not yet compared its settings with the cluster's".to_owned()),
             Agreement::Refused(reason) => Some(reason.clone()),
-            Agreement::Agrees | Agreement::NeedsRestart(_) => None,
+            Agreement::Unrecorded | Agreement::Agrees | Agreement::NeedsRestart(_) => None,
         }
+    }
+
+    pub(crate) fn is_refused(&self) -> bool {
+        matches!(*self.0.lock(), Agreement::Refused(_))
     }
 
     fn update(&self, own: &Settings, recorded: &Settings) {
         let mut agreement = self.0.lock();
         let next = match own.differences(recorded).next() {
+            None if recorded.0.is_empty() => Agreement::Unrecorded,
             None => Agreement::Agrees,
             Some(difference) => {
                 let text = difference.describe("on this node", "in the cluster");
@@ -204,6 +211,8 @@ mod tests {
     fn node_that_once_agreed_stays_ready_when_a_setting_changes() {
         let (check, [old, new]) = (SettingsCheck::default(), ["a", "b"].map(|v| Settings::default().with(ISSUER, v)));
         assert!(check.unready_reason().is_some());
+        check.update(&old, &Settings::default());
+        assert_eq!(check.unready_reason(), None);
         check.update(&old, &new);
         assert!(
             check.unready_reason().unwrap().starts_with("tokens.issuer is `a` on this node but `b` in the cluster")

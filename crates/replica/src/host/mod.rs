@@ -25,7 +25,7 @@ use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::Net;
 use kindred_wire::routing::subscribers::Subscribers;
-use kindred_wire::shards::{BoxFuture, FailpointHook, Shards as _};
+use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::tasks::CriticalTasks;
 use kindred_wire::token::signing::Vault;
 use openraft::async_runtime::WatchReceiver as _;
@@ -173,11 +173,12 @@ impl Replicas {
         let identity = Arc::new(Identity::load((engine, &options.log_writer), &options.name, &options.env).await?);
         let (verifier, verifier_task) = BatchVerifier::start(&options.critical);
         let disk_space = Arc::<DiskSpace>::default();
-        let reports = Arc::new(Reports::new(identity.clone(), options.build, options.settings, disk_space.clone()));
-        let peer_pool = Arc::new(PeerPool::new(&reports, &options.net, &options.critical, options.timings));
-        options.seed_peers.iter().for_each(|(name, address)| peer_pool.upsert(name, std::slice::from_ref(address)));
         let shard_map = SharedShardMap::new(options.map);
         let keyring = Keyring::new(options.vault, shard_map.latest());
+        let own = (options.build, options.settings);
+        let reports = Arc::new(Reports::new(identity.clone(), own, disk_space.clone(), keyring.clone()));
+        let peer_pool = Arc::new(PeerPool::new(&reports, &options.net, &options.critical, options.timings));
+        options.seed_peers.iter().for_each(|(name, address)| peer_pool.upsert(name, std::slice::from_ref(address)));
         let replicas = Arc::new(Self {
             engine: options.engine,
             log_writer: options.log_writer,
@@ -275,6 +276,10 @@ impl Replicas {
         &self.identity
     }
 
+    fn id_for_devices(&self) -> Option<ClusterId> {
+        self.identity.cluster().map(|generated| self.public_id.unwrap_or(generated))
+    }
+
     pub(crate) fn registry(&self) -> Arc<Registry> {
         self.registry.read().clone()
     }
@@ -313,7 +318,7 @@ impl Replicas {
         if self.identity.incarnations().is_fenced() {
             return Err(Error::Fenced);
         }
-        let Some(cluster) = self.cluster() else {
+        let Some(cluster) = self.id_for_devices() else {
             return Err(Error::Raft("this node has no cluster yet".into()));
         };
         let (_, home) =
@@ -328,6 +333,7 @@ impl Replicas {
                 id
             }
         };
+        self.check_verdict(shard, id)?;
         let region = home.unwrap_or(RegionIndex(0));
         let health: Arc<Health> = Arc::default();
         let context = || StorageContext {

@@ -62,7 +62,7 @@ impl Replicas {
 
     /// Lists why startup is incomplete; empty once the node is in a cluster and runs a replica of every shard.
     pub fn unstarted_reasons(&self) -> Vec<String> {
-        if self.cluster().is_none() {
+        if self.identity().cluster().is_none() {
             return vec![format!("this node belongs to no cluster yet: {}", self.bootstrap_blocked_reason())];
         }
         if self.identity().incarnations().is_fenced() {

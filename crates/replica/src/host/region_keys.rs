@@ -72,7 +72,8 @@ impl Keyring {
         let is_wrong = |region, name: &str| self.vault.has_region(name) && !self.may_lead(Some(region));
         let (_, RegionShards { name, .. }) = self.regions().find(|(region, entry)| is_wrong(*region, &entry.name))?;
         Some(format!(
-            "cluster.key_encryption_key cannot decrypt the keys of region {name}; use the other nodes' key file"
+            "cluster.key_encryption_key cannot decrypt the keys of region {name}; use the key file and the order of \
+             cluster.regions that the cluster was created with"
         ))
     }
 

@@ -241,7 +241,8 @@ impl From<RequestError> for PeerError {
 
 impl Shards for Replicas {
     fn cluster(&self) -> Option<ClusterId> {
-        self.identity.cluster().map(|generated| self.public_id.unwrap_or(generated))
+        // Without a cluster id the frontend signs no tokens, and clients try another node.
+        self.id_for_devices().filter(|_| !self.settings_check.is_refused())
     }
 
     fn instance(&self) -> Instance {

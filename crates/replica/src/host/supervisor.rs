@@ -4,13 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
+use kindred_store::keys::MetaKey;
 
 use super::divergence::Comparisons;
 use super::events::ShardEvents;
 use super::{HostedReplica, Replicas};
 use crate::error::Error;
-use crate::raft::codec::Compact as _;
+use crate::raft::codec::{Compact as _, compact_struct};
+use crate::raft::meta::{put_meta, read_meta};
 use crate::transport::frames::{Frame, Kind};
 
 pub(super) const SUPERVISE_INTERVAL: Duration = Duration::from_millis(500);
@@ -22,7 +25,17 @@ pub(super) struct Fault {
     pub(super) cause: String,
     /// Whether its data must be replaced, so that reopening is not enough.
     pub(super) needs_rebuild: bool,
+    /// Whether only a comparison with peers shows the fault, so that a restart would forget it.
+    is_diverged: bool,
 }
+
+/// The stored verdict on a diverged replica. It names the replica, since a recovery keeps the shard's other records.
+struct Verdict {
+    replica: u64,
+    cause: String,
+}
+
+compact_struct!(Verdict: replica, cause);
 
 pub(super) async fn run(replicas: Arc<Replicas>) {
     let (mut comparisons, mut events) = (Comparisons::default(), ShardEvents::default());
@@ -41,10 +54,17 @@ pub(super) async fn run(replicas: Arc<Replicas>) {
             replicas.close(shard).await;
         }
         let failed = replicas.failed_shards.lock().clone();
+        for (shard, fault) in failed.iter().filter(|(_, fault)| fault.is_diverged) {
+            if let Err(error) = replicas.store_verdict(*shard, &fault.cause).await {
+                tracing::debug!(shard = shard.0, %error, "cannot record that the replica has diverged; will retry");
+            }
+        }
         for (shard, fault) in failed {
             match reopen_or_rebuild(&replicas, shard, &fault).await {
                 Ok(true) | Err(Error::ShardRemoved) => _ = replicas.failed_shards.lock().remove(&shard),
                 Ok(false) => {}
+                // A failed rebuild, as on a full disk, must not turn into a plain reopening.
+                Err(error) if fault.needs_rebuild => tracing::debug!(shard = shard.0, %error, "rebuild failed"),
                 Err(error) => replicas.record_error(shard, &error),
             }
         }
@@ -54,8 +74,9 @@ pub(super) async fn run(replicas: Arc<Replicas>) {
 
 impl HostedReplica {
     fn fault(&self) -> Option<Fault> {
-        if let Some(cause) = self.replica.state.health().corruption() {
-            return Some(Fault { cause: cause.to_owned(), needs_rebuild: true });
+        let health = self.replica.state.health();
+        if let Some(cause) = health.corruption() {
+            return Some(Fault { cause: cause.to_owned(), needs_rebuild: true, is_diverged: health.is_diverged() });
         }
         let has_panicked = self.tasks.is_finished() || self.replica.has_proposer_stopped();
         #[cfg(kindred_mutants)]
@@ -64,7 +85,7 @@ impl HostedReplica {
                 && self.replica.state.entries_applied() > 100
                 && !self.replica.has_recent_leader_contact());
         let cause = self.replica.fatal_error().or(has_panicked.then(|| "a background task stopped".to_owned()))?;
-        Some(Fault { cause, needs_rebuild: false })
+        Some(Fault { cause, needs_rebuild: false, is_diverged: false })
     }
 }
 
@@ -74,13 +95,30 @@ impl Replicas {
     }
 
     pub(super) fn record_error(&self, shard: ShardId, error: &Error) {
-        self.record_fault(shard, Fault { cause: error.to_string(), needs_rebuild: error.is_corruption() });
+        let (needs_rebuild, is_diverged) = (error.is_corruption(), matches!(error, Error::Diverged(_)));
+        self.record_fault(shard, Fault { cause: error.to_string(), needs_rebuild, is_diverged });
+    }
+
+    /// Fails if the replica was found to have diverged before the node restarted.
+    pub(super) fn check_verdict(&self, shard: ShardId, replica: u64) -> Result<(), Error> {
+        let verdict = read_meta::<Verdict>(self.engine.as_ref(), shard, MetaKey::Diverged)?;
+        verdict.filter(|verdict| verdict.replica == replica).map_or(Ok(()), |found| Err(Error::Diverged(found.cause)))
+    }
+
+    async fn store_verdict(&self, shard: ShardId, cause: &str) -> Result<(), Error> {
+        let Some(replica) = self.stored_id(shard)? else { return Ok(()) };
+        let may_write = self.identity.cluster_version() >= ClusterVersion::RECORDED_SETTINGS;
+        if may_write && self.check_verdict(shard, replica).is_ok() {
+            let verdict = Verdict { replica, cause: cause.to_owned() };
+            self.log_writer.write(vec![put_meta(shard, MetaKey::Diverged, &verdict)]).await?;
+        }
+        Ok(())
     }
 
     /// Takes the shard's replica out of service. A fault that repeats is logged once.
     fn record_fault(&self, shard: ShardId, fault: Fault) {
         if self.failed_shards.lock().insert(shard, fault.clone()).as_ref() != Some(&fault) {
-            let Fault { cause, needs_rebuild } = fault;
+            let Fault { cause, needs_rebuild, .. } = fault;
             tracing::error!(shard = shard.0, cause, needs_rebuild, "replica failed");
         }
     }

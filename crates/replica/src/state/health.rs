@@ -8,8 +8,8 @@ use crate::error::Error;
 /// Whether a replica's data is corrupt, and whether its writes are blocked. Neither flag is ever cleared.
 #[derive(Debug, Default)]
 pub struct Health {
-    /// The first sign of corruption.
-    corruption: OnceLock<String>,
+    /// The first sign of corruption, and whether it is [`Error::Diverged`].
+    corruption: OnceLock<(String, bool)>,
     retired: AtomicBool,
 }
 
@@ -17,7 +17,7 @@ impl Health {
     /// Marks the replica for a rebuild from its peers if `error` is corruption.
     pub fn record_error(&self, error: &Error) {
         if error.is_corruption() {
-            self.corruption.get_or_init(|| error.to_string());
+            self.corruption.get_or_init(|| (error.to_string(), matches!(error, Error::Diverged(_))));
         }
     }
 
@@ -27,7 +27,11 @@ impl Health {
 
     /// Why the replica must be rebuilt, if it must.
     pub fn corruption(&self) -> Option<&str> {
-        self.corruption.get().map(String::as_str)
+        self.corruption.get().map(|(cause, _)| cause.as_str())
+    }
+
+    pub(crate) fn is_diverged(&self) -> bool {
+        self.corruption.get().is_some_and(|(_, is_diverged)| *is_diverged)
     }
 
     /// Blocks all further writes under this replica's id.

@@ -245,17 +245,19 @@ impl PeerConnection {
     async fn run(self: Arc<Self>, net: Arc<dyn Net>) {
         let mut backoff = ERROR_DELAY;
         let mut attempt = 0;
+        // The cause last logged for each address, so that a failure that repeats is logged once.
+        let mut logged = BTreeMap::new();
         loop {
             let address = self.address(attempt);
             let ended = self.run_connection(net.clone(), &address).await;
             let was_connected = ended.is_ok();
             let (Ok(cause) | Err(cause)) = ended;
-            // A failure that repeats is logged once.
-            if self.lock().last_error.replace(cause.clone()).as_ref() != Some(&cause) {
-                match was_connected {
-                    true => tracing::warn!(peer = self.name, cause, "lost the connection to a peer"),
-                    false => tracing::warn!(peer = self.name, address, cause, "cannot connect to peer"),
-                }
+            self.lock().last_error = Some(cause.clone());
+            if was_connected {
+                logged.clear();
+                tracing::warn!(peer = self.name, cause, "lost the connection to a peer");
+            } else if logged.insert(address.clone(), cause.clone()).as_ref() != Some(&cause) {
+                tracing::warn!(peer = self.name, address, cause, "cannot connect to peer");
             }
             attempt = if was_connected { attempt } else { attempt.wrapping_add(1) };
             self.on_disconnected();

@@ -20,9 +20,14 @@ use crate::options;
 /// Fails if the existing store in `directory` has a corrupt or incomplete write-ahead log.
 pub(crate) fn check(directory: &Path) -> Result<(), Error> {
     let (first_live_file, last_sequence) = read_manifest(directory)?;
-    let mut next = None;
     // Earlier files are flushed. A crash can leave any of them behind, complete or not.
-    for path in log_files(directory)?.split_off(&first_live_file).values() {
+    let live_files = log_files(directory)?.split_off(&first_live_file);
+    // RocksDB creates the next file before it records a flush.
+    if live_files.is_empty() && first_live_file > 0 {
+        return Err(Error::Corrupt(format!("the write-ahead log (*.log) is missing from {}", directory.display())));
+    }
+    let mut next = None;
+    for path in live_files.values() {
         let mut gap = None;
         let scanned = records::scan(File::open(path).map_err(from_io)?, |batch| {
             // The MANIFEST's sequence number can be ahead of the last flush, but never behind it.

@@ -51,6 +51,7 @@ pub enum Kind {
     Purged = 4,
     Committed = 5,
     Applied = 6,
+    Diverged = 7,
     NodeIdentity = 10,
     /// A snapshot chunk in transit.
     Chunk = 11,

@@ -111,10 +111,13 @@ pub enum MetaKey {
     /// The live state's generation, last applied log id and membership. Written atomically with an entry's changes or
     /// the switch to a snapshot.
     Applied,
+    /// The id of a replica that has diverged and awaits a rebuild, and the cause. Needs cluster version 2.
+    Diverged,
 }
 
 impl MetaKey {
-    pub const ALL: [Self; 5] = [Self::Replica, Self::Vote, Self::Purged, Self::Committed, Self::Applied];
+    pub const ALL: [Self; 6] =
+        [Self::Replica, Self::Vote, Self::Purged, Self::Committed, Self::Applied, Self::Diverged];
 
     pub fn kind(self) -> Kind {
         match self {
@@ -123,6 +126,7 @@ impl MetaKey {
             Self::Purged => Kind::Purged,
             Self::Committed => Kind::Committed,
             Self::Applied => Kind::Applied,
+            Self::Diverged => Kind::Diverged,
         }
     }
 
@@ -133,6 +137,7 @@ impl MetaKey {
             Self::Purged => 3,
             Self::Committed => 4,
             Self::Applied => 5,
+            Self::Diverged => 6,
         }
     }
 }

@@ -22,7 +22,8 @@ fn matches_golden_file() {
     for (n, entry) in samples::entries().into_iter().take(samples::commands().len()).enumerate() {
         line(format!("entry.{n}.{}", variant_name(&entry.commands[0].command)), &codec::encode_entry(&entry));
     }
-    for key in MetaKey::ALL {
+    // Later cluster versions have golden files of their own.
+    for key in MetaKey::ALL.into_iter().filter(|key| *key != MetaKey::Diverged) {
         line(format!("key.meta.{key:?}"), &keys::meta(shard, key));
         line(format!("sealed.{key:?}"), &codec::wrap_record(key.kind(), b"payload"));
     }

@@ -97,5 +97,7 @@ fn cluster_version_2_matches_golden_file() {
     let mut golden = Golden::default();
     golden.add("record", &codec::encode_record(&record));
     golden.add_all("entry", entries, codec::encode_entry);
+    golden.add("key.meta.Diverged", &keys::meta(ShardId(1), keys::MetaKey::Diverged));
+    golden.add("kind.Diverged", &[keys::MetaKey::Diverged.kind() as u8]);
     golden.check(include_str!("golden_cluster_version.txt"));
 }

@@ -48,7 +48,13 @@ async fn node_from_an_older_copy_is_rebuilt_under_new_ids() {
         std::fs::rename(copy, data).unwrap();
         cluster.nodes[2].spawn().unwrap();
         wait_unready(&cluster.nodes[2].operations, "restored from an older copy").await;
+        // Give the verdicts time to reach the disk. They then hold even if no peer remembers anything.
+        wait_logged(&cluster.nodes[0], "quorum lost").await;
+        cluster.kill_all();
+        cluster.nodes[2].spawn().unwrap();
+        wait_unready(&cluster.nodes[2].operations, "restored from an older copy").await;
 
+        cluster.nodes[0].spawn().unwrap();
         cluster.nodes[1].spawn().unwrap();
         for region in [0, 2] {
             let shard = cluster.shard_map().regions[region].shards[0].0;

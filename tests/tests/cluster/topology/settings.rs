@@ -2,6 +2,7 @@
 
 use kindred_tests::cluster::Node;
 use kindred_tests::{REGIONS, WAIT_TIMEOUT, kindred, run_test};
+use kindred_wire::reason::Reason;
 use serde_json::json;
 
 use crate::support::{ctl, start, wait_logged, wait_ready, wait_unready};
@@ -65,6 +66,8 @@ async fn issuer_and_key_file_must_match_the_cluster() {
         restart_with(&mut cluster.nodes[2], old, new);
         let reason = format!("tokens.issuer is `{new}` on this node but `{old}` in the cluster");
         wait_unready(&cluster.nodes[2].operations, &reason).await;
+        let refused = cluster.single_attempt_client(2).unwrap().cluster().await.unwrap_err();
+        assert_eq!(refused.reason(), Some(Reason::ShardUnavailable), "it must not serve devices");
 
         let refused = ctl(&cluster, &["setting", "set", "tokens.issuer", "login.example"]).await.unwrap();
         assert!(refused.is_err(), "{refused:?}");
