@@ -36,7 +36,7 @@ fn decode(bytes: &[u8], is_lossy: bool) -> Result<String, String> {
             format!("line {line} is not UTF-8 text; save the file as UTF-8")
         })?,
     };
-    Ok(text.trim_start_matches('\u{feff}').replace("\r\n", "\n").replace('\r', "\n"))
+    Ok(text.trim_start_matches('\u{feff}').replace('\u{200b}', "").replace("\r\n", "\n").replace('\r', "\n"))
 }
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {

@@ -251,7 +251,13 @@ impl FromStr for Qr {
         let lowercase = text.to_ascii_lowercase();
         let starts: Vec<_> = lowercase.match_indices(QR_PREFIX).map(|(at, _)| at).chain([text.len()]).collect();
         // A link in Markdown or HTML holds the payload twice, as its label and as its target.
-        let mut copies = starts.windows(2).map(|span| Self::from_query(&text[span[0] + QR_PREFIX.len()..span[1]]));
+        let queries: Vec<_> = starts.windows(2).map(|span| &text[span[0] + QR_PREFIX.len()..span[1]]).collect();
+        // The label may be shortened with an ellipsis.
+        let is_shortened = |query: &str| {
+            let kept = query.split_once('…').or_else(|| query.split_once("...")).map(|(kept, _)| kept);
+            kept.is_some_and(|kept| queries.iter().any(|other| *other != query && other.starts_with(kept)))
+        };
+        let mut copies = queries.iter().filter(|query| !is_shortened(query)).map(|query| Self::from_query(query));
         let first = copies.next().ok_or("not a Kindred QR code; its text starts with kindred://link/1?")??;
         for copy in copies {
             let copy = copy?;
@@ -271,18 +277,21 @@ impl Qr {
     }
 
     fn from_query(query: &str) -> Result<Self, &'static str> {
-        let field = |name: &str| {
-            let mut values = query.split('&').filter_map(|pair| pair.strip_prefix(name)?.strip_prefix('='));
-            let value = values.next().filter(|_| values.next().is_none())?;
-            value.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c)).next()
+        let values = |name: &'static str| {
+            let values = query.split('&').filter_map(move |pair| pair.strip_prefix(name)?.strip_prefix('='));
+            values.filter_map(|value| value.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c)).next())
         };
-        let bytes = |name| URL_SAFE_NO_PAD.decode(field(name)?).ok();
-        let reference = bytes("r").filter(|reference| reference.len() == REF_LEN);
-        let device_key = bytes("k").and_then(|key| DeviceKey::from_slice(&key));
+        // A redirector's own parameters follow the payload and may reuse a name, but not with a value of this size.
+        let bytes = |name, length| {
+            let decoded = values(name).filter_map(|value| URL_SAFE_NO_PAD.decode(value).ok());
+            <[Vec<u8>; 1]>::try_from(decoded.filter(|bytes| bytes.len() == length).collect::<Vec<_>>()).ok()
+        };
+        let reference = bytes("r", REF_LEN).map(|[reference]| reference);
+        let device_key = bytes("k", DeviceKey::LEN).and_then(|[key]| DeviceKey::from_slice(&key));
         Ok(Self {
             reference: reference.ok_or("the QR code's reference (r) is missing or damaged; copy the text again")?,
             device_key: device_key.ok_or("the QR code's device key (k) is missing or damaged; copy the text again")?,
-            region: field("g").unwrap_or_default().to_owned(),
+            region: values("g").next().unwrap_or_default().to_owned(),
         })
     }
 

@@ -79,6 +79,10 @@ fn payload_is_found_in_links_and_quoted_mail() {
         format!("Scan this: {}", text.replace("kindred", "Kindred")),
         format!("> {}\n> {}", &text[..40], &text[40..]),
         format!("https://redirect.example/?url={}&source=mail", percent_encode(&text)),
+        format!("https://redirect.example/?q={}&sa=D&r=1", percent_encode(&text)),
+        format!("[{}…]({text})", &text[..40]),
+        format!("{}<wbr>{}", &text[..40], &text[40..]),
+        format!("\"{}\\r\\n{}\\n\"", &text[..40].replace('=', "\\u003D"), &text[40..]),
     ] {
         assert_eq!(pasted.parse().as_ref(), Ok(&qr), "{pasted}");
     }

@@ -83,8 +83,8 @@ pub fn run(args: Args) -> anyhow::Result<()> {
 }
 
 fn check(file: &Path, overrides: Overrides, output: Output) -> anyhow::Result<()> {
-    let Setup { config, transport, mut warnings, .. } = Setup::load(file, overrides).map_err(Exit::usage)?;
-    check_store(&config)?;
+    let Setup { config, keks, transport, mut warnings, .. } = Setup::load(file, overrides).map_err(Exit::usage)?;
+    warnings.extend(check_store(&config, &keks)?);
     warnings.extend(transport.tls.and_then(|tls| tls.expiry_warning()));
     if output == Output::Table {
         warnings.iter().for_each(|warning| eprintln!("kindred: warning: {warning}"));
@@ -93,17 +93,21 @@ fn check(file: &Path, overrides: Overrides, output: Output) -> anyhow::Result<()
     output.print(&serde_json::json!({ "config": file, "good": true, "warnings": warnings }), text)
 }
 
-/// Fails if the data directory belongs to another node, other settings or a newer binary. A node may be using it.
-fn check_store(config: &Config) -> anyhow::Result<()> {
+/// Fails if the data directory belongs to another node, other settings or a newer binary. Returns warnings about
+/// token settings and keys that differ from the stored ones. A node may be using the data directory.
+fn check_store(config: &Config, keks: &KekFile) -> anyhow::Result<Vec<String>> {
     let data_dir = &config.node.data_dir;
     let engine = RocksEngine::open_read_only(data_dir).map_err(store_error);
     let Some(engine) = engine.with_context(|| format!("read data directory {}", data_dir.display()))? else {
-        return Ok(());
+        return Ok(Vec::new());
     };
     let map = shard_map(config);
     let settings = kindred_node::shared_settings((&map, config.cluster.id()?), &tokens(config), raft(config));
     kindred_replica::check_data_dir(&*engine, &config.node.name, (&settings, &map), crate::build().supports)
-        .map_err(|error| start_error(error.into(), config))
+        .map_err(|error| start_error(error.into(), config))?;
+    let vault = Arc::new(kindred_node::vault::KekVault { keks: keks.keks(), env: kindred_client::env::real() });
+    let differences = kindred_replica::stored_differences(&*engine, (&settings, &map), vault)?;
+    Ok(differences.into_iter().map(|difference| format!("{difference}; the node would stay unready")).collect())
 }
 
 fn store_error(error: engine::Error) -> anyhow::Error {

@@ -66,9 +66,9 @@ fn associated_data(purpose: Purpose, region: &str, id: &RegionKeyId) -> Canonica
     Canonical::new(TAG).bytes(purpose).bytes(region.as_bytes()).bytes(id.as_bytes())
 }
 
-pub(crate) struct KekVault {
-    pub(crate) keks: Keks,
-    pub(crate) env: Env,
+pub struct KekVault {
+    pub keks: Keks,
+    pub env: Env,
 }
 
 impl Vault for KekVault {

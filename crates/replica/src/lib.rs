@@ -45,7 +45,7 @@ mod replica;
 pub mod state;
 mod transport;
 
-pub use cluster::shared_settings::check_data_dir;
+pub use cluster::shared_settings::{check_data_dir, stored_differences};
 pub use error::Error;
 pub use host::readiness::ShardCounts;
 pub use host::{Options, ReplicaStatus, Replicas};

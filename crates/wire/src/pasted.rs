@@ -53,8 +53,21 @@ fn normalize(text: &str) -> String {
             c => plain.push(c),
         }
     }
-    // JSON encoders escape `&` and `=` for HTML; shells and Markdown put a backslash before punctuation.
-    plain.replace("\\u0026", "&").replace("\\u003d", "=").replace('\\', "")
+    unescape(&plain).replace("<wbr>", "").replace("<br>", "").replace("<br/>", "")
+}
+
+/// Decodes the escapes of a JSON string, and drops the backslash that shells and Markdown put before punctuation.
+fn unescape(text: &str) -> String {
+    let mut parts = text.split('\\');
+    let mut plain = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let code = part.strip_prefix('u').and_then(|rest| u32::from_str_radix(rest.get(..4)?, 16).ok());
+        match code.and_then(char::from_u32) {
+            Some(c) => plain.extend([c].into_iter().chain(part[5..].chars())),
+            None => plain.push_str(part.strip_prefix(['n', 'r', 't']).unwrap_or(part)),
+        }
+    }
+    plain
 }
 
 /// Soft hyphens, zero-width characters, direction marks, variation selectors and the byte-order mark.

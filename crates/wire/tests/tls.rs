@@ -291,13 +291,16 @@ fn pem_files_are_accepted_as_editors_save_them() {
     let ca = Authority::new("one");
     let intermediate = ca.intermediate(|_| {});
     let (leaf, unrelated) = (intermediate.issue(&[NODE_A]), Authority::new("two"));
-    let encodings: [fn(&str) -> Vec<u8>; 6] = [
+    let encodings: [fn(&str) -> Vec<u8>; 9] = [
         |pem| format!("\u{feff}{pem}").into(),
         |pem| format!("\u{feff}{}", pem.replace('\n', "\r\n")).into(),
         |pem| format!("\u{feff}{pem}").encode_utf16().flat_map(u16::to_le_bytes).collect(),
         |pem| format!("  {}", pem.replace('\n', " \n  ")).into(),
         |pem| format!("# Zertifikat für a\n{pem}").into(),
         |pem| pem.trim_end().into(),
+        |pem| pem.replace('\n', " ").into(),
+        |pem| pem.replace('\n', "\\n").into(),
+        |pem| pem.replace(' ', "\u{a0}").into(),
     ];
     let dir = TlsDir::new(&leaf, "");
     for (index, encode) in encodings.iter().enumerate() {

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow};
-use kindred_core::id::{ClusterId, unhex};
+use kindred_core::id::ClusterId;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 pub use self::check::check_name;
@@ -120,8 +120,8 @@ pub struct Cluster {
 impl Cluster {
     pub fn id(&self) -> anyhow::Result<Option<ClusterId>> {
         let parse = |text: &String| {
-            let id = unhex(text).and_then(|bytes| ClusterId::from_slice(&bytes));
-            id.with_context(|| format!("cluster.id `{text}` is not a cluster id; use 32 hexadecimal digits"))
+            let id = kindred_wire::pasted::hex_id(text).map(ClusterId);
+            id.with_context(|| format!("cluster.id {text:?} is not a cluster id; use 32 hexadecimal digits"))
         };
         self.id.as_ref().map(parse).transpose()
     }

@@ -55,6 +55,7 @@ fn documented_limits_match_the_constants() {
         REGION_KEY_PASSIVE_MS,
         SIGNER_AGE_MS_MAX,
         NODES_MAX,
+        SETTING_BYTES_MAX,
         SHARDS_PER_REGION_MAX,
         ENTRY_BYTES_MAX,
         BUNDLE_BYTES_MAX,

@@ -110,13 +110,20 @@ pub(crate) fn arguments() -> Vec<OsString> {
     let is_command = |word: &OsString| word != "help" && word.to_str().is_some_and(Command::has_subcommand);
     if words.get(1).is_some_and(|word| word == "ctl")
         && let Some(at) = words.iter().position(|word| word == "account")
-        && let [id, rest @ ..] = &mut words[at + 1..]
-        && is_command(id)
+        && let Some(options) = words[at + 1..].iter().position(is_command)
+        && is_only_options(&words[at + 1..][..options])
+        && let [id, rest @ ..] = &mut words[at + 1 + options..]
         && rest.iter().any(is_command)
     {
         *id = format!("0x{}", hex(id.as_encoded_bytes())).into();
     }
     words
+}
+
+/// Whether `words` are all options of `ctl account` and their values, so that none of them is the account id.
+fn is_only_options(words: &[OsString]) -> bool {
+    let line = ["kindred", "ctl", "account"].map(OsString::from).into_iter().chain(words.iter().cloned());
+    <crate::Cli as clap::Parser>::try_parse_from(line.chain(["id".into(), "show".into()])).is_ok()
 }
 
 pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::Result<()> {

@@ -8,7 +8,7 @@ use kindred_cli::connect::RpcContext as _;
 use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::Exit;
 use kindred_client::{ChainError, View};
-use kindred_core::id::{Digest, unhex};
+use kindred_core::id::{AccountId, Digest, unhex};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::reconcile_reply::Result as Reconciled;
 use serde::{Deserialize, Serialize};
@@ -26,6 +26,13 @@ struct ViewFile {
     set_digest: String,
     /// Sequence numbers by session id.
     sessions: BTreeMap<String, u64>,
+}
+
+/// The account id as release 0.1.0 wrote and expects it, unless that text would be read as another id.
+fn stored_id(account: &AccountId) -> String {
+    let text = std::str::from_utf8(account.as_bytes()).ok().filter(|text| text.bytes().all(|b| b.is_ascii_graphic()));
+    let text = text.filter(|text| account_id(text).is_ok_and(|parsed| parsed == *account));
+    text.map_or_else(|| account.to_string(), str::to_owned)
 }
 
 impl Phone {
@@ -47,7 +54,7 @@ impl Phone {
 
     pub(super) fn save_view(&self, view: &View) -> anyhow::Result<()> {
         let saved = ViewFile {
-            account: self.member.account.to_string(),
+            account: stored_id(&self.member.account),
             set_version: view.version(),
             set_digest: view.digest().to_string(),
             sessions: view.sessions().iter().map(|(id, seq)| (id.to_string(), *seq)).collect(),

@@ -12,8 +12,12 @@ use kindred_core::cluster::settings::{CHANGEABLE, FIXED, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::engine::Engine;
+use kindred_store::keys::MetaKey;
+use kindred_store::state::StateView;
 use kindred_wire::shards::Shards as _;
+use kindred_wire::token::signing::Vault;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
@@ -21,8 +25,11 @@ use crate::cluster::identity::{DataFormat, StoredIdentity};
 use crate::cluster::registry::load_local;
 use crate::error::Error;
 use crate::host::Replicas;
+use crate::host::region_keys::Keyring;
 use crate::host::shard_sync::stored_shards;
 use crate::internal::{STEP_TIMEOUT, internal_submission};
+use crate::raft::meta::read_meta;
+use crate::state::AppliedMeta;
 
 /// Poll interval until the node has compared its settings with the registry, which it needs in order to be ready.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -57,6 +64,28 @@ pub fn check_data_dir(
         ))),
         None => Ok(()),
     }
+}
+
+/// Lists what would keep a node with these settings and keys unready, judged by its own copy of the directory shard.
+/// That copy may be out of date.
+pub fn stored_differences(
+    engine: &dyn Engine,
+    (settings, map): (&Settings, &ShardMap),
+    vault: Arc<dyn Vault>,
+) -> Result<Vec<String>, Error> {
+    let Some(shard) = map.directory.first().copied() else { return Ok(Vec::new()) };
+    let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)? else { return Ok(Vec::new()) };
+    let (view, mut found) = (StateView::new(engine, shard, applied.generation), Vec::new());
+    if let Some(Record::Registry(registry)) = view.get(&Key::Registry)? {
+        let differences = settings.differences(&registry.settings);
+        found.extend(differences.map(|difference| difference.describe("in the configuration", "in the cluster")));
+    }
+    if let Some(Record::RegionKeys(keys)) = view.get(&Key::RegionKeys)? {
+        let keyring = Keyring::new(vault, Arc::new(map.clone()));
+        keyring.load(&keys);
+        found.extend(keyring.undecryptable_reason());
+    }
+    Ok(found)
 }
 
 /// The result of comparing this node's settings with the node registry.
@@ -159,7 +188,6 @@ mod tests {
     use kindred_core::cluster::settings::ISSUER;
     use kindred_core::id::ShardId;
     use kindred_store::engine::Durability;
-    use kindred_store::keys::MetaKey;
     use kindred_store::simulated::SimEngine;
 
     use super::*;

@@ -105,7 +105,7 @@ impl Keyring {
     }
 
     /// Decrypts and caches the ticket keys, unless the record is not newer than the cached one.
-    fn load(&self, keys: &RegionKeys) {
+    pub(crate) fn load(&self, keys: &RegionKeys) {
         let mut cache = self.cache.write();
         if keys.version <= cache.version {
             return;

@@ -196,18 +196,25 @@ fn file_error(path: &Path, why: impl ToString) -> Error {
     Error::File { path: path.to_owned(), why: why.to_string() }
 }
 
-/// Removes what editors and shells add to PEM, which is ASCII: byte-order marks, the zero bytes of UTF-16 and
-/// indentation. The parser would silently skip a section that does not start its line.
+/// Undoes what editors, shells and JSON do to PEM, which is ASCII: byte-order marks, the zero bytes of UTF-16,
+/// indentation, and lost or escaped line breaks. The parser would silently skip a section that does not start its line.
 fn normalize(pem: &[u8]) -> Vec<u8> {
-    let ascii: String = pem.iter().filter(|byte| (1..=127).contains(*byte)).map(|byte| char::from(*byte)).collect();
-    // Concatenating files that lack a final newline joins two markers.
-    let text = ascii.replace("----------BEGIN ", "-----\n-----BEGIN ");
-    text.split(['\r', '\n']).flat_map(|line| line.trim().bytes().chain([b'\n'])).collect()
+    // 0xA0 ends a no-break space in UTF-8, and is one in Latin-1.
+    let bytes = pem.iter().map(|byte| if *byte == 0xA0 { b' ' } else { *byte });
+    let ascii: String = bytes.filter(|byte| (1..=127).contains(byte)).map(char::from).collect();
+    let text = ascii.replace("\\r", "\n").replace("\\n", "\n");
+    // Every marker gets a line of its own. The pieces between the dashes are labels and bodies.
+    let lines = text.split("-----").map(|piece| match piece.starts_with("BEGIN ") || piece.starts_with("END ") {
+        true => format!("-----{}-----\n", piece.trim()),
+        false => piece.split_whitespace().flat_map(|word| [word, "\n"]).collect(),
+    });
+    lines.flat_map(String::into_bytes).collect()
 }
 
 fn certificates(pem: &[u8], path: &Path) -> Result<Vec<CertificateDer<'static>>, Error> {
     let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&normalize(pem)).collect();
-    let all = all.map_err(|error| file_error(path, format!("not PEM: {error}")))?;
+    // The parser's error quotes the input, and the file may also hold a private key.
+    let all = all.map_err(|_| file_error(path, "not PEM; check its BEGIN and END lines and the text between them"))?;
     if all.is_empty() { Err(file_error(path, "contains no PEM certificate")) } else { Ok(all) }
 }
 

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::StreamExt as _;
+use kindred_cli::process::signals;
 use serde::Serialize;
 use tokio::time::Instant;
 
@@ -201,7 +202,8 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
     let mut seeds = args.seeds.iter();
     let mut running = futures::stream::FuturesUnordered::new();
     let mut stopped = None;
-    let mut interrupt = std::pin::pin!(tokio::signal::ctrl_c());
+    signals::install(signals::Hangup::Stops)?;
+    let mut interrupt = std::pin::pin!(signals::interrupted());
     loop {
         while stopped.is_none() && running.len() < jobs {
             let Some(seed) = seeds.next() else { break };

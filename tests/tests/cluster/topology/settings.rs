@@ -86,6 +86,13 @@ async fn issuer_and_key_file_must_match_the_cluster() {
         assert!(made.unwrap().status.success());
         restart_with(&mut cluster.nodes[2], &format!("{keys:?}"), &format!("{other:?}"));
         wait_unready(&cluster.nodes[2].operations, "cluster.key_encryption_key cannot decrypt").await;
+
+        // `--check` sees both in the data directory, without contacting a node.
+        restart_with(&mut cluster.nodes[2], new, old);
+        cluster.nodes[2].kill();
+        let checked = kindred().unwrap().args(["serve", "--check", "--config"]).arg(cluster.nodes[2].config()).output();
+        let warnings = String::from_utf8(checked.unwrap().stderr).unwrap();
+        assert!(warnings.contains("cannot decrypt") && warnings.contains("tokens.issuer is"), "{warnings}");
     })
     .await;
 }
