@@ -116,12 +116,7 @@ impl SimAccount {
                 self.change_primary(actor, PendingChange::Replace { device, keep, request }, route).await;
             }
             (Action::UnlinkOthers, ..) => self.unlink_others(actor, route).await,
-            (Action::LinkByCode, ..) => {
-                let wrong_tries = if rng.random_bool(0.25) { rng.random_range(4..7) } else { rng.random_range(0..3) };
-                // A code typed at once races with the ticket's way to the account.
-                let delay = Duration::from_millis(if rng.random_bool(0.3) { 0 } else { 400 });
-                self.link_by_code(actor, (delay, wrong_tries), &options).await;
-            }
+            (Action::LinkByCode, ..) => self.link_with_typos(actor, &options, rng).await,
             (Action::Link | Action::LinkByCompanion, _, Some(_)) if companions.len() >= self.unlink_threshold(rng) => {
                 self.unlink(actor, &self.primary(), companions[0].session, route).await;
             }
@@ -160,12 +155,21 @@ impl SimAccount {
                     self.list(actor, first_node).await;
                 }
             },
-            _ => {
-                // Links whose replies were lost may have filled the account with companions that no client knows.
-                if self.link(actor, &options).await.is_none() {
-                    self.make_room().await;
-                }
-            }
+            _ => self.link_or_make_room(actor, &options).await,
+        }
+    }
+
+    async fn link_with_typos(&self, actor: &Actor, options: &LinkOptions, rng: &mut StdRng) {
+        let wrong_tries = if rng.random_bool(0.25) { rng.random_range(4..7) } else { rng.random_range(0..3) };
+        // A code typed at once races with the ticket's way to the account.
+        let delay = Duration::from_millis(if rng.random_bool(0.3) { 0 } else { 400 });
+        self.link_by_code(actor, (delay, wrong_tries), options).await;
+    }
+
+    /// Links whose replies were lost may have filled the account with companions that no client knows.
+    async fn link_or_make_room(&self, actor: &Actor, options: &LinkOptions) {
+        if self.link(actor, options).await.is_none() {
+            self.make_room().await;
         }
     }
 
