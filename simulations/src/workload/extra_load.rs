@@ -24,7 +24,7 @@ const BACKOFF: Duration = Duration::from_secs(1);
 const SUCCESS_PERCENT_MIN: u64 = 62;
 /// It also works until successes outnumber failures by this much per fault so far, so that dense faults get more work.
 const SURPLUS_PER_FAULT: u64 = 20;
-const RESERVE_ACCOUNTS: usize = 16;
+const RESERVE_ACCOUNTS: usize = 32;
 /// How long the reserve retries a request, and how long after its last success it assumes an outage.
 const RESERVE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
