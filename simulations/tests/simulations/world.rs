@@ -235,7 +235,15 @@ fn data_loss_is_limited_to_a_minority_and_repaired() {
 fn silently_damaged_replica_gets_a_new_id() {
     let older_copy = Injection::OlderCopy { node: 1, age_ms: 12_000, down_ms: 50 };
     for injection in [older_copy, Injection::StateDivergence { node: 1 }] {
-        let mut world = world_after(Network::Messages, 8);
+        let mut world = world_after(Network::Messages, 6);
+        // The divergence drops a batched timer, which only an entry with several commands writes.
+        let (connector, env) = (world.connector("crowd", &[0, 1, 2]), world.env(2));
+        world.client("crowd", async move {
+            let (client, names) = (connector.connect()?, ["b", "c", "d", "e", "f", "g"]);
+            let registrations = names.map(|name| Owner::register(&client, env.clone(), name, "boston"));
+            futures::future::try_join_all(registrations).await.map(drop)
+        });
+        world.run_for(Duration::from_secs(2)).unwrap();
         let ids = |world: &World| world.replica_states().iter().map(|it| (it.node, it.replica)).collect::<Vec<_>>();
         let before = ids(&world);
         world.inject(&injection).unwrap();

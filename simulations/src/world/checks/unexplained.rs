@@ -73,7 +73,7 @@ impl World {
     }
 
     fn check_rebuilds(&mut self, node: usize) {
-        let disk = self.nodes[node].disk();
+        let (disk, own_map) = (self.nodes[node].disk(), self.replicas(node).map(|replicas| replicas.map()));
         for (shard, _) in self.map.hosted() {
             let (id, failures) = (disk.durable(|durable| read_replica_id(durable, shard)), &mut self.checks.failures);
             let before = match id {
@@ -82,7 +82,9 @@ impl World {
             };
             let Some(before) = before.filter(|before| Some(*before) != id) else { continue };
             self.impaired.insert(node);
-            if !failures.damaged.contains(&before) {
+            // A node deletes the replica of a removed shard before the world learns of the removal.
+            let is_removed = own_map.as_ref().is_some_and(|map| map.hosted().iter().all(|(id, _)| *id != shard));
+            if !failures.damaged.contains(&before) && !is_removed {
                 let cause = failures.running.get(&(node, shard)).and_then(|running| running.health.corruption());
                 let (name, cause) = (self.setup.name(node), cause.unwrap_or("see --trace"));
                 let text = format!("{name} discarded its replica of shard {shard}, which no fault damaged: {cause}");
