@@ -110,7 +110,8 @@ region-loss: programs ## take down one of three distant regions LOSSES (20) time
 	@"$(KINDRED)" chaos regions --losses "$(LOSSES)" --history histories/region-loss.jsonl --output json \
 		| tee histories/region-loss.json
 
-upgrade-test: programs ## upgrade a cluster from release 0.1.0 under load, roll back, upgrade again and finalize
+upgrade-test: ## upgrade a cluster from release 0.1.0 under load, roll back, upgrade again and finalize
+	@cargo build --workspace --bin kindred --bin kindred-chaos
 	@mkdir -p histories
 	@previous=$$(scripts/build-previous $(FIRST_RELEASE)); \
 		scripts/check-protos verify "$$(dirname "$$previous")/source"; \
