@@ -1,0 +1,1 @@
+//! The public gateway, which serves the device-facing RPCs to browsers and phones.
