@@ -5,11 +5,13 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 11] = [
+const FILES: [&str; 13] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/session.proto",
     "kindred/account/v1/account.proto",
+    "kindred/account/v1/recovery.proto",
+    "kindred/handoff/v1/handoff.proto",
     "kindred/pairing/v1/pairing.proto",
     "kindred/admin/v1/admin.proto",
     "kindred/admin/v1/cluster.proto",

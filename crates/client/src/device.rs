@@ -9,7 +9,7 @@ use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::{DeviceProof, REF_LEN, approval_bytes, proof_bytes};
 use kindred_core::crypto::request_hash;
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, ClusterId, DeviceKey, Digest, RequestId, SessionId, Signature, TicketId};
+use kindred_core::id::{AccountId, ClusterId, Digest, PublicKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::model::{Approval, Device as DeviceInfo, Requester};
 use kindred_wire::convert::{self, Decoded};
 use kindred_wire::pasted;
@@ -50,8 +50,8 @@ impl Device {
     }
 
     /// The public key.
-    pub fn key(&self) -> DeviceKey {
-        DeviceKey(self.key.verifying_key().to_bytes())
+    pub fn key(&self) -> PublicKey {
+        PublicKey(self.key.verifying_key().to_bytes())
     }
 
     /// The cluster that the signatures are valid for.
@@ -233,7 +233,7 @@ pub struct Qr {
     /// The ticket reference to scan.
     pub reference: Vec<u8>,
     /// The companion's key, which the primary approves.
-    pub device_key: DeviceKey,
+    pub device_key: PublicKey,
     /// Name of the ticket's region.
     pub region: String,
 }
@@ -287,7 +287,7 @@ impl Qr {
             <[Vec<u8>; 1]>::try_from(decoded.filter(|bytes| bytes.len() == length).collect::<Vec<_>>()).ok()
         };
         let reference = bytes("r", REF_LEN).map(|[reference]| reference);
-        let device_key = bytes("k", DeviceKey::LEN).and_then(|[key]| DeviceKey::from_slice(&key));
+        let device_key = bytes("k", PublicKey::LEN).and_then(|[key]| PublicKey::from_slice(&key));
         Ok(Self {
             reference: reference.ok_or("the QR code's reference (r) is missing or damaged; copy the text again")?,
             device_key: device_key.ok_or("the QR code's device key (k) is missing or damaged; copy the text again")?,
@@ -310,7 +310,7 @@ mod tests {
         let (reference, key) = (vec![7; REF_LEN], [9; 32]);
         let (r, k) = (URL_SAFE_NO_PAD.encode(&reference), URL_SAFE_NO_PAD.encode(key));
         let qr = Qr::parse(&format!("kindred://link/1?r={r}&k={k}&g=north\n")).unwrap();
-        assert_eq!(qr, Qr { reference, device_key: DeviceKey(key), region: "north".into() });
+        assert_eq!(qr, Qr { reference, device_key: PublicKey(key), region: "north".into() });
         assert_eq!(qr.ticket(), Some(TicketId([7; 16])));
         for invalid in ["", "https://link/1?r=AA", "kindred://link/1?r=AA&k=AA", &format!("kindred://link/1?k={k}")] {
             assert_eq!(Qr::parse(invalid), None, "{invalid}");

@@ -5,7 +5,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kindred_client::Qr;
 use kindred_core::crypto::canonical::{REF_LEN, TicketKey};
-use kindred_core::id::{DeviceKey, TicketId, hex};
+use kindred_core::id::{PublicKey, TicketId, hex};
 use kindred_test_support::fuzz::{self, Random};
 use kindred_wire::{convert, pasted};
 
@@ -16,7 +16,7 @@ fn bytes<const N: usize>(random: &mut Random) -> [u8; N] {
 fn payload(random: &mut Random) -> (Qr, String) {
     let (reference, key) = (bytes::<REF_LEN>(random), bytes(random));
     let (r, k) = (URL_SAFE_NO_PAD.encode(reference), URL_SAFE_NO_PAD.encode(key));
-    let qr = Qr { reference: reference.into(), device_key: DeviceKey(key), region: "eu-west.1".into() };
+    let qr = Qr { reference: reference.into(), device_key: PublicKey(key), region: "eu-west.1".into() };
     (qr, format!("kindred://link/1?r={r}&k={k}&g=eu-west.1"))
 }
 

@@ -10,7 +10,7 @@ use std::fmt;
 use subtle::ConstantTimeEq as _;
 
 use crate::crypto::canonical::{Canonical, TicketKey, hmac};
-use crate::id::{DeviceKey, Digest, TicketId};
+use crate::id::{Digest, PublicKey, TicketId};
 use crate::model::Requester;
 
 /// The letters of a code. It has no vowels, so a code cannot spell a word, and no letter that resembles a digit.
@@ -111,7 +111,7 @@ pub struct MatchNumber(u16);
 
 impl MatchNumber {
     /// Derives the number: the first 8 bytes of a SHA-256 digest, modulo [`NUMBERS`].
-    pub fn of(device_key: &DeviceKey, ticket: &TicketId) -> Self {
+    pub fn of(device_key: &PublicKey, ticket: &TicketId) -> Self {
         let digest = Canonical::new(TAG_NUMBER).bytes(device_key.as_bytes()).bytes(ticket.as_bytes()).digest();
         let mut head = [0; 8];
         head.copy_from_slice(&digest.0[..8]);
@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn match_number_has_four_digits() {
-        let number = MatchNumber::of(&DeviceKey([1; 32]), &TicketId([2; 16]));
+        let number = MatchNumber::of(&PublicKey([1; 32]), &TicketId([2; 16]));
         assert_eq!(MatchNumber::parse(&number.to_string()), Some(number));
         assert_eq!(MatchNumber::new(number.number()), Some(number));
         assert_eq!(MatchNumber::parse("0042").unwrap().to_string(), "0042");

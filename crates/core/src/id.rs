@@ -89,6 +89,8 @@ bytes_id!(
     ClusterId, 16
 );
 
+pub use DeviceKey as PublicKey;
+
 impl TicketId {
     /// Derives the id deterministically, so that a device that retries Open gets the same ticket.
     pub fn compose(region: RegionIndex, slot: Slot, device_key: &DeviceKey, request: &RequestId) -> Self {

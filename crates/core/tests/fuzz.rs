@@ -4,7 +4,7 @@
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::TicketKey;
 use kindred_core::crypto::signatures::verify;
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, Signature, TicketId, hex, unhex};
+use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId, Signature, TicketId, hex, unhex};
 use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
 
@@ -65,7 +65,7 @@ fn ids_accept_only_valid_lengths() {
         assert_eq!(SessionId::from_slice(bytes).is_some(), bytes.len() == 16);
         assert_eq!(RequestId::from_slice(bytes).is_some(), bytes.len() == 16);
         assert_eq!(TicketId::from_slice(bytes).map(|id| id.slot()).is_some(), bytes.len() == 16);
-        assert_eq!(DeviceKey::from_slice(bytes).is_some(), bytes.len() == 32);
+        assert_eq!(PublicKey::from_slice(bytes).is_some(), bytes.len() == 32);
         assert_eq!(Signature::from_slice(bytes).is_some(), bytes.len() == 64);
     });
 }
@@ -91,6 +91,6 @@ fn arbitrary_signatures_do_not_verify() {
         wide[..len].copy_from_slice(&bytes[..len]);
         let mut point = [0; 32];
         point.copy_from_slice(&wide[..32]);
-        assert!(!verify(&DeviceKey(point), b"message", &Signature(wide)));
+        assert!(!verify(&PublicKey(point), b"message", &Signature(wide)));
     });
 }

@@ -2,7 +2,7 @@
 
 use http::Extensions;
 use kindred_core::crypto::canonical::DeviceProof;
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId};
+use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId};
 use kindred_core::state_machine::command::{Command, Principal, Submission};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::convert;
@@ -96,7 +96,7 @@ pub(crate) fn require_operator(extensions: &Extensions) -> Result<String, Failur
 }
 
 /// Decodes the proof of possession for a new key, and checks that it names `device_key`.
-pub(crate) fn possession_proof(proof: Option<pb::DeviceProof>, device_key: &DeviceKey) -> Result<DeviceProof, Failure> {
+pub(crate) fn possession_proof(proof: Option<pb::DeviceProof>, device_key: &PublicKey) -> Result<DeviceProof, Failure> {
     let (proof, key) = convert::decode_proof(proof).map_err(|_| Failure::from(convert::Invalid("possession")))?;
     if key != *device_key {
         return Err(Failure::new(Reason::ProofInvalid));

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kindred_core::account::suspension::Suspension;
-use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, ShardId, TicketId};
+use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, ShardId, TicketId};
 use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
 use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
@@ -116,7 +116,7 @@ impl View for StateView<'_> {
         })
     }
 
-    fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {
+    fn ended_by_key(&self, account: &AccountId, key: &PublicKey) -> Result<Option<SessionId>, ReadError> {
         let index = Key::KeyIndex(account.clone(), key_hash(account, key));
         let Some(Record::KeyIndex(session)) = self.get(&index)? else { return Ok(None) };
         let exists = |key: &Key| self.get(key).map(|found| found.is_some());

@@ -7,7 +7,7 @@ use std::fmt::Display;
 
 use kindred_core::code::{ALPHABET, CODE_LEN};
 use kindred_core::crypto::canonical::REF_LEN;
-use kindred_core::id::{DeviceKey, Digest, SessionId, Signature};
+use kindred_core::id::{Digest, PublicKey, SessionId, Signature};
 use kindred_core::limits::*;
 
 use crate::pb::pairing::v1::Method;
@@ -52,7 +52,7 @@ fn size(field: &str) -> Option<String> {
     Some(match field {
         "session" | "ticket" | "request_id" | "keep" | "replaces" | "approver" | "claim" | "linked_by"
         | "actor_session" | "tombstone.command" | "sessions_before" | "sessions_after" => exactly(SessionId::LEN),
-        "device_key" | "holder" => exactly(DeviceKey::LEN),
+        "device_key" | "holder" => exactly(PublicKey::LEN),
         "device_key_hash" | "envelope_hash" | "set_digest" | "digest" | "digest_after" | "mark" => exactly(Digest::LEN),
         "signature" => exactly(Signature::LEN),
         "platform" | "app_version" | "location" | "nonce" | "actor_operator" => at_most(LABEL_BYTES_MAX),

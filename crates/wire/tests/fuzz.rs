@@ -3,7 +3,7 @@
 
 use bytes::Bytes;
 use kindred_core::account::bundle::Bundle;
-use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, SessionId, TicketId};
+use kindred_core::id::{AccountId, Digest, PublicKey, RegionIndex, SessionId, TicketId};
 use kindred_core::model::{ApprovalKind, Requester};
 use kindred_core::reconcile::{ClientView, Set};
 use kindred_test_support::allocation::{bounded, within};
@@ -56,7 +56,7 @@ fn proofs_and_devices() {
     let proof = |without_account: bool| {
         let submission = samples::submissions().into_iter().find_map(|submission| submission.proof).unwrap();
         let account = submission.account.clone().filter(|_| !without_account);
-        convert::proof(&kindred_core::crypto::canonical::DeviceProof { account, ..submission }, &DeviceKey([3; 32]))
+        convert::proof(&kindred_core::crypto::canonical::DeviceProof { account, ..submission }, &PublicKey([3; 32]))
     };
     fuzz_round_trip(
         1,

@@ -4,7 +4,7 @@ use kindred_client::watch::AccountWatch;
 use kindred_client::{Approve, Client, Device, Error, request_id};
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId};
+use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId, TicketId};
 use kindred_core::model::Requester;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::session::v1::watch_account_reply::Event as AccountEvent;
@@ -52,7 +52,7 @@ pub(super) fn code(seed: u64) -> Result<(), SimError> {
         let linked = Companion::open(&env, nodes, owner, &owner.phone.account).await?;
         while next_link_request(&mut notices).await? != linked.ticket {}
         let scanned = phone.scan_code(&mut owner.phone, &linked.code, request_id(&env)).await?;
-        let key = DeviceKey::from_slice(&scanned.device_key).ok_or("the scan reply has no device key")?;
+        let key = PublicKey::from_slice(&scanned.device_key).ok_or("the scan reply has no device key")?;
         let approval =
             Approve { ticket: linked.ticket, device_key: key, replaces: None, envelope: b"for you".to_vec() };
         expect_refusal(phone.approve(&owner.phone, &approval, request_id(&env)).await, Reason::StepUpRequired)?;

@@ -6,7 +6,7 @@ use kindred_check::{Answer, Operation};
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Device, Error, LinkedDevice, Qr};
 use kindred_core::code::Code;
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId, hex};
+use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId, TicketId, hex};
 use kindred_core::model::{Receipt, Requester};
 use kindred_wire::convert::{self, Invalid};
 use kindred_wire::pb::pairing::v1 as pairing;
@@ -32,7 +32,7 @@ pub struct DisplayedTicket {
 pub struct PreparedApproval {
     pub account: AccountId,
     pub ticket: TicketId,
-    pub device_key: DeviceKey,
+    pub device_key: PublicKey,
     pub request: RequestId,
     pub replaces: Option<SessionId>,
     pub message: pairing::ApproveTicketRequest,

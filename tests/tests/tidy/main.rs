@@ -22,9 +22,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("frontend", "core wire"),
     ("node", "core wire store replica frontend"),
     ("client", "core wire"),
+    ("gateway", "core wire client"),
     ("cli", "core wire node client"),
     // `bench` and `chaos` only with the `tools` feature.
-    ("kindred", "core wire store rocks replica node client cli bench chaos"),
+    ("kindred", "core wire store rocks replica node client gateway cli bench chaos"),
     ("bench", "core wire store replica client cli"),
     ("chaos", "core wire node client cli check recorder"),
     ("check", "core wire"),

@@ -11,7 +11,7 @@ use kindred_cli::output::{self, Output, table};
 use kindred_client::Client;
 use kindred_client::gateway::{Gateway, Options, Verdict};
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::id::{AccountId, DeviceKey, SessionId};
+use kindred_core::id::{AccountId, PublicKey, SessionId};
 use kindred_core::limits::{REVOCATION_TTL_MS, TOKEN_TTL_MS};
 use kindred_wire::convert::raw;
 use kindred_wire::net::{Net as _, Tcp, incoming};
@@ -163,7 +163,7 @@ fn token(number: u32, now_s: u64, signer: &Signer) -> String {
         issued_s: now_s,
         expires_s: now_s + TOKEN_TTL_MS / 1_000,
         renew_s: now_s + 600,
-        holder: thumbprint(&DeviceKey(bytes)),
+        holder: thumbprint(&PublicKey(bytes)),
         status: None,
     };
     sign(&claims, ISSUER, signer)

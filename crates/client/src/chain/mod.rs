@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use kindred_core::account::set_digest;
-use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId};
+use kindred_core::id::{AccountId, Digest, PublicKey, SessionId};
 use kindred_core::reconcile::{ClientView, Set};
 use kindred_wire::convert::{self, Decoded, Invalid};
 use kindred_wire::pb::session::v1 as pb;
@@ -281,7 +281,7 @@ fn seqs_by_id(sessions: &[pb::SessionRecord]) -> Decoded<BTreeMap<SessionId, u64
     sessions.iter().map(|s| Ok((convert::session_id(&s.session, "session.session")?, s.seq))).collect()
 }
 
-fn decode_added(session: &pb::SessionRecord) -> Decoded<(SessionId, u64, DeviceKey)> {
+fn decode_added(session: &pb::SessionRecord) -> Decoded<(SessionId, u64, PublicKey)> {
     let id = convert::session_id(&session.session, "added.session")?;
     Ok((id, session.seq, convert::device_key(&session.device_key, "added.device_key")?))
 }

@@ -35,7 +35,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::env::Env;
-use kindred_core::id::{DeviceKey, SessionId};
+use kindred_core::id::{PublicKey, SessionId};
 use kindred_core::limits::{FAILSTATIC_MS_MAX, REVOCATION_TTL_MS};
 use kindred_wire::convert::Invalid;
 use kindred_wire::pb::session::v1 as pb;
@@ -179,13 +179,13 @@ impl Gateway {
     }
 
     /// Like [`Self::check`], and also requires the token to be bound to `holder`, a key the device has proved it holds.
-    pub fn check_with_key(&self, token: &str, holder: &DeviceKey) -> Verdict {
+    pub fn check_with_key(&self, token: &str, holder: &PublicKey) -> Verdict {
         self.state.check(token, Some(holder))
     }
 
     #[doc(hidden)]
     #[deprecated(note = "renamed to `check_with_key`")]
-    pub fn check_held(&self, token: &str, holder: &DeviceKey) -> Verdict {
+    pub fn check_held(&self, token: &str, holder: &PublicKey) -> Verdict {
         self.check_with_key(token, holder)
     }
 

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 
 use arc_swap::ArcSwap;
 use kindred_core::env::Env;
-use kindred_core::id::{DeviceKey, SessionId};
+use kindred_core::id::{PublicKey, SessionId};
 use kindred_wire::pb::edge::v1::GetKeysReply;
 use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::{Audience, LEEWAY_S, TOKEN_BYTES_MAX, TokenError, claims, verify_with_details};
@@ -77,7 +77,7 @@ impl GatewayState {
     }
 
     /// Returns the verdict for `token`. If `holder` is given, the token must be bound to that device key.
-    pub(crate) fn check(&self, token: &str, holder: Option<&DeviceKey>) -> Verdict {
+    pub(crate) fn check(&self, token: &str, holder: Option<&PublicKey>) -> Verdict {
         match self.verify(token) {
             Ok(_) if holder.is_some_and(|holder| !is_bound_to(token, holder)) => Verdict::Malformed(TokenError::Holder),
             Ok((session, hash)) => self.verdict(session, hash),
@@ -304,6 +304,6 @@ impl GatewayState {
     }
 }
 
-fn is_bound_to(token: &str, holder: &DeviceKey) -> bool {
+fn is_bound_to(token: &str, holder: &PublicKey) -> bool {
     claims(token).is_some_and(|claims| claims.holder == thumbprint(holder))
 }

@@ -11,7 +11,7 @@ use ed25519_dalek::Signer as _;
 use futures::FutureExt as _;
 use kindred_core::cluster::instance::Instance;
 use kindred_core::env::{Clock, Entropy, Env};
-use kindred_core::id::{AccountId, DeviceKey, SessionId};
+use kindred_core::id::{AccountId, PublicKey, SessionId};
 use kindred_wire::convert::raw;
 use kindred_wire::net::{Listener, Net, Stream};
 use kindred_wire::pb::edge::v1::{GetKeysReply, SigningKey};
@@ -31,7 +31,7 @@ const ISSUER: &str = "https://kindred.example";
 const SHARD: u32 = 100;
 const HOUR_MS: u64 = 3_600_000;
 const NOW_S: u64 = 1_800_000_000;
-const DEVICE: DeviceKey = DeviceKey([8; 32]);
+const DEVICE: PublicKey = PublicKey([8; 32]);
 
 /// Manual clocks and constant entropy.
 #[derive(Clone, Default)]
@@ -215,7 +215,7 @@ fn invalid_token_is_never_signed_out() {
     ] {
         fixture.assert_verdict(&token, expected);
     }
-    let other = fixture.state.check(&good, Some(&DeviceKey([9; 32])));
+    let other = fixture.state.check(&good, Some(&PublicKey([9; 32])));
     assert_eq!(other, Verdict::Malformed(TokenError::Holder));
     assert!(matches!(fixture.state.check(&token(1), Some(&DEVICE)), Verdict::Valid(_)));
 }

@@ -3,7 +3,7 @@
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::crypto::request_hash;
-use kindred_core::id::{AccountId, ClusterId, DeviceKey, RequestId, SessionId, Signature, TicketId};
+use kindred_core::id::{AccountId, ClusterId, PublicKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::limits::QR_TICKET_TTL_MS;
 use kindred_core::model::{Approval, ApprovalKind, Device as DeviceInfo, Receipt, Requester};
 use kindred_wire::convert::{self, Invalid, raw};
@@ -24,7 +24,7 @@ pub struct Approve {
     /// The scanned ticket.
     pub ticket: TicketId,
     /// The companion's key as read from the QR code.
-    pub device_key: DeviceKey,
+    pub device_key: PublicKey,
     /// The session that the link replaces, if any.
     pub replaces: Option<SessionId>,
     /// Opaque bytes for the companion.

@@ -1,7 +1,7 @@
 //! Hash chain over an account's membership changes (I5). A client can verify it from the changes alone.
 
 use crate::crypto::canonical::{Canonical, TAG_CHANGE};
-use crate::id::{AccountId, DeviceKey, Digest, SessionId};
+use crate::id::{AccountId, Digest, PublicKey, SessionId};
 use crate::model::{EndReason, Session, Tombstone};
 
 /// The digest before the first change.
@@ -25,7 +25,7 @@ pub fn next(before: &Digest, version: u64, added: &[Session], ended: &[Tombstone
 pub fn next_from_parts(
     before: &Digest,
     version: u64,
-    added: impl IntoIterator<Item = (SessionId, u64, DeviceKey)>,
+    added: impl IntoIterator<Item = (SessionId, u64, PublicKey)>,
     ended: impl IntoIterator<Item = (SessionId, u64, u64)>,
 ) -> Digest {
     preimage(before, version, added, ended).digest()
@@ -35,7 +35,7 @@ pub fn next_from_parts(
 pub fn next_of(
     before: &Digest,
     version: u64,
-    added: impl IntoIterator<Item = (SessionId, u64, DeviceKey)>,
+    added: impl IntoIterator<Item = (SessionId, u64, PublicKey)>,
     ended: impl IntoIterator<Item = (SessionId, u64, u64)>,
 ) -> Digest {
     next_from_parts(before, version, added, ended)
@@ -45,7 +45,7 @@ pub fn next_of(
 pub fn preimage(
     before: &Digest,
     version: u64,
-    added: impl IntoIterator<Item = (SessionId, u64, DeviceKey)>,
+    added: impl IntoIterator<Item = (SessionId, u64, PublicKey)>,
     ended: impl IntoIterator<Item = (SessionId, u64, u64)>,
 ) -> Canonical {
     let mut bytes = Canonical::new(TAG_CHANGE).bytes(before.as_bytes()).u64(version);

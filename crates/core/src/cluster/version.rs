@@ -15,6 +15,14 @@ impl ClusterVersion {
     pub const RECORDED_SETTINGS: Self = Self(2);
     /// Adds the commands that close a superseded typed code. Released together with [`Self::RECORDED_SETTINGS`].
     pub const SUPERSEDED_CODES: Self = Self(2);
+    /// Adds P-256 device keys.
+    pub const P256_KEYS: Self = Self(2);
+    /// Adds history handoffs.
+    pub const HANDOFFS: Self = Self(2);
+    /// Adds account recovery.
+    pub const ACCOUNT_RECOVERY: Self = Self(2);
+    /// Lets a gateway replace the location in OpenTicket.
+    pub const GATEWAY_LOCATION: Self = Self(2);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::RECORDED_SETTINGS;
 }

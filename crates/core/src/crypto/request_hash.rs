@@ -10,7 +10,7 @@
 
 use crate::code::{Code, MatchNumber};
 use crate::crypto::canonical::{Canonical, operation_fields};
-use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
 use crate::model::{Approval, Device, Method, Requester};
 use crate::reconcile::{ClientView, Set};
 use crate::state_machine::command::Command;
@@ -98,7 +98,7 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
 
 /// Hashes the arguments of Register: account, device key, platform, app version, display name. The home region is not
 /// covered, because the operator chooses it.
-pub fn register(account: &AccountId, device_key: &DeviceKey, device: &Device) -> Digest {
+pub fn register(account: &AccountId, device_key: &PublicKey, device: &Device) -> Digest {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device).digest()
 }
 
@@ -108,16 +108,16 @@ pub fn set_limit(account: &AccountId, limit: u32) -> Digest {
 }
 
 /// Hashes the arguments of OpenTicket: device key, platform, app version, display name, location.
-pub fn open(device_key: &DeviceKey, requester: &Requester) -> Digest {
+pub fn open(device_key: &PublicKey, requester: &Requester) -> Digest {
     open_fields(device_key, requester).digest()
 }
 
 /// Hashes the arguments of OpenTicket for a typed code: those of [`open`], the string `code`, the account.
-pub fn open_code(device_key: &DeviceKey, requester: &Requester, account: &AccountId) -> Digest {
+pub fn open_code(device_key: &PublicKey, requester: &Requester, account: &AccountId) -> Digest {
     open_fields(device_key, requester).bytes(b"code").bytes(account.as_bytes()).digest()
 }
 
-fn open_fields(device_key: &DeviceKey, requester: &Requester) -> Canonical {
+fn open_fields(device_key: &PublicKey, requester: &Requester) -> Canonical {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(device_key.as_bytes()), &requester.device)
         .bytes(requester.location.as_bytes())
 }
@@ -208,7 +208,7 @@ pub fn renew(account: &AccountId, session: &SessionId, audience: &str) -> Digest
 
 /// Hashes the arguments of ReplacePrimary: account, new device key, platform, app version, display name,
 /// keep_companions (0 or 1). The caller's proof and the new key's proof both cover this hash.
-pub fn replace_primary(account: &AccountId, device_key: &DeviceKey, device: &Device, keep_companions: bool) -> Digest {
+pub fn replace_primary(account: &AccountId, device_key: &PublicKey, device: &Device, keep_companions: bool) -> Digest {
     with_device(Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(device_key.as_bytes()), device)
         .u64(u64::from(keep_companions))
         .digest()
@@ -226,7 +226,7 @@ pub fn pin(account: &AccountId, session: &SessionId, pinned: bool) -> Digest {
 }
 
 /// Hashes the arguments of RotateDeviceKey. The proofs by the old and the new key both cover this hash.
-pub fn rotate(account: &AccountId, session: &SessionId, device_key: &DeviceKey) -> Digest {
+pub fn rotate(account: &AccountId, session: &SessionId, device_key: &PublicKey) -> Digest {
     let bytes = Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes()).bytes(session.as_bytes());
     bytes.bytes(device_key.as_bytes()).digest()
 }

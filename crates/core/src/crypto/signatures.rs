@@ -6,17 +6,17 @@ use curve25519_dalek::traits::{IsIdentity as _, VartimeMultiscalarMul as _};
 use ed25519_dalek::VerifyingKey;
 use sha2::{Digest as _, Sha512};
 
-use crate::id::{DeviceKey, Signature};
+use crate::id::{PublicKey, Signature};
 
 #[derive(Clone, Debug)]
 pub struct SignedMessage {
-    pub key: DeviceKey,
+    pub key: PublicKey,
     pub message: Vec<u8>,
     pub signature: Signature,
 }
 
 /// Strict Ed25519 verification (no small-order keys, canonical encodings only).
-pub fn verify(key: &DeviceKey, message: &[u8], signature: &Signature) -> bool {
+pub fn verify(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
     VerifyingKey::from_bytes(&key.0)
         .and_then(|key| key.verify_strict(message, &ed25519_dalek::Signature::from_bytes(&signature.0)))
         .is_ok()
@@ -36,7 +36,7 @@ pub fn verify_all(signed: &[SignedMessage]) -> Vec<bool> {
 /// Consecutive signatures by one key share its term. `None` for an invalid or small-order point or an invalid scalar.
 fn verify_batch(signed: &[SignedMessage]) -> Option<bool> {
     let (mut scalars, mut points) = (vec![Scalar::ZERO], vec![curve25519_dalek::constants::ED25519_BASEPOINT_POINT]);
-    let mut latest: Option<(&DeviceKey, usize)> = None;
+    let mut latest: Option<(&PublicKey, usize)> = None;
     let parts: Vec<_> = signed.iter().map(parts).collect::<Option<_>>()?;
     for ((item, Parts { r, s, k }), z) in signed.iter().zip(&parts).zip(coefficients(&parts)) {
         scalars[0] -= z * s;
@@ -99,7 +99,7 @@ mod tests {
     fn signed(by: u8, message: u8) -> SignedMessage {
         let (key, message) = (SigningKey::from_bytes(&[by; 32]), vec![message; 200]);
         let signature = Signature(key.sign(&message).to_bytes());
-        SignedMessage { key: DeviceKey(key.verifying_key().to_bytes()), message, signature }
+        SignedMessage { key: PublicKey(key.verifying_key().to_bytes()), message, signature }
     }
 
     /// Two signatures per key, as in approvals.
@@ -156,7 +156,7 @@ mod tests {
         let mut signature = [0; 64];
         signature[..32].copy_from_slice(&identity);
         let forged =
-            SignedMessage { key: DeviceKey(identity), message: b"anything".to_vec(), signature: Signature(signature) };
+            SignedMessage { key: PublicKey(identity), message: b"anything".to_vec(), signature: Signature(signature) };
         assert_eq!(verify_all(&[signed(1, 1), forged]), [true, false]);
     }
 

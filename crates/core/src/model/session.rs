@@ -1,6 +1,6 @@
 //! Sessions, and the records that remain when they end.
 
-use crate::id::{DeviceKey, Digest, RegionIndex, RequestId, SessionId, TicketId};
+use crate::id::{Digest, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
 use crate::limits;
 
 /// Role of a device in its account.
@@ -30,7 +30,7 @@ pub struct Session {
     pub id: SessionId,
     /// Sequence number within the account, never reused.
     pub seq: u64,
-    pub device_key: DeviceKey,
+    pub device_key: PublicKey,
     pub role: Role,
     pub device: Device,
     /// Shard time of the link.

@@ -1,7 +1,7 @@
 //! Pairing tickets, approvals and their outcomes.
 
 use super::{Device, Rejection};
-use crate::id::{AccountId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId};
 
 /// How a ticket reaches the approving device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,7 +32,7 @@ pub struct Ticket {
     /// The ticket's id, derived by [`TicketId::compose`].
     pub id: TicketId,
     /// The companion's key; everything in the ticket is bound to it.
-    pub device_key: DeviceKey,
+    pub device_key: PublicKey,
     pub method: Method,
     /// Whether a second account scanned the ticket after the first. If so, the companion should open a new one.
     pub contested: bool,
@@ -104,7 +104,7 @@ pub struct Scan {
     /// The session that scanned; only it may approve or deny.
     pub approver: SessionId,
     /// The approver's device key at the time of the scan.
-    pub approver_key: DeviceKey,
+    pub approver_key: PublicKey,
     /// The account's auth_epoch at the time of the scan.
     pub auth_epoch: u64,
     /// Shard time of the scan.

@@ -11,7 +11,7 @@
 //! **Invariant:** a readmitted session has a token of this cluster and has proved the key in it. A session named by a
 //! tombstone, a stub or a gateway is never readmitted (I24). No live session is published as revoked.
 
-use crate::id::{AccountId, DeviceKey, SessionId};
+use crate::id::{AccountId, PublicKey, SessionId};
 use crate::model::Stub;
 
 /// One repair step. All are idempotent.
@@ -38,7 +38,7 @@ pub enum Repair {
 pub struct LostSession {
     pub account: AccountId,
     pub session: SessionId,
-    pub device_key: DeviceKey,
+    pub device_key: PublicKey,
     pub key_generation: u64,
     pub platform: String,
     /// The account's set_version when the token was signed.

@@ -10,7 +10,7 @@ use crate::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
 use crate::crypto::request_hash;
 use crate::crypto::signatures::{SignedMessage, verify_all};
 use crate::crypto::ticket_keys::TicketKeys;
-use crate::id::{AccountId, ClusterId, DeviceKey, Digest, ShardId, Signature, TicketId};
+use crate::id::{AccountId, ClusterId, Digest, PublicKey, ShardId, Signature, TicketId};
 use crate::migration::account::redirect_for;
 use crate::model::{Method, Rejection, Ticket, TicketState};
 use crate::state_machine::apply::{fingerprint, rejection_for, reply_key, stored_reply};
@@ -151,7 +151,7 @@ struct SignatureChecks {
 }
 
 impl SignatureChecks {
-    fn push(&mut self, key: &DeviceKey, message: Vec<u8>, signature: &Signature, rejection: Rejection) {
+    fn push(&mut self, key: &PublicKey, message: Vec<u8>, signature: &Signature, rejection: Rejection) {
         self.signatures.push(SignedMessage { key: *key, message, signature: *signature });
         self.rejections.push(rejection);
     }
@@ -241,7 +241,7 @@ fn check_proof(
     context: &AdmissionContext<'_>,
     submission: &Submission,
     (method, hash): (&str, &Digest),
-    (proof, key): (&DeviceProof, &DeviceKey),
+    (proof, key): (&DeviceProof, &PublicKey),
     checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
     let envelope = &submission.envelope;
@@ -263,7 +263,7 @@ fn check_possession(
     request: (&str, &Digest),
     checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
-    let (account, key): (&AccountId, &DeviceKey) = match &submission.envelope.command {
+    let (account, key): (&AccountId, &PublicKey) = match &submission.envelope.command {
         Command::ReplacePrimary { account, device_key, .. } | Command::RotateDeviceKey { account, device_key, .. } => {
             (account, device_key)
         }
@@ -277,7 +277,7 @@ fn check_possession(
 }
 
 /// The principal that a verified proof establishes.
-fn principal_of(command: &Command, proof: &DeviceProof, key: DeviceKey) -> Result<Principal, Rejection> {
+fn principal_of(command: &Command, proof: &DeviceProof, key: PublicKey) -> Result<Principal, Rejection> {
     match command {
         Command::Open { .. } | Command::Register { .. } | Command::Cancel { .. } => Ok(Principal::Key(key)),
         _ => {
@@ -292,7 +292,7 @@ fn signing_key(
     view: &dyn View,
     context: &AdmissionContext<'_>,
     submission: &Submission,
-) -> Result<Result<DeviceKey, Rejection>, ReadError> {
+) -> Result<Result<PublicKey, Rejection>, ReadError> {
     let proof_account = submission.proof.as_ref().and_then(|p| p.account.as_ref());
     Ok(match &submission.envelope.command {
         Command::Open { device_key, .. } | Command::Register { device_key, .. } => Ok(*device_key),

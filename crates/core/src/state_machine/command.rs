@@ -8,7 +8,7 @@ use crate::code::MatchNumber;
 use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::KeyStep;
 use crate::id::{
-    AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
+    AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
 };
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
@@ -53,11 +53,11 @@ pub enum Principal {
     /// The cluster itself (Tick, AckEffects, Expire, Settle, DecideTicket by expiry, Claim, Link).
     Cluster,
     /// A device key without a session (Open, Register, Cancel).
-    Key(DeviceKey),
+    Key(PublicKey),
     /// A live session of the account, authenticated by its device key.
     Session {
         session: SessionId,
-        key: DeviceKey,
+        key: PublicKey,
         /// The epoch that the proof covers.
         auth_epoch: u64,
     },
@@ -77,12 +77,12 @@ pub enum Command {
     /// Directory shard: records that the account exists in its home region.
     ConfirmClaim { account: AccountId, claim: ClaimId, home_epoch: u64 },
     /// Creates the account and its primary session.
-    Register { account: AccountId, claim: ClaimId, home: RegionIndex, device_key: DeviceKey, device: Device },
+    Register { account: AccountId, claim: ClaimId, home: RegionIndex, device_key: PublicKey, device: Device },
     /// Changes the companion limit.
     SetLimit { account: AccountId, limit: u32 },
     /// Opens a ticket. The leader sets `key` to the ticket key from which the refs, code and watch secret are derived;
     /// it is `None` in older entries.
-    Open { ticket: TicketId, device_key: DeviceKey, method: Method, requester: Requester, key: Option<RegionKeyId> },
+    Open { ticket: TicketId, device_key: PublicKey, method: Method, requester: Requester, key: Option<RegionKeyId> },
     /// Binds a ticket to the scanning account.
     Scan { ticket: TicketId, scan: Scan },
     /// Records the approval and sets [`crate::state_machine::state::Timer::Saga`], so that the ticket's shard leader
@@ -102,10 +102,10 @@ pub enum Command {
     /// has been rotated.
     Link {
         ticket: TicketId,
-        device_key: DeviceKey,
+        device_key: PublicKey,
         device: Device,
         approval: Approval,
-        approver_key: Option<DeviceKey>,
+        approver_key: Option<PublicKey>,
     },
     /// Cancels or expires an approved ticket at the account's shard, unless it already has an outcome.
     DecideTicket { account: AccountId, ticket: TicketId, decision: Decision },
@@ -120,12 +120,12 @@ pub enum Command {
     /// Pins or unpins a companion.
     Pin { account: AccountId, session: SessionId, pinned: bool },
     /// Replaces a session's device key without changing membership.
-    RotateDeviceKey { account: AccountId, session: SessionId, device_key: DeviceKey },
+    RotateDeviceKey { account: AccountId, session: SessionId, device_key: PublicKey },
     /// Replaces the primary and raises `auth_epoch`. `ends` must list, in `seq` order, the current primary (if any)
     /// and, unless they are kept, all companions.
     ReplacePrimary {
         account: AccountId,
-        device_key: DeviceKey,
+        device_key: PublicKey,
         device: Device,
         keep_companions: bool,
         ends: Vec<SessionId>,
@@ -173,7 +173,7 @@ pub enum Command {
     Move(MoveStep),
     /// Outside the home region, while that is unreachable: stores the primary's unlink and denies the session until the
     /// home region decides. `key` is the primary's device key as the frontend read it.
-    Suspend { account: AccountId, session: SessionId, key: DeviceKey, unlink: SignedUnlink },
+    Suspend { account: AccountId, session: SessionId, key: PublicKey, unlink: SignedUnlink },
     /// Resolves the suspension stored under `request` with the home region's decision.
     Lift { account: AccountId, session: SessionId, request: RequestId, has_ended: bool },
     /// One step of a split or merge.

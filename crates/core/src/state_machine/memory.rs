@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use crate::account::suspension::Suspension;
-use crate::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
 use crate::model::{Account, Deletion, RevocationBatch, Stub, TicketOutcome, Tombstone};
 use crate::state_machine::outcome::OutboxItem;
 use crate::state_machine::state::{Change, Key, ReadError, Record, Timer, View, key_hash};
@@ -100,7 +100,7 @@ impl View for Memory {
         Ok(all.take(limit).collect())
     }
 
-    fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {
+    fn ended_by_key(&self, account: &AccountId, key: &PublicKey) -> Result<Option<SessionId>, ReadError> {
         Ok(self.keys.get(&(account.clone(), key_hash(account, key))).map(|(_, session)| *session))
     }
 

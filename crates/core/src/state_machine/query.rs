@@ -9,7 +9,7 @@ use crate::cluster::shard_map::ShardMap;
 use crate::code::{AttachedCode, CodeState, Codes};
 use crate::crypto::region_keys::RegionKeys;
 use crate::crypto::ticket_keys::TicketKeys;
-use crate::id::{AccountId, DeviceKey, Digest, RegionKeyId, SessionId, ShardId, Signature, Slot, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, RegionKeyId, SessionId, ShardId, Signature, Slot, TicketId};
 use crate::limits::{
     ACCOUNTS_SCANNED_MAX, CODE_TICKET_TTL_MS, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX,
     SESSIONS_PER_QUERY_MAX,
@@ -233,7 +233,7 @@ pub enum Query {
     /// The status of up to [`crate::limits::SESSIONS_PER_QUERY_MAX`] sessions.
     Sessions(Vec<(AccountId, SessionId)>),
     /// The live or most recently ended session with this device key. Returns [`Answer::Session`].
-    SessionByKey(AccountId, DeviceKey),
+    SessionByKey(AccountId, PublicKey),
     /// Membership changes after the given `set_version`.
     Changes(AccountId, u64),
     Ticket(TicketId),

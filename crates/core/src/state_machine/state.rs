@@ -7,7 +7,7 @@ use crate::cluster::slots::Slots;
 use crate::code::Codes;
 use crate::crypto::canonical::Canonical;
 use crate::crypto::region_keys::RegionKeys;
-use crate::id::{AccountId, DeviceKey, Digest, RegionIndex, RequestId, SessionId, ShardId, Slot, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Slot, TicketId};
 use crate::limits::{CHANGES_KEPT, TIMERS_PASSED_MAX};
 use crate::model::{
     Account, Deletion, DirectoryEntry, ForwardingRecord, RevocationBatch, Session, SetChange, Stub, Ticket,
@@ -226,7 +226,7 @@ pub(crate) use record;
 
 /// Represents a device key in [`Key::KeyIndex`]. The key's holder can find its session even after account deletion, but
 /// the key cannot be recovered or correlated across accounts.
-pub fn key_hash(account: &AccountId, key: &DeviceKey) -> Digest {
+pub fn key_hash(account: &AccountId, key: &PublicKey) -> Digest {
     Canonical::new("kindred/key-mark/v1").bytes(account.as_bytes()).bytes(key.as_bytes()).digest()
 }
 
@@ -291,7 +291,7 @@ pub trait View {
     fn deletions(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<(AccountId, Deletion)>, ReadError>;
 
     /// The latest ended session of `account` with this device key. It has a tombstone or a stub.
-    fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError>;
+    fn ended_by_key(&self, account: &AccountId, key: &PublicKey) -> Result<Option<SessionId>, ReadError>;
 
     /// Up to `limit` [`Key::KeyIndex`] entries of `account`, in order.
     fn key_hashes(&self, account: &AccountId, limit: usize) -> Result<Vec<(Digest, SessionId)>, ReadError>;

@@ -4,7 +4,7 @@ mod manage;
 
 use kindred_core::crypto::canonical::{Canonical, DeviceProof};
 use kindred_core::crypto::request_hash::{METHOD_REGISTER, register};
-use kindred_core::id::{AccountId, ClaimId, DeviceKey, RegionIndex, RequestId};
+use kindred_core::id::{AccountId, ClaimId, PublicKey, RegionIndex, RequestId};
 use kindred_core::model::{DirectoryState, Role};
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::outcome::Outcome;
@@ -159,7 +159,7 @@ impl ServiceContext {
     async fn reusable_claim(
         &self,
         account: &AccountId,
-        device_key: &DeviceKey,
+        device_key: &PublicKey,
     ) -> Result<(ClaimId, RegionIndex), Failure> {
         let entry = self.directory_entry(account).await?;
         let exists = || Failure::new(Reason::AccountExists);
@@ -220,7 +220,7 @@ impl ServiceContext {
 }
 
 /// Derives a claim id that is the same for every attempt of one registration and unique to it.
-fn derive_claim_id(request: &RequestId, key: &DeviceKey) -> ClaimId {
+fn derive_claim_id(request: &RequestId, key: &PublicKey) -> ClaimId {
     let digest = Canonical::new("kindred/claim/v1").bytes(request.as_bytes()).bytes(key.as_bytes()).digest();
     let mut claim = [0; ClaimId::LEN];
     claim.copy_from_slice(&digest.0[..ClaimId::LEN]);

@@ -10,7 +10,7 @@ use std::time::Duration;
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::signatures::verify;
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, RequestId, SessionId, ShardId, TicketId};
+use kindred_core::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, TicketId};
 use kindred_core::limits::PROPOSE_WITHIN_MS_MAX;
 use kindred_core::model::{Account, DirectoryEntry, Rejection, Stub, Ticket};
 use kindred_core::recovery::incarnation;
@@ -69,7 +69,7 @@ struct Inner {
 /// A device's proof, and the key that it claims to be signed by.
 pub(crate) struct SignedRequest {
     pub(crate) proof: DeviceProof,
-    pub(crate) key: DeviceKey,
+    pub(crate) key: PublicKey,
 }
 
 impl SignedRequest {
@@ -201,7 +201,7 @@ impl ServiceContext {
     /// Returns true if `key` signed `proof` for `method` and `arguments`.
     pub(crate) fn is_valid_proof(
         &self,
-        key: &DeviceKey,
+        key: &PublicKey,
         method: &str,
         proof: &DeviceProof,
         arguments: &Digest,

@@ -119,6 +119,7 @@ impl ServiceContext {
         let id = convert::account_id(&request.account, "account")?;
         let (home, account, _) = self.account(&id, &request.home_region).await?;
         Ok(pb::ListSessionsReply {
+            recovery: None,
             sessions: account.sessions.iter().map(convert::session).collect(),
             set_version: account.set_version,
             set_digest: convert::raw(account.set_digest.as_bytes()),

@@ -4,7 +4,7 @@
 //! a valid signature.
 
 use kindred_core::crypto::canonical::Canonical;
-use kindred_core::id::{DeviceKey, RequestId, SessionId};
+use kindred_core::id::{PublicKey, RequestId, SessionId};
 use kindred_wire::convert;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
@@ -84,7 +84,7 @@ impl ServiceContext {
 
     /// Returns STALE if a live session's token has expired or predates a device key rotation.
     fn check_token_current(&self, claims: &Claims, valid: pb::Valid) -> Verdict {
-        let key = valid.session.as_ref().and_then(|session| DeviceKey::from_slice(&session.device_key));
+        let key = valid.session.as_ref().and_then(|session| PublicKey::from_slice(&session.device_key));
         if key.is_none_or(|key| thumbprint(&key) != claims.holder) {
             return stale(TokenError::Rotated);
         }

@@ -183,6 +183,7 @@ impl AccountWatch {
 
 fn records(account: &Account) -> pb::Records {
     pb::Records {
+        recovery: None,
         record_version: account.record_version,
         sessions: account.sessions.iter().map(convert::session).collect(),
         set_version: account.set_version,

@@ -2,7 +2,7 @@
 
 use kindred_client::Verdict;
 use kindred_client::gateway::Gateway;
-use kindred_core::id::DeviceKey;
+use kindred_core::id::PublicKey;
 use kindred_wire::convert::raw;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::with_reason;
@@ -40,7 +40,7 @@ impl Checks for ChecksService {
                 let status = Status::invalid_argument("holder must be 32 bytes or empty");
                 with_reason(&status, Code::InvalidArgument, Reason::InvalidRequest)
             };
-            self.0.check_with_key(&token, &DeviceKey::from_slice(&holder).ok_or_else(invalid)?)
+            self.0.check_with_key(&token, &PublicKey::from_slice(&holder).ok_or_else(invalid)?)
         };
         Ok(Response::new(to_reply(&verdict)))
     }

@@ -3,7 +3,7 @@
 use kindred_cli::output::{Exit, Output};
 use kindred_client::Approve;
 use kindred_core::code::{ALPHABET, Code, MatchNumber};
-use kindred_core::id::{DeviceKey, SessionId, TicketId};
+use kindred_core::id::{PublicKey, SessionId, TicketId};
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
 use kindred_wire::{convert, pasted};
 
@@ -32,7 +32,7 @@ impl TypedCode {
 struct LinkRequest {
     reply: ScanTicketReply,
     ticket: TicketId,
-    device_key: DeviceKey,
+    device_key: PublicKey,
 }
 
 impl LinkRequest {
@@ -91,7 +91,7 @@ impl Phone {
         let result = self.client.scan_code(&mut self.member, code, request).await;
         let reply = finish_request(&mut self.file, "scan", result)?;
         let no_key = || Exit::failed("scan: the reply has no device key");
-        let device_key = DeviceKey::from_slice(&reply.device_key).ok_or_else(no_key)?;
+        let device_key = PublicKey::from_slice(&reply.device_key).ok_or_else(no_key)?;
         Ok(LinkRequest { ticket: ticket_from_reply(&reply)?, device_key, reply })
     }
 

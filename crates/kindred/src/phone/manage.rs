@@ -6,7 +6,7 @@ use kindred_cli::connect::{self, RpcContext as _};
 use kindred_cli::output::Exit;
 use kindred_cli::records::session_json;
 use kindred_client::Device;
-use kindred_core::id::{DeviceKey, SessionId};
+use kindred_core::id::{PublicKey, SessionId};
 use serde_json::json;
 
 use super::{Phone, confirm, finish_request};
@@ -38,7 +38,7 @@ impl Phone {
         let listed = listed.rpc_context("rotate-key")?;
         let own = listed.sessions.iter().find(|s| s.session == self.member.session.as_bytes());
         // An earlier attempt may have succeeded even though its reply was lost.
-        let is_done = own.and_then(|s| DeviceKey::from_slice(&s.device_key)) == Some(device.key());
+        let is_done = own.and_then(|s| PublicKey::from_slice(&s.device_key)) == Some(device.key());
         if !is_done {
             let request = self.file.begin(&format!("rotate-key {}", device.key()))?;
             let result = self.client.rotate_key(&self.member, &device, request).await;

@@ -15,7 +15,7 @@ use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output};
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_client::{Approve, Client, Error, LinkedDevice, Qr};
-use kindred_core::id::{DeviceKey, SessionId, TicketId};
+use kindred_core::id::{PublicKey, SessionId, TicketId};
 use kindred_wire::convert::raw;
 use kindred_wire::pasted;
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
@@ -298,7 +298,7 @@ impl Phone {
         let request = self.file.begin(&format!("scan {}", kindred_core::id::hex(&qr.reference)))?;
         let result = self.client.scan(&mut self.member, &qr.reference, request).await;
         let reply = finish_request(&mut self.file, "scan", result)?;
-        if DeviceKey::from_slice(&reply.device_key) != Some(qr.device_key) {
+        if PublicKey::from_slice(&reply.device_key) != Some(qr.device_key) {
             return Err(Exit::refused(
                 "scan: the ticket's device key does not match the one in the QR code; do not approve it",
             ));

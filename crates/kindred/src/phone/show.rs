@@ -9,7 +9,7 @@ use kindred_cli::records::{
 };
 use kindred_client::LinkedDevice;
 use kindred_core::code::MatchNumber;
-use kindred_core::id::{DeviceKey, SessionId, TicketId, hex};
+use kindred_core::id::{PublicKey, SessionId, TicketId, hex};
 use kindred_core::model::Receipt;
 use kindred_wire::pb::account::v1::RegisterReply;
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
@@ -63,7 +63,7 @@ pub(super) fn scanned(member: &LinkedDevice, reply: &ScanTicketReply, output: Ou
 }
 
 fn match_number(reply: &ScanTicketReply) -> Option<MatchNumber> {
-    let (key, ticket) = (DeviceKey::from_slice(&reply.device_key)?, TicketId::from_slice(&reply.ticket)?);
+    let (key, ticket) = (PublicKey::from_slice(&reply.device_key)?, TicketId::from_slice(&reply.ticket)?);
     reply.number_match.then(|| MatchNumber::of(&key, &ticket))
 }
 

@@ -8,7 +8,7 @@ use kindred_cli::records::{
     describe_suspension, print_tombstone, printable, session_json, suspension_json, tombstone_json,
 };
 use kindred_client::Client;
-use kindred_core::id::{AccountId, DeviceKey, hex};
+use kindred_core::id::{AccountId, PublicKey, hex};
 use kindred_wire::convert::raw;
 use kindred_wire::pasted;
 use kindred_wire::pb::session::v1 as pb;
@@ -36,7 +36,7 @@ impl SessionSelector {
         Ok(Some(match self {
             Self { token: Some(token), .. } => Which::Token(pasted::token(token)),
             Self { device_key: Some(key), .. } => {
-                let key = pasted::hex_id(key).map(DeviceKey);
+                let key = pasted::hex_id(key).map(PublicKey);
                 let key = key.ok_or_else(|| Exit::usage("--device-key must be 64 hex digits"))?;
                 Which::DeviceKey(raw(key.as_bytes()))
             }

@@ -60,14 +60,14 @@ async fn run(mut queue: mpsc::Receiver<PendingVerification>) {
 #[cfg(test)]
 mod tests {
     use ed25519_dalek::{Signer as _, SigningKey};
-    use kindred_core::id::{DeviceKey, Signature};
+    use kindred_core::id::{PublicKey, Signature};
 
     use super::*;
 
     fn signed(by: u8, message: &str) -> SignedMessage {
         let key = SigningKey::from_bytes(&[by; 32]);
         let signature = Signature(key.sign(message.as_bytes()).to_bytes());
-        SignedMessage { key: DeviceKey(key.verifying_key().to_bytes()), message: message.into(), signature }
+        SignedMessage { key: PublicKey(key.verifying_key().to_bytes()), message: message.into(), signature }
     }
 
     #[tokio::test]

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use kindred_core::cluster::registry::{Node, NodeState, RegistryStep, Site};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::{Clock, Entropy, Env};
-use kindred_core::id::{AccountId, ClaimId, ClusterId, DeviceKey, RegionIndex, RequestId, ShardId};
+use kindred_core::id::{AccountId, ClaimId, ClusterId, PublicKey, RegionIndex, RequestId, ShardId};
 use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Account, Device, DirectoryState};
@@ -83,7 +83,7 @@ fn claim_command(name: &str) -> Envelope {
 }
 
 fn register_command(name: &str) -> Envelope {
-    let (device_key, device) = (DeviceKey([name.as_bytes()[0]; 32]), Device::default());
+    let (device_key, device) = (PublicKey([name.as_bytes()[0]; 32]), Device::default());
     let command = Command::Register { account: id(name), claim: claim(name), home: RegionIndex(0), device_key, device };
     envelope(command, Principal::Key(device_key))
 }

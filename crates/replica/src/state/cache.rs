@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kindred_core::account::suspension::Suspension;
-use kindred_core::id::{AccountId, DeviceKey, Digest, SessionId, TicketId};
+use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
 use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
 use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, ValidationView, View};
@@ -212,7 +212,7 @@ impl View for CachedView<'_> {
         self.stored.deletions(after, limit)
     }
 
-    fn ended_by_key(&self, account: &AccountId, key: &DeviceKey) -> Result<Option<SessionId>, ReadError> {
+    fn ended_by_key(&self, account: &AccountId, key: &PublicKey) -> Result<Option<SessionId>, ReadError> {
         self.stored.ended_by_key(account, key)
     }
 

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kindred_core::id::{
-    AccountId, ClaimId, DeviceKey, Digest, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId,
+    AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId,
 };
 
 use super::Malformed;
@@ -34,7 +34,7 @@ fixed_ids! {
     TicketId: "width of a ticket id",
     RequestId: "width of a request id",
     ClaimId: "width of a claim id",
-    DeviceKey: "width of a device key",
+    PublicKey: "width of a device key",
     Digest: "width of a digest",
     Signature: "width of a signature",
     RegionKeyId: "width of a region key id",

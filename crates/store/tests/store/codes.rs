@@ -1,7 +1,7 @@
 //! Round-trip and golden tests for pairing codes.
 
 use kindred_core::code::{AttachedCode, CodeState, Codes, MatchNumber};
-use kindred_core::id::{DeviceKey, Digest, RequestId, ShardId, TicketId, unhex};
+use kindred_core::id::{Digest, PublicKey, RequestId, ShardId, TicketId, unhex};
 use kindred_core::model::{ApprovalKind, Method, Rejection, Ticket, TicketState};
 use kindred_core::state_machine::command::{Command, Principal, Submission};
 use kindred_core::state_machine::outcome::{Effect, OutboxItem};
@@ -74,7 +74,7 @@ fn commands() -> Vec<Command> {
     vec![
         Command::Open {
             ticket,
-            device_key: DeviceKey([3; 32]),
+            device_key: PublicKey([3; 32]),
             method: method(0),
             requester: requester.clone(),
             key: None,

@@ -1,6 +1,6 @@
 //! Round-trip and golden tests for post-recovery repair.
 
-use kindred_core::id::{DeviceKey, SessionId, ShardId};
+use kindred_core::id::{PublicKey, SessionId, ShardId};
 use kindred_core::model::{EndReason, Stub};
 use kindred_core::recovery::repair::{LostSession, Repair};
 use kindred_core::state_machine::command::Command;
@@ -21,7 +21,7 @@ fn repairs() -> [Repair; 4] {
     let lost = LostSession {
         account: samples::account_id(),
         session: SessionId([3; 16]),
-        device_key: DeviceKey([4; 32]),
+        device_key: PublicKey([4; 32]),
         key_generation: 5,
         platform: "web".into(),
         set_version: 6,

@@ -1,7 +1,7 @@
 //! Round-trip, ordering and golden tests for suspensions.
 
 use kindred_core::account::suspension::{SignedUnlink, Suspension};
-use kindred_core::id::{AccountId, DeviceKey, RequestId, SessionId, ShardId, Signature};
+use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId, ShardId, Signature};
 use kindred_core::model::{RevocationBatch, SuspensionNotice};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::memory::Memory;
@@ -35,7 +35,7 @@ fn suspensions() -> Vec<Suspension> {
 fn commands() -> [Command; 2] {
     let (account, session) = (account("ann"), SessionId([6; 16]));
     [
-        Command::Suspend { account: account.clone(), session, key: DeviceKey([7; 32]), unlink: unlink() },
+        Command::Suspend { account: account.clone(), session, key: PublicKey([7; 32]), unlink: unlink() },
         Command::Lift { account, session, request: RequestId([2; 16]), has_ended: true },
     ]
 }

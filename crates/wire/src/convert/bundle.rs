@@ -190,14 +190,14 @@ pub fn join_session_ids<'a>(sessions: impl IntoIterator<Item = &'a SessionId>) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use kindred_core::id::DeviceKey;
+    use kindred_core::id::PublicKey;
     use kindred_core::model::{Device, Receipt};
 
     fn sample_session(n: u8) -> Session {
         Session {
             id: SessionId([n; 16]),
             seq: n.into(),
-            device_key: DeviceKey([n; 32]),
+            device_key: PublicKey([n; 32]),
             role: if n == 1 { Role::Primary } else { Role::Companion },
             device: Device { platform: "web".into(), app_version: "1".into(), display_name: vec![0xFF, n] },
             linked_at_ms: 2,

@@ -9,7 +9,7 @@ pub mod reconcile;
 use bytes::Bytes;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::DeviceProof;
-use kindred_core::id::{AccountId, DeviceKey, Digest, RequestId, SessionId, Signature, TicketId};
+use kindred_core::id::{AccountId, Digest, PublicKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::limits;
 use kindred_core::model::{
     Actor, Approval, ApprovalKind, Connection, Device, EndReason, Method, Receipt, Requester, Role, Session, SetChange,
@@ -47,7 +47,7 @@ decode_id! {
     /// Decodes a request id, which must be 16 bytes.
     request_id -> RequestId;
     /// Decodes a device's public key, which must be 32 bytes.
-    device_key -> DeviceKey;
+    device_key -> PublicKey;
     /// Decodes a digest, which must be 32 bytes.
     digest -> Digest;
     /// Decodes a signature, which must be 64 bytes.
@@ -65,7 +65,7 @@ pub fn raw(bytes: &[u8]) -> Bytes {
 }
 
 /// Decodes a device proof and the key that it claims to be signed by.
-pub fn decode_proof(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof, DeviceKey)> {
+pub fn decode_proof(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof, PublicKey)> {
     let proof = proof.ok_or(Invalid("proof"))?;
     // The leader validates the nonce, and replies to a bad one with a fresh one.
     check_len(proof.nonce.len(), limits::LABEL_BYTES_MAX, "proof.nonce")?;
@@ -83,7 +83,7 @@ pub fn decode_proof(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof
     Ok((proof, key))
 }
 
-pub fn proof(proof: &DeviceProof, key: &DeviceKey) -> session::DeviceProof {
+pub fn proof(proof: &DeviceProof, key: &PublicKey) -> session::DeviceProof {
     session::DeviceProof {
         account: proof.account.as_ref().map(|a| raw(a.as_bytes())).unwrap_or_default(),
         session: proof.session.as_ref().map(|s| raw(s.as_bytes())).unwrap_or_default(),

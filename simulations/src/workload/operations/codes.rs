@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kindred_client::{Approve, Device, LinkedDevice, Qr, request_id};
 use kindred_core::code::{ALPHABET, CODE_LEN, Code, MatchNumber};
-use kindred_core::id::{DeviceKey, TicketId};
+use kindred_core::id::{PublicKey, TicketId};
 use kindred_core::model::Requester;
 use kindred_recorder::driver::{Actor, LinkOptions, Reply, Route, SignedApproval, device_info};
 use kindred_recorder::{DisplayedTicket, PreparedApproval};
@@ -69,7 +69,7 @@ impl SimAccount {
         actor: &Actor,
         (code, is_wrong): (&Code, bool),
         first_node: usize,
-    ) -> Option<(LinkedDevice, DeviceKey)> {
+    ) -> Option<(LinkedDevice, PublicKey)> {
         let (phone, request) = (self.primary(), request_id(&self.clients.env));
         let result = self.clients.retry(actor, Route::write(first_node), async |caller| {
             caller.scan_code(&phone, (code, is_wrong), request).await
@@ -77,7 +77,7 @@ impl SimAccount {
         match result.await {
             Reply::Ok((member, reply)) => {
                 self.observe_epoch(member.auth_epoch);
-                Some((member, DeviceKey::from_slice(&reply.device_key)?))
+                Some((member, PublicKey::from_slice(&reply.device_key)?))
             }
             Reply::Refused(refused) => {
                 self.observe_refusal(&refused);
@@ -91,7 +91,7 @@ impl SimAccount {
         &self,
         displayed: DisplayedCode,
         signer: LinkedDevice,
-        (device_key, options): (DeviceKey, &LinkOptions),
+        (device_key, options): (PublicKey, &LinkOptions),
     ) -> SignedApproval {
         let DisplayedCode { name, device, ticket, .. } = displayed;
         let (request, replaces) = (request_id(&self.clients.env), options.replaces);

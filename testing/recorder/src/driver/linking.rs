@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use kindred_client::{Approve, Device, LinkedDevice, Qr, request_id};
-use kindred_core::id::{DeviceKey, SessionId, TicketId};
+use kindred_core::id::{PublicKey, SessionId, TicketId};
 use kindred_core::model::{Receipt, Requester};
 use tokio::sync::oneshot;
 
@@ -178,7 +178,7 @@ impl super::Driver {
     pub fn approval(
         &self,
         approver: &LinkedDevice,
-        (ticket, device_key): (TicketId, DeviceKey),
+        (ticket, device_key): (TicketId, PublicKey),
         options: &LinkOptions,
     ) -> PreparedApproval {
         let (request, replaces) = (request_id(&self.env), options.replaces);

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use kindred_core::account::set_digest;
-use kindred_core::id::{AccountId, DeviceKey, Digest, RegionIndex, RequestId, SessionId};
+use kindred_core::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId};
 use kindred_core::model::{Actor, Device, EndReason, Role, Session, Tombstone};
 use kindred_tests::{REGIONS, TestUsers, WAIT_TIMEOUT, run_test};
 use kindred_wire::pb::session::v1 as pb;
@@ -91,7 +91,7 @@ fn session(record: &pb::SessionRecord) -> Session {
     Session {
         id: SessionId::from_slice(&record.session).unwrap(),
         seq: record.seq,
-        device_key: DeviceKey::from_slice(&record.device_key).unwrap(),
+        device_key: PublicKey::from_slice(&record.device_key).unwrap(),
         role: Role::Companion,
         device: Device::default(),
         linked_at_ms: 0,

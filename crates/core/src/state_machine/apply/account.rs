@@ -5,7 +5,7 @@ use super::{StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
 use crate::account::set_digest;
 use crate::crypto::canonical::sha256;
-use crate::id::{AccountId, DeviceKey, RequestId, SessionId, TicketId};
+use crate::id::{AccountId, PublicKey, RequestId, SessionId, TicketId};
 use crate::limits;
 use crate::model::{
     Account, Actor, Approval, ApprovalKind, EndReason, Receipt, Rejection, Role, Session, SetChange, TicketOutcome,
@@ -359,7 +359,7 @@ impl Tx<'_> {
         account: &mut Account,
         envelope: &Envelope,
         role: Role,
-        device_key: DeviceKey,
+        device_key: PublicKey,
     ) -> Session {
         let seq = account.next_session_seq;
         #[cfg(kindred_mutants)]
@@ -527,7 +527,7 @@ fn check_link(
     account: &Account,
     approval: &Approval,
     ticket: &TicketId,
-    (device_key, approver_key): (&DeviceKey, Option<&DeviceKey>),
+    (device_key, approver_key): (&PublicKey, Option<&PublicKey>),
     now_ms: u64,
 ) -> Result<Option<(SessionId, EndReason)>, Rejection> {
     let is_current = approval.auth_epoch == account.auth_epoch;

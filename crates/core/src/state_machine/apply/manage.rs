@@ -3,7 +3,7 @@
 use super::account::actor_of;
 use super::{StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
-use crate::id::{AccountId, DeviceKey, SessionId};
+use crate::id::{AccountId, PublicKey, SessionId};
 use crate::limits;
 use crate::model::{
     Account, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, Stub, Tombstone, oversized_field,
@@ -63,7 +63,7 @@ impl Tx<'_> {
         envelope: &Envelope,
         id: &AccountId,
         session: &SessionId,
-        device_key: &DeviceKey,
+        device_key: &PublicKey,
     ) -> StepResult {
         self.change_session(envelope, id, session, |session, siblings| {
             if let Some(same) = siblings.iter().find(|s| s.device_key == *device_key) {

@@ -3,7 +3,7 @@
 
 use super::{StepResult, Tx};
 use crate::account::suspension::{SignedUnlink, Suspension};
-use crate::id::{AccountId, DeviceKey, RequestId, SessionId};
+use crate::id::{AccountId, PublicKey, RequestId, SessionId};
 use crate::limits::{
     SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
@@ -18,7 +18,7 @@ impl Tx<'_> {
         &mut self,
         envelope: &Envelope,
         (account, session): (&AccountId, &SessionId),
-        (key, unlink): (&DeviceKey, &SignedUnlink),
+        (key, unlink): (&PublicKey, &SignedUnlink),
     ) -> StepResult {
         if envelope.principal
             != (Principal::Session { session: unlink.signer, key: *key, auth_epoch: unlink.auth_epoch })

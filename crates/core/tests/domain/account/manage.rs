@@ -57,7 +57,7 @@ impl Fixture {
         self.shard.submit(by, Command::Delete { account: self.id.clone(), set_version })
     }
 
-    fn rotate(&mut self, by: Principal, session: &Session, device_key: DeviceKey) -> Reply {
+    fn rotate(&mut self, by: Principal, session: &Session, device_key: PublicKey) -> Reply {
         let command = Command::RotateDeviceKey { account: self.id.clone(), session: session.id, device_key };
         self.shard.submit(by, command)
     }
@@ -309,7 +309,7 @@ fn deletion_leaves_stubs_and_no_personal_data() {
     fixture.shard.tick(64);
     for (key, record) in &fixture.shard.memory.records {
         let text = format!("{record:?}");
-        assert!(!text.contains("DeviceKey(") || matches!(key, Key::Ticket(_)), "{key:?}: {text}");
+        assert!(!text.contains("PublicKey(") || matches!(key, Key::Ticket(_)), "{key:?}: {text}");
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::id::{AccountId, DeviceKey, SessionId, Signature, TicketId};
+use kindred_core::id::{AccountId, PublicKey, SessionId, Signature, TicketId};
 use kindred_core::model::{
     Account, Approval, ApprovalKind, Device, DirectoryState, Method, Rejection, Requester, Role, Scan, TicketOutcome,
     TicketState,
@@ -20,7 +20,7 @@ use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, operator, re
 #[derive(Clone, Default)]
 pub struct Bridge {
     pub shard: Shard,
-    ids: BTreeMap<(u8, u64), (SessionId, DeviceKey)>,
+    ids: BTreeMap<(u8, u64), (SessionId, PublicKey)>,
     seqs: BTreeMap<SessionId, u64>,
 }
 
@@ -32,7 +32,7 @@ fn account_number(id: &AccountId) -> u8 {
     id.as_bytes().last().unwrap() - b'0'
 }
 
-fn placeholder_key(a: u8) -> DeviceKey {
+fn placeholder_key(a: u8) -> PublicKey {
     key(200 + a)
 }
 
@@ -66,7 +66,7 @@ impl Bridge {
         replies.iter().map(|(reply, _)| self.format_reply(reply)).collect()
     }
 
-    fn session(&self, a: u8, seq: u64) -> (SessionId, DeviceKey) {
+    fn session(&self, a: u8, seq: u64) -> (SessionId, PublicKey) {
         self.ids.get(&(a, seq)).copied().unwrap_or((unknown_session(0xE0 + a), placeholder_key(a)))
     }
 

@@ -13,7 +13,7 @@ use std::sync::LazyLock;
 pub use kindred_core::crypto::canonical::{TicketKey, sha256};
 pub use kindred_core::crypto::ticket_keys::TicketKeys;
 pub use kindred_core::id::{
-    AccountId, ClaimId, DeviceKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
+    AccountId, ClaimId, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId,
 };
 use kindred_core::limits::SILENCE_MS;
 pub use kindred_core::model::{
@@ -230,8 +230,8 @@ pub fn account(n: u8) -> AccountId {
     AccountId::new(format!("account-{n}").as_bytes()).unwrap()
 }
 
-pub fn key(n: u8) -> DeviceKey {
-    DeviceKey([n; 32])
+pub fn key(n: u8) -> PublicKey {
+    PublicKey([n; 32])
 }
 
 pub fn request(n: u64) -> RequestId {
@@ -265,7 +265,7 @@ pub fn unlink(account: &AccountId, session: SessionId) -> Command {
     Command::Unlink { account: account.clone(), session }
 }
 
-pub fn register(account: &AccountId, device_key: DeviceKey) -> Command {
+pub fn register(account: &AccountId, device_key: PublicKey) -> Command {
     Command::Register { account: account.clone(), claim: claim(1), home: REGION, device_key, device: Device::default() }
 }
 

@@ -1,7 +1,7 @@
 //! Real keys and signatures, for the tests of admission.
 
 use ed25519_dalek::{Signer as _, SigningKey};
-use kindred_core::id::{ClusterId, DeviceKey, ShardId, Signature};
+use kindred_core::id::{ClusterId, PublicKey, ShardId, Signature};
 use kindred_core::state_machine::admit::AdmissionContext;
 
 pub const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
@@ -11,8 +11,8 @@ pub fn context(now_ms: u64) -> AdmissionContext<'static> {
     AdmissionContext { cluster: &CLUSTER, shard: SHARD, keys: &super::TICKET_KEYS, now_ms }
 }
 
-pub fn public_key(n: u8) -> DeviceKey {
-    DeviceKey(SigningKey::from_bytes(&[n; 32]).verifying_key().to_bytes())
+pub fn public_key(n: u8) -> PublicKey {
+    PublicKey(SigningKey::from_bytes(&[n; 32]).verifying_key().to_bytes())
 }
 
 pub fn signature(n: u8, message: &[u8]) -> Signature {

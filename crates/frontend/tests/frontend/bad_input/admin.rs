@@ -2,7 +2,7 @@
 
 use kindred_core::account::bundle::Bundle;
 use kindred_core::account::set_digest;
-use kindred_core::id::{AccountId, ClaimId, DeviceKey, RegionIndex, SessionId};
+use kindred_core::id::{AccountId, ClaimId, PublicKey, RegionIndex, SessionId};
 use kindred_core::model::{Account, Device, Role, Session};
 use kindred_wire::convert::bundle::bundle;
 use kindred_wire::convert::raw;
@@ -145,7 +145,7 @@ fn sample_bundle(id: AccountId) -> Bundle {
     let phone = Session {
         id: SessionId([1; 16]),
         seq: 1,
-        device_key: DeviceKey([2; 32]),
+        device_key: PublicKey([2; 32]),
         role: Role::Primary,
         device: Device::default(),
         linked_at_ms: 1,

@@ -3,7 +3,7 @@
 use crate::support::{Cluster, FailAt, REGIONS, refusal_reason};
 use kindred_client::{Approve, Client, Device, Error, LinkedDevice};
 use kindred_core::code::{Code, MatchNumber};
-use kindred_core::id::{AccountId, DeviceKey, ShardId, TicketId};
+use kindred_core::id::{AccountId, PublicKey, ShardId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_wire::convert::raw;
 use kindred_wire::pb::pairing::v1 as pb;
@@ -83,7 +83,7 @@ async fn code_links_in_every_region_with_match_number() {
         assert!(matches!(first, Some(Event::Offered(offered)) if offered.code == companion.opened.code));
 
         let scanned = try_code(&cluster, &mut phone, &companion.code()).await.unwrap();
-        assert_eq!(DeviceKey::from_slice(&scanned.device_key), Some(companion.device.key()));
+        assert_eq!(PublicKey::from_slice(&scanned.device_key), Some(companion.device.key()));
         assert_eq!((scanned.number_match, scanned.requester.unwrap().location.as_str()), (true, "Lyon"));
         assert!(matches!(watch.next().await.unwrap().unwrap().event, Some(Event::Scanned(_))));
 
