@@ -1,1 +1,3 @@
 //! The public gateway, which serves the device-facing RPCs to browsers and phones.
+
+pub mod demo;

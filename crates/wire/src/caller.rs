@@ -2,6 +2,9 @@
 
 use std::sync::Arc;
 
+/// Request metadata key with which a gateway replaces `requester.location` in OpenTicket.
+pub const LOCATION_METADATA: &str = "kindred-location-bin";
+
 /// A caller's role. The frontend's authorization table maps each RPC method to the roles that may call it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {

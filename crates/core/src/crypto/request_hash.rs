@@ -38,16 +38,21 @@ pub const METHOD_PIN: &str = "kindred.session.v1.Session/Pin";
 pub const METHOD_ROTATE: &str = "kindred.session.v1.Session/RotateDeviceKey";
 
 /// The method and argument hash that a proof for `command` must cover; `None` for cluster and operator commands. Scan
-/// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it.
+/// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it. For Open,
+/// `reference` is the location that the device signed, if a gateway replaced it.
 pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'static str, Digest)> {
     Some(match command {
         Command::Register { account, device_key, device, .. } => {
             (METHOD_REGISTER, register(account, device_key, device))
         }
         Command::SetLimit { account, limit } => (METHOD_SET_LIMIT, set_limit(account, *limit)),
-        Command::Open { device_key, requester, method: Method::Qr, .. } => (METHOD_OPEN, open(device_key, requester)),
-        Command::Open { device_key, requester, method: Method::Code { account, .. }, .. } => {
-            (METHOD_OPEN, open_code(device_key, requester, account))
+        Command::Open { device_key, requester, method, .. } => {
+            let location = reference.map_or(requester.location.as_str().into(), String::from_utf8_lossy).into_owned();
+            let signed = Requester { device: requester.device.clone(), location };
+            match method {
+                Method::Qr => (METHOD_OPEN, open(device_key, &signed)),
+                Method::Code { account, .. } => (METHOD_OPEN, open_code(device_key, &signed, account)),
+            }
         }
         Command::Scan { .. } => (METHOD_SCAN, scan(reference?)),
         Command::ScanCode { .. } => (METHOD_SCAN, scan_code(&Code::from_letters(reference?)?)),

@@ -196,7 +196,8 @@ pub struct Submission {
     pub proof: Option<DeviceProof>,
     /// For ReplacePrimary and RotateDeviceKey: proof of possession of the new key. It names the account and no session.
     pub possession: Option<DeviceProof>,
-    /// For Scan: the ref from the QR code. For ScanCode: the typed letters.
+    /// For Scan: the ref from the QR code. For ScanCode: the typed letters. For Open: the location that the device
+    /// signed, if a gateway replaced it.
     pub reference: Option<Vec<u8>>,
     /// The shard drops the submission if it has not proposed it within this time.
     pub propose_within_ms: u64,

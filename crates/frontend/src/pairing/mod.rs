@@ -2,6 +2,7 @@
 
 mod approve;
 mod approve_stream;
+mod location;
 mod region_outage;
 mod scan_input;
 mod superseded_code;
@@ -36,7 +37,8 @@ impl pb::pairing_server::Pairing for ServiceContext {
         &self,
         request: Request<pb::OpenTicketRequest>,
     ) -> Result<Response<pb::OpenTicketReply>, Status> {
-        reply(self.open(request.into_inner()).await)
+        let location = location::from_gateway(request.metadata(), self.shards().cluster_version())?;
+        reply(self.open(request.into_inner(), location).await)
     }
 
     async fn watch_ticket(
@@ -83,10 +85,11 @@ impl pb::pairing_server::Pairing for ServiceContext {
 }
 
 impl ServiceContext {
-    async fn open(&self, request: pb::OpenTicketRequest) -> NonceResult<pb::OpenTicketReply> {
+    async fn open(&self, request: pb::OpenTicketRequest, location: Option<String>) -> NonceResult<pb::OpenTicketReply> {
         let (proof, key) = convert::decode_proof(request.proof)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
-        let requester = convert::decode_requester(request.requester)?;
+        let mut requester = convert::decode_requester(request.requester)?;
+        let signed_location = location.map(|location| std::mem::replace(&mut requester.location, location));
         if proof.account.is_some() || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
@@ -101,7 +104,9 @@ impl ServiceContext {
         })?;
         // The leader fills in the region's ticket key.
         let command = Command::Open { ticket: id, device_key, method, requester, key: None };
-        let (_, committed) = self.submit_ticket(&id, SignedRequest { proof, key }.submission(command)).await?;
+        let mut submission = SignedRequest { proof, key }.submission(command);
+        submission.reference = signed_location.map(String::into_bytes);
+        let (_, committed) = self.submit_ticket(&id, submission).await?;
 
         // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
         let read = self.read_ticket(&id).await;

@@ -2,4 +2,5 @@
 
 mod approve_stream;
 mod codes;
+mod location;
 mod region_outage;
