@@ -4,12 +4,12 @@ use std::str::FromStr;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::{DeviceProof, REF_LEN, approval_bytes, proof_bytes};
+use kindred_core::crypto::device_key::SecretKey;
 use kindred_core::crypto::request_hash;
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, ClusterId, Digest, PublicKey, RequestId, SessionId, Signature, TicketId};
+use kindred_core::id::{AccountId, ClusterId, Digest, KeyType, PublicKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::model::{Approval, Device as DeviceInfo, Requester};
 use kindred_wire::convert::{self, Decoded};
 use kindred_wire::pasted;
@@ -26,7 +26,7 @@ pub fn request_id(env: &Env) -> RequestId {
 /// implement `Debug`, because the key is secret.
 #[derive(Clone)]
 pub struct Device {
-    key: SigningKey,
+    key: SecretKey,
     cluster: ClusterId,
     nonces: Nonces,
 }
@@ -44,14 +44,19 @@ impl SigningContext<'_> {
 }
 
 impl Device {
-    /// Derives the key from a seed of 32 random bytes.
+    /// Derives an Ed25519 key from a seed of 32 random bytes.
     pub fn new(seed: &[u8; 32], cluster: ClusterId) -> Self {
-        Self { key: SigningKey::from_bytes(seed), cluster, nonces: Nonces::default() }
+        Self::with_key_type(KeyType::Ed25519, seed, cluster)
+    }
+
+    /// Derives a key of either type from a seed of 32 random bytes. Both types sign deterministically.
+    pub fn with_key_type(key_type: KeyType, seed: &[u8; 32], cluster: ClusterId) -> Self {
+        Self { key: SecretKey::new(key_type, seed), cluster, nonces: Nonces::default() }
     }
 
     /// The public key.
     pub fn key(&self) -> PublicKey {
-        PublicKey(self.key.verifying_key().to_bytes())
+        self.key.public_key()
     }
 
     /// The cluster that the signatures are valid for.
@@ -132,8 +137,8 @@ impl Device {
         convert::proof(&proof, &self.key())
     }
 
-    fn signature(&self, bytes: &[u8]) -> Signature {
-        Signature(self.key.sign(bytes).to_bytes())
+    pub(crate) fn signature(&self, bytes: &[u8]) -> Signature {
+        self.key.sign(bytes)
     }
 }
 
@@ -217,7 +222,7 @@ impl LinkedDevice {
         approval: &Approval,
         number: Option<MatchNumber>,
     ) -> pb::DeviceProof {
-        let hash = request_hash::approve_with(approval, number);
+        let hash = request_hash::approve_by(self.device.key().key_type(), approval, number);
         self.sign_with_topic(&Topic::Ticket(approval.ticket), request_hash::METHOD_APPROVE, request, &hash)
     }
 }
@@ -282,12 +287,9 @@ impl Qr {
             values.filter_map(|value| value.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c)).next())
         };
         // A redirector's own parameters follow the payload and may reuse a name, but not with a value of this size.
-        let bytes = |name, length| {
-            let decoded = values(name).filter_map(|value| URL_SAFE_NO_PAD.decode(value).ok());
-            <[Vec<u8>; 1]>::try_from(decoded.filter(|bytes| bytes.len() == length).collect::<Vec<_>>()).ok()
-        };
-        let reference = bytes("r", REF_LEN).map(|[reference]| reference);
-        let device_key = bytes("k", PublicKey::LEN).and_then(|[key]| PublicKey::from_slice(&key));
+        let decoded = |name| values(name).filter_map(|value| URL_SAFE_NO_PAD.decode(value).ok());
+        let reference = only(decoded("r").filter(|bytes| bytes.len() == REF_LEN));
+        let device_key = only(decoded("k").filter_map(|bytes| PublicKey::from_slice(&bytes)));
         Ok(Self {
             reference: reference.ok_or("the QR code's reference (r) is missing or damaged; copy the text again")?,
             device_key: device_key.ok_or("the QR code's device key (k) is missing or damaged; copy the text again")?,
@@ -301,6 +303,11 @@ impl Qr {
     }
 }
 
+/// The item of an iterator that has exactly one.
+fn only<T>(mut items: impl Iterator<Item = T>) -> Option<T> {
+    items.next().filter(|_| items.next().is_none())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -310,7 +317,7 @@ mod tests {
         let (reference, key) = (vec![7; REF_LEN], [9; 32]);
         let (r, k) = (URL_SAFE_NO_PAD.encode(&reference), URL_SAFE_NO_PAD.encode(key));
         let qr = Qr::parse(&format!("kindred://link/1?r={r}&k={k}&g=north\n")).unwrap();
-        assert_eq!(qr, Qr { reference, device_key: PublicKey(key), region: "north".into() });
+        assert_eq!(qr, Qr { reference, device_key: PublicKey::ed25519(key), region: "north".into() });
         assert_eq!(qr.ticket(), Some(TicketId([7; 16])));
         for invalid in ["", "https://link/1?r=AA", "kindred://link/1?r=AA&k=AA", &format!("kindred://link/1?k={k}")] {
             assert_eq!(Qr::parse(invalid), None, "{invalid}");

@@ -224,7 +224,7 @@ mod tests {
             auth_epoch: 1,
             home_region: String::new(),
         };
-        let link = Approve { ticket, device_key: PublicKey([6; 32]), replaces: None, envelope: Vec::new() };
+        let link = Approve { ticket, device_key: PublicKey::ed25519([6; 32]), replaces: None, envelope: Vec::new() };
         assert!(spawnable(client.cluster()).await.is_err());
         assert!(spawnable(client.open(&device, &Requester::default(), request)).await.is_err());
         assert!(spawnable(client.scan(&mut linked, &[0; 34], request)).await.is_err());

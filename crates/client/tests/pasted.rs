@@ -16,7 +16,7 @@ fn bytes<const N: usize>(random: &mut Random) -> [u8; N] {
 fn payload(random: &mut Random) -> (Qr, String) {
     let (reference, key) = (bytes::<REF_LEN>(random), bytes(random));
     let (r, k) = (URL_SAFE_NO_PAD.encode(reference), URL_SAFE_NO_PAD.encode(key));
-    let qr = Qr { reference: reference.into(), device_key: PublicKey(key), region: "eu-west.1".into() };
+    let qr = Qr { reference: reference.into(), device_key: PublicKey::ed25519(key), region: "eu-west.1".into() };
     (qr, format!("kindred://link/1?r={r}&k={k}&g=eu-west.1"))
 }
 

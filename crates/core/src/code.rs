@@ -217,7 +217,7 @@ mod tests {
 
     #[test]
     fn match_number_has_four_digits() {
-        let number = MatchNumber::of(&PublicKey([1; 32]), &TicketId([2; 16]));
+        let number = MatchNumber::of(&PublicKey::ed25519([1; 32]), &TicketId([2; 16]));
         assert_eq!(MatchNumber::parse(&number.to_string()), Some(number));
         assert_eq!(MatchNumber::new(number.number()), Some(number));
         assert_eq!(MatchNumber::parse("0042").unwrap().to_string(), "0042");

@@ -7,6 +7,8 @@ use std::sync::Arc;
 
 use sha2::{Digest as _, Sha256};
 
+pub use crate::crypto::device_key::{KeyType, PublicKey};
+
 /// Encodes bytes as lower-case hexadecimal.
 pub fn hex(bytes: &[u8]) -> String {
     hex::encode(bytes)
@@ -69,10 +71,6 @@ bytes_id!(
     ClaimId, 16
 );
 bytes_id!(
-    /// Ed25519 public key of one installation of the app.
-    DeviceKey, 32
-);
-bytes_id!(
     /// Identifies a region key: the public key of a token key, or a MAC made with a ticket key.
     RegionKeyId, 32
 );
@@ -81,7 +79,7 @@ bytes_id!(
     Digest, 32
 );
 bytes_id!(
-    /// An Ed25519 signature.
+    /// An Ed25519 signature, or a P-256 signature as r ‖ s.
     Signature, 64
 );
 bytes_id!(
@@ -89,12 +87,19 @@ bytes_id!(
     ClusterId, 16
 );
 
-pub use DeviceKey as PublicKey;
+/// The name of [`PublicKey`] in release 0.1.0.
+pub type DeviceKey = PublicKey;
+
+/// [`PublicKey::ed25519`], spelled as in release 0.1.0, where a device key was a tuple of 32 bytes.
+#[expect(non_snake_case)]
+pub const fn DeviceKey(bytes: [u8; 32]) -> PublicKey {
+    PublicKey::ed25519(bytes)
+}
 
 impl TicketId {
     /// Derives the id deterministically, so that a device that retries Open gets the same ticket.
-    pub fn compose(region: RegionIndex, slot: Slot, device_key: &DeviceKey, request: &RequestId) -> Self {
-        let digest = Sha256::new().chain_update(device_key.0).chain_update(request.0).finalize();
+    pub fn compose(region: RegionIndex, slot: Slot, device_key: &PublicKey, request: &RequestId) -> Self {
+        let digest = Sha256::new().chain_update(device_key.as_bytes()).chain_update(request.0).finalize();
         let mut id = [0; 16];
         id[..2].copy_from_slice(&region.0.to_be_bytes());
         id[2..4].copy_from_slice(&slot.0.to_be_bytes());

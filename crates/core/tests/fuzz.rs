@@ -65,7 +65,7 @@ fn ids_accept_only_valid_lengths() {
         assert_eq!(SessionId::from_slice(bytes).is_some(), bytes.len() == 16);
         assert_eq!(RequestId::from_slice(bytes).is_some(), bytes.len() == 16);
         assert_eq!(TicketId::from_slice(bytes).map(|id| id.slot()).is_some(), bytes.len() == 16);
-        assert_eq!(PublicKey::from_slice(bytes).is_some(), bytes.len() == 32);
+        assert_eq!(PublicKey::from_slice(bytes).is_some_and(|key| key.as_bytes().len() == 32), bytes.len() == 32);
         assert_eq!(Signature::from_slice(bytes).is_some(), bytes.len() == 64);
     });
 }
@@ -91,6 +91,6 @@ fn arbitrary_signatures_do_not_verify() {
         wide[..len].copy_from_slice(&bytes[..len]);
         let mut point = [0; 32];
         point.copy_from_slice(&wide[..32]);
-        assert!(!verify(&PublicKey(point), b"message", &Signature(wide)));
+        assert!(!verify(&PublicKey::ed25519(point), b"message", &Signature(wide)));
     });
 }

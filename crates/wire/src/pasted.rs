@@ -26,9 +26,14 @@ pub fn clean(text: &str) -> String {
 
 /// Decodes a fixed-size id from hexadecimal, with or without a `0x` prefix.
 pub fn hex_id<const N: usize>(text: &str) -> Option<[u8; N]> {
+    hex_bytes(text)?.try_into().ok()
+}
+
+/// Like [`hex_id`], for a value of any size.
+pub fn hex_bytes(text: &str) -> Option<Vec<u8>> {
     let text = clean(text);
     let digits = text.trim_matches('_');
-    unhex(digits.strip_prefix("0x").unwrap_or(digits))?.try_into().ok()
+    unhex(digits.strip_prefix("0x").unwrap_or(digits))
 }
 
 /// Extracts a JWT, for example from `Authorization: Bearer ...`. The result is not validated.

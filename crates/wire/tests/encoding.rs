@@ -32,7 +32,7 @@ fn phone() -> SigningKey {
 }
 
 fn companion() -> PublicKey {
-    PublicKey(SigningKey::from_bytes(&[0x02; 32]).verifying_key().to_bytes())
+    PublicKey::ed25519(SigningKey::from_bytes(&[0x02; 32]).verifying_key().to_bytes())
 }
 
 fn ticket() -> TicketId {
@@ -69,7 +69,7 @@ fn vectors() -> String {
     let key = TicketKey([0x44; 32]);
     let reference = key.reference(&ticket(), 3);
     let requester = Requester { device: device(), location: "Lyon".into() };
-    let phone_key = PublicKey(phone().verifying_key().to_bytes());
+    let phone_key = PublicKey::ed25519(phone().verifying_key().to_bytes());
     let link = approval(ApprovalKind::Link);
     let replacing = approval(ApprovalKind::LinkReplacing(SessionId([0x55; 16])));
     let unlink = request_hash::unlink(&account(), &SessionId([0x55; 16]));
@@ -158,7 +158,7 @@ fn code_vectors() -> String {
 fn chain_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
-    let phone_key = PublicKey(phone().verifying_key().to_bytes());
+    let phone_key = PublicKey::ed25519(phone().verifying_key().to_bytes());
     let (primary, linked) = (SESSION, SessionId([0x55; 16]));
     let start = set_digest::empty(&account());
     let first = set_digest::next_from_parts(&start, 1, [(primary, 1, phone_key)], []);
@@ -190,7 +190,7 @@ fn chain_vectors() -> String {
 fn token_vectors() -> String {
     let mut text = String::new();
     let mut line = |name: &str, value: &str| writeln!(text, "{name:<32} {value}").unwrap();
-    let (signer, phone_key) = (Signer::new(&[0x03; 32]), PublicKey(phone().verifying_key().to_bytes()));
+    let (signer, phone_key) = (Signer::new(&[0x03; 32]), PublicKey::ed25519(phone().verifying_key().to_bytes()));
     let claims = Claims {
         audience: Audience::Edge,
         client: "web".into(),
@@ -247,7 +247,7 @@ fn documented_vectors_match_code() {
 
 #[test]
 fn signed_messages_round_trip_and_verify() {
-    let key = PublicKey(phone().verifying_key().to_bytes());
+    let key = PublicKey::ed25519(phone().verifying_key().to_bytes());
     let hash = request_hash::unlink(&account(), &SESSION);
     let proof = proof(request_hash::METHOD_UNLINK, &hash);
     let (again, by) = convert::decode_proof(Some(convert::proof(&proof, &key))).unwrap();
@@ -267,7 +267,7 @@ fn signed_messages_round_trip_and_verify() {
 
 #[test]
 fn decoding_checks_limits_and_names_field() {
-    let key = PublicKey([9; 32]);
+    let key = PublicKey::ed25519([9; 32]);
     let good = convert::proof(&proof(request_hash::METHOD_DENY, &Digest([0; 32])), &key);
     type Corruption = fn(&mut kindred_wire::pb::session::v1::DeviceProof);
     let corruptions: [(&str, Corruption); 6] = [

@@ -56,7 +56,10 @@ fn proofs_and_devices() {
     let proof = |without_account: bool| {
         let submission = samples::submissions().into_iter().find_map(|submission| submission.proof).unwrap();
         let account = submission.account.clone().filter(|_| !without_account);
-        convert::proof(&kindred_core::crypto::canonical::DeviceProof { account, ..submission }, &PublicKey([3; 32]))
+        convert::proof(
+            &kindred_core::crypto::canonical::DeviceProof { account, ..submission },
+            &PublicKey::ed25519([3; 32]),
+        )
     };
     fuzz_round_trip(
         1,

@@ -163,7 +163,7 @@ fn token(number: u32, now_s: u64, signer: &Signer) -> String {
         issued_s: now_s,
         expires_s: now_s + TOKEN_TTL_MS / 1_000,
         renew_s: now_s + 600,
-        holder: thumbprint(&PublicKey(bytes)),
+        holder: thumbprint(&PublicKey::ed25519(bytes)),
         status: None,
     };
     sign(&claims, ISSUER, signer)

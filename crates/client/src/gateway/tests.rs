@@ -31,7 +31,7 @@ const ISSUER: &str = "https://kindred.example";
 const SHARD: u32 = 100;
 const HOUR_MS: u64 = 3_600_000;
 const NOW_S: u64 = 1_800_000_000;
-const DEVICE: PublicKey = PublicKey([8; 32]);
+const DEVICE: PublicKey = PublicKey::ed25519([8; 32]);
 
 /// Manual clocks and constant entropy.
 #[derive(Clone, Default)]
@@ -215,7 +215,7 @@ fn invalid_token_is_never_signed_out() {
     ] {
         fixture.assert_verdict(&token, expected);
     }
-    let other = fixture.state.check(&good, Some(&PublicKey([9; 32])));
+    let other = fixture.state.check(&good, Some(&PublicKey::ed25519([9; 32])));
     assert_eq!(other, Verdict::Malformed(TokenError::Holder));
     assert!(matches!(fixture.state.check(&token(1), Some(&DEVICE)), Verdict::Valid(_)));
 }

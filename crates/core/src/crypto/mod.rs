@@ -1,6 +1,7 @@
 //! Canonical encodings, signatures, nonces and keys.
 
 pub mod canonical;
+pub mod device_key;
 pub mod nonce;
 pub mod region_keys;
 pub mod request_hash;

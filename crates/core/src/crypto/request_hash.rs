@@ -10,7 +10,7 @@
 
 use crate::code::{Code, MatchNumber};
 use crate::crypto::canonical::{Canonical, operation_fields};
-use crate::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
+use crate::id::{AccountId, Digest, KeyType, PublicKey, SessionId, TicketId};
 use crate::model::{Approval, Device, Method, Requester};
 use crate::reconcile::{ClientView, Set};
 use crate::state_machine::command::Command;
@@ -38,7 +38,8 @@ pub const METHOD_PIN: &str = "kindred.session.v1.Session/Pin";
 pub const METHOD_ROTATE: &str = "kindred.session.v1.Session/RotateDeviceKey";
 
 /// The method and argument hash that a proof for `command` must cover; `None` for cluster and operator commands. Scan
-/// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it. For Open,
+/// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it. For Approve, the
+/// hash is that of an Ed25519 approver; see [`approve_by`]. For Open,
 /// `reference` is the location that the device signed, if a gateway replaced it.
 pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'static str, Digest)> {
     Some(match command {
@@ -138,14 +139,21 @@ pub fn scan_code(code: &Code) -> Digest {
 }
 
 /// Hashes the arguments of ApproveTicket: ticket id, operation, account, auth_epoch, hash of the companion's key,
-/// replaced session (optional), approver, hash of the envelope, lifetime, the approval's signature.
+/// replaced session (optional), approver, hash of the envelope, lifetime, the approval's Ed25519 signature.
 pub fn approve(approval: &Approval) -> Digest {
     approve_with(approval, None)
 }
 
 /// Hashes the same fields as [`approve`], then the confirmed match number, if any, as four digits.
 pub fn approve_with(approval: &Approval, number: Option<MatchNumber>) -> Digest {
-    let bytes = approval_fields(approval);
+    approve_by(KeyType::Ed25519, approval, number)
+}
+
+/// Like [`approve_with`], for an approver with either type of key. A P-256 signature is hashed as an absent field, so
+/// that a retry which signs the approval again is the same request.
+pub fn approve_by(approver: KeyType, approval: &Approval, number: Option<MatchNumber>) -> Digest {
+    let signature = approver.has_stable_signatures().then(|| approval.signature.as_bytes());
+    let bytes = approval_fields(approval).option(signature);
     match number {
         Some(number) => bytes.bytes(number.to_string().as_bytes()).digest(),
         None => bytes.digest(),
@@ -164,7 +172,6 @@ fn approval_fields(approval: &Approval) -> Canonical {
         .bytes(approval.approver.as_bytes())
         .bytes(approval.envelope_hash.as_bytes())
         .u64(approval.lifetime_ms)
-        .bytes(approval.signature.as_bytes())
 }
 
 /// Hashes the argument of DenyTicket.

@@ -1,12 +1,13 @@
-//! Single and batch verification of Ed25519 signatures (RFC 8032).
+//! Verification of device signatures: Ed25519 (RFC 8032), singly or in batches, and ECDSA on P-256.
 
 use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::Scalar;
 use curve25519_dalek::traits::{IsIdentity as _, VartimeMultiscalarMul as _};
 use ed25519_dalek::VerifyingKey;
+use p256::ecdsa::signature::Verifier as _;
 use sha2::{Digest as _, Sha512};
 
-use crate::id::{PublicKey, Signature};
+use crate::id::{KeyType, PublicKey, Signature};
 
 #[derive(Clone, Debug)]
 pub struct SignedMessage {
@@ -15,20 +16,31 @@ pub struct SignedMessage {
     pub signature: Signature,
 }
 
-/// Strict Ed25519 verification (no small-order keys, canonical encodings only).
+/// Verifies one signature. Ed25519 verification is strict (no small-order keys, canonical encodings only). A P-256
+/// signature may have a high or a low s, because hardware keystores produce both.
 pub fn verify(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
-    VerifyingKey::from_bytes(&key.0)
-        .and_then(|key| key.verify_strict(message, &ed25519_dalek::Signature::from_bytes(&signature.0)))
-        .is_ok()
+    match key.key_type() {
+        KeyType::Ed25519 => VerifyingKey::from_bytes(&key.0)
+            .and_then(|key| key.verify_strict(message, &ed25519_dalek::Signature::from_bytes(&signature.0)))
+            .is_ok(),
+        KeyType::P256 => key
+            .p256_verifier()
+            .zip(p256::ecdsa::Signature::from_slice(&signature.0).ok())
+            .is_some_and(|(key, signature)| key.verify(message, &signature).is_ok()),
+    }
 }
 
-/// Verifies all signatures as a batch, at about a third of the cost of [`verify`], and falls back to single
+/// Verifies the Ed25519 signatures as a batch, at about a third of the cost of [`verify`], and falls back to single
 /// verification if the batch fails. Only a key's owner can craft a signature that passes here and fails [`verify`].
+/// ECDSA has no batch verification, so P-256 signatures are always verified singly.
 pub fn verify_all(signed: &[SignedMessage]) -> Vec<bool> {
-    if signed.len() > 1 && verify_batch(signed) == Some(true) {
-        return vec![true; signed.len()];
-    }
-    signed.iter().map(|item| verify(&item.key, &item.message, &item.signature)).collect()
+    let is_batch_valid = ed25519(signed).count() > 1 && verify_batch(signed) == Some(true);
+    let is_verified = |item: &SignedMessage| is_batch_valid && item.key.key_type() == KeyType::Ed25519;
+    signed.iter().map(|item| is_verified(item) || verify(&item.key, &item.message, &item.signature)).collect()
+}
+
+fn ed25519(signed: &[SignedMessage]) -> impl Iterator<Item = &SignedMessage> {
+    signed.iter().filter(|item| item.key.key_type() == KeyType::Ed25519)
 }
 
 /// A signature (R, s) by key A over a message with hash k is valid if R + k·A − s·B = 0. This checks the sum of those
@@ -37,8 +49,8 @@ pub fn verify_all(signed: &[SignedMessage]) -> Vec<bool> {
 fn verify_batch(signed: &[SignedMessage]) -> Option<bool> {
     let (mut scalars, mut points) = (vec![Scalar::ZERO], vec![curve25519_dalek::constants::ED25519_BASEPOINT_POINT]);
     let mut latest: Option<(&PublicKey, usize)> = None;
-    let parts: Vec<_> = signed.iter().map(parts).collect::<Option<_>>()?;
-    for ((item, Parts { r, s, k }), z) in signed.iter().zip(&parts).zip(coefficients(&parts)) {
+    let parts: Vec<_> = ed25519(signed).map(parts).collect::<Option<_>>()?;
+    for ((item, Parts { r, s, k }), z) in ed25519(signed).zip(&parts).zip(coefficients(&parts)) {
         scalars[0] -= z * s;
         // z is not negated, so it stays half the length of the other scalars.
         scalars.push(z);
@@ -99,7 +111,7 @@ mod tests {
     fn signed(by: u8, message: u8) -> SignedMessage {
         let (key, message) = (SigningKey::from_bytes(&[by; 32]), vec![message; 200]);
         let signature = Signature(key.sign(&message).to_bytes());
-        SignedMessage { key: PublicKey(key.verifying_key().to_bytes()), message, signature }
+        SignedMessage { key: PublicKey::ed25519(key.verifying_key().to_bytes()), message, signature }
     }
 
     /// Two signatures per key, as in approvals.
@@ -155,8 +167,11 @@ mod tests {
         identity[0] = 1;
         let mut signature = [0; 64];
         signature[..32].copy_from_slice(&identity);
-        let forged =
-            SignedMessage { key: PublicKey(identity), message: b"anything".to_vec(), signature: Signature(signature) };
+        let forged = SignedMessage {
+            key: PublicKey::ed25519(identity),
+            message: b"anything".to_vec(),
+            signature: Signature(signature),
+        };
         assert_eq!(verify_all(&[signed(1, 1), forged]), [true, false]);
     }
 

@@ -143,6 +143,14 @@ pub struct Approval {
     pub signature: Signature,
 }
 
+impl Approval {
+    /// Whether `other` is this approval, possibly signed again by the same `approver`.
+    pub fn is_same(&self, other: &Self, approver: &PublicKey) -> bool {
+        let signature = if approver.key_type().has_stable_signatures() { other.signature } else { self.signature };
+        *self == Self { signature, ..other.clone() }
+    }
+}
+
 /// Result of a link. Every retry returns the same receipt.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Receipt {

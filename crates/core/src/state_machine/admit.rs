@@ -123,8 +123,7 @@ pub fn examine(
     if let Some((key, _)) = reply_key(envelope)
         && let Some(Record::Reply(stored)) = view.get(&key)?
     {
-        let (reply, log_index) =
-            stored_reply(&stored, &fingerprint(&envelope.command), &envelope.command, |k| view.get(k))?;
+        let (reply, log_index) = stored_reply(&stored, &fingerprint(envelope), &envelope.command, |k| view.get(k))?;
         return Ok(Err(CommitResult { shard: stored.shard, ..answer(reply, log_index) }));
     }
     if let Some(account) = envelope.command.home_account()
@@ -229,6 +228,12 @@ fn authenticate(
     let key = match signing_key(view, context, submission)? {
         Ok(key) => key,
         Err(rejection) => return Ok(Err(rejection)),
+    };
+    let hash = match command {
+        Command::Approve { approval, number, .. } if !key.key_type().has_stable_signatures() => {
+            request_hash::approve_by(key.key_type(), approval, *number)
+        }
+        _ => hash,
     };
     let request = (method, &hash);
     Ok(check_proof(context, submission, request, (proof, &key), checks)

@@ -68,6 +68,16 @@ pub enum Principal {
     Token(SessionId),
 }
 
+impl Principal {
+    /// The device key that signed the command, if one did.
+    pub fn key(&self) -> Option<&PublicKey> {
+        match self {
+            Self::Key(key) | Self::Session { key, .. } => Some(key),
+            Self::Cluster | Self::Operator(_) | Self::Token(_) => None,
+        }
+    }
+}
+
 /// Everything that can change a shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // values are short-lived

@@ -33,7 +33,7 @@ impl ServiceContext {
     pub(crate) async fn approve(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
         let started_ms = self.env().clock.monotonic_ms();
         let (proof, key) = convert::decode_proof(request.proof)?;
-        let approval = convert::decode_approval(request.approval)?;
+        let approval = convert::decode_approval_by(key.key_type(), request.approval)?;
         if request.envelope.len() > ENVELOPE_BYTES_MAX {
             return Err(invalid("envelope"));
         }

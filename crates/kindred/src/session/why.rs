@@ -25,7 +25,7 @@ pub struct SessionSelector {
     /// Identify the session by one of its tokens, even an expired one.
     #[arg(long, value_name = "TOKEN", conflicts_with = "device_key")]
     token: Option<String>,
-    /// Identify the session by its device key (64 hex digits). Selects the key's latest session.
+    /// Identify the session by its device key, in hexadecimal. Selects the key's latest session.
     #[arg(long, value_name = "KEY")]
     device_key: Option<String>,
 }
@@ -36,8 +36,9 @@ impl SessionSelector {
         Ok(Some(match self {
             Self { token: Some(token), .. } => Which::Token(pasted::token(token)),
             Self { device_key: Some(key), .. } => {
-                let key = pasted::hex_id(key).map(PublicKey);
-                let key = key.ok_or_else(|| Exit::usage("--device-key must be 64 hex digits"))?;
+                let key = pasted::hex_bytes(key).and_then(|key| PublicKey::from_slice(&key));
+                let key = key
+                    .ok_or_else(|| Exit::usage("--device-key must be 64 hex digits, or 66 or 130 for a P-256 point"))?;
                 Which::DeviceKey(raw(key.as_bytes()))
             }
             Self { session: Some(session), .. } => {

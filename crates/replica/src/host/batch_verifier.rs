@@ -67,7 +67,7 @@ mod tests {
     fn signed(by: u8, message: &str) -> SignedMessage {
         let key = SigningKey::from_bytes(&[by; 32]);
         let signature = Signature(key.sign(message.as_bytes()).to_bytes());
-        SignedMessage { key: PublicKey(key.verifying_key().to_bytes()), message: message.into(), signature }
+        SignedMessage { key: PublicKey::ed25519(key.verifying_key().to_bytes()), message: message.into(), signature }
     }
 
     #[tokio::test]

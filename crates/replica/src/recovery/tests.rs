@@ -83,7 +83,7 @@ fn claim_command(name: &str) -> Envelope {
 }
 
 fn register_command(name: &str) -> Envelope {
-    let (device_key, device) = (PublicKey([name.as_bytes()[0]; 32]), Device::default());
+    let (device_key, device) = (PublicKey::ed25519([name.as_bytes()[0]; 32]), Device::default());
     let command = Command::Register { account: id(name), claim: claim(name), home: RegionIndex(0), device_key, device };
     envelope(command, Principal::Key(device_key))
 }

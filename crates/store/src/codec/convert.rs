@@ -34,10 +34,19 @@ fixed_ids! {
     TicketId: "width of a ticket id",
     RequestId: "width of a request id",
     ClaimId: "width of a claim id",
-    PublicKey: "width of a device key",
     Digest: "width of a digest",
     Signature: "width of a signature",
     RegionKeyId: "width of a region key id",
+}
+
+impl FixedId for PublicKey {
+    const NAME: &'static str = "width of a device key";
+    fn read(bytes: &[u8]) -> Option<Self> {
+        Self::from_stored(bytes)
+    }
+    fn raw(&self) -> &[u8] {
+        self.as_bytes()
+    }
 }
 
 /// Decodes a fixed-width id. A missing field has no bytes and is therefore malformed.

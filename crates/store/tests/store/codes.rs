@@ -74,7 +74,7 @@ fn commands() -> Vec<Command> {
     vec![
         Command::Open {
             ticket,
-            device_key: PublicKey([3; 32]),
+            device_key: PublicKey::ed25519([3; 32]),
             method: method(0),
             requester: requester.clone(),
             key: None,

@@ -21,7 +21,7 @@ fn repairs() -> [Repair; 4] {
     let lost = LostSession {
         account: samples::account_id(),
         session: SessionId([3; 16]),
-        device_key: PublicKey([4; 32]),
+        device_key: PublicKey::ed25519([4; 32]),
         key_generation: 5,
         platform: "web".into(),
         set_version: 6,

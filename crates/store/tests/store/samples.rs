@@ -33,7 +33,7 @@ pub fn session(n: u8) -> Session {
     Session {
         id: SessionId([n; 16]),
         seq: n.into(),
-        device_key: PublicKey([n + 1; 32]),
+        device_key: PublicKey::ed25519([n + 1; 32]),
         role: Role::Companion,
         device: Device { platform: "web".into(), app_version: "1.2".into(), display_name: vec![0xFF, n] },
         linked_at_ms: 1_000,
@@ -107,7 +107,7 @@ pub fn scan() -> Scan {
         account: account_id(),
         home: RegionIndex(1),
         approver: SessionId([2; 16]),
-        approver_key: PublicKey([3; 32]),
+        approver_key: PublicKey::ed25519([3; 32]),
         auth_epoch: 4,
         scanned_at_ms: 5,
     }
@@ -143,7 +143,7 @@ pub fn receipt() -> Receipt {
 pub fn ticket(state: TicketState) -> Ticket {
     Ticket {
         id: TicketId([1; 16]),
-        device_key: PublicKey([2; 32]),
+        device_key: PublicKey::ed25519([2; 32]),
         method: Method::Qr,
         contested: false,
         opened_by: RequestId([3; 16]),
@@ -379,7 +379,7 @@ fn later_records() -> Vec<(Key, Record)> {
 
 pub fn commands() -> Vec<Command> {
     let (account, ticket, claim) = (account_id(), TicketId([1; 16]), ClaimId([2; 16]));
-    let (device_key, device) = (PublicKey([3; 32]), session(1).device);
+    let (device_key, device) = (PublicKey::ed25519([3; 32]), session(1).device);
     let requester = Requester { device: device.clone(), location: "Ghent".into() };
     vec![
         Command::Claim { account: account.clone(), claim, home: RegionIndex(0) },
@@ -414,7 +414,7 @@ pub fn commands() -> Vec<Command> {
 /// Command samples that are listed last, like [`later_rejections`].
 fn later_commands() -> Vec<Command> {
     let (account, session) = (account_id(), SessionId([4; 16]));
-    let (device_key, device) = (PublicKey([3; 32]), self::session(1).device);
+    let (device_key, device) = (PublicKey::ed25519([3; 32]), self::session(1).device);
     vec![
         Command::Revoke { account: account.clone(), session },
         Command::Lock { account: account.clone(), locked: true },
@@ -434,7 +434,7 @@ fn later_commands() -> Vec<Command> {
             device_key,
             device,
             approval: approval(ApprovalKind::Link),
-            approver_key: Some(PublicKey([6; 32])),
+            approver_key: Some(PublicKey::ed25519([6; 32])),
         },
     ]
 }
@@ -451,8 +451,8 @@ pub fn entry(commands: Vec<Envelope>) -> Entry {
 pub fn entries() -> Vec<Entry> {
     let principals = [
         Principal::Cluster,
-        Principal::Key(PublicKey([1; 32])),
-        Principal::Session { session: SessionId([2; 16]), key: PublicKey([3; 32]), auth_epoch: 4 },
+        Principal::Key(PublicKey::ed25519([1; 32])),
+        Principal::Session { session: SessionId([2; 16]), key: PublicKey::ed25519([3; 32]), auth_epoch: 4 },
         Principal::Operator("root".into()),
     ];
     let envelopes: Vec<_> =
@@ -504,7 +504,7 @@ pub fn queries() -> Vec<Query> {
         Query::Session(account.clone(), SessionId([1; 16])),
         Query::Sessions(vec![(account.clone(), SessionId([1; 16])), (account.clone(), SessionId([2; 16]))]),
         Query::Sessions(vec![]),
-        Query::SessionByKey(account.clone(), PublicKey([2; 32])),
+        Query::SessionByKey(account.clone(), PublicKey::ed25519([2; 32])),
         Query::Changes(account.clone(), 3),
         Query::Ticket(TicketId([4; 16])),
         Query::Directory(account.clone()),

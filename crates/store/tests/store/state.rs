@@ -44,7 +44,7 @@ fn assert_views_agree(engine: &Arc<SimEngine>, memory: &Memory) {
         }
     }
     for (account, n) in [("anna", 2), ("anna", 5), ("bert", 2), ("anna", 99)] {
-        let (account, key) = (AccountId::new(account.as_bytes()).unwrap(), PublicKey([n; 32]));
+        let (account, key) = (AccountId::new(account.as_bytes()).unwrap(), PublicKey::ed25519([n; 32]));
         assert_eq!(view.ended_by_key(&account, &key).unwrap(), memory.ended_by_key(&account, &key).unwrap());
         for limit in [0, 1, 2, 100] {
             assert_eq!(view.tombstones(&account, limit).unwrap(), memory.tombstones(&account, limit).unwrap());
@@ -92,14 +92,14 @@ fn timers_are_ordered_by_due_time() {
 
 fn ended(session: u8, set_version: u64) -> Change {
     let mut tombstone: Tombstone = samples::tombstone(session);
-    tombstone.session.device_key = PublicKey([50; 32]);
+    tombstone.session.device_key = PublicKey::ed25519([50; 32]);
     tombstone.set_version = set_version;
     (Key::Tombstone(samples::account_id(), SessionId([session; 16])), Some(Record::Tombstone(tombstone)))
 }
 
 fn latest(engine: &Arc<SimEngine>, generation: u32) -> Option<SessionId> {
     let view = StateView::new(&**engine, SHARD, generation);
-    view.ended_by_key(&samples::account_id(), &PublicKey([50; 32])).unwrap()
+    view.ended_by_key(&samples::account_id(), &PublicKey::ed25519([50; 32])).unwrap()
 }
 
 #[test]
@@ -155,13 +155,13 @@ fn corrupt_record_is_an_error() {
     assert!(view.timers(10, 10).is_err());
     assert!(view.outbox(0, 10).is_err());
     assert!(view.tombstones(&samples::account_id(), 9).is_err());
-    assert!(view.ended_by_key(&samples::account_id(), &PublicKey([50; 32])).is_err());
+    assert!(view.ended_by_key(&samples::account_id(), &PublicKey::ed25519([50; 32])).is_err());
 }
 
 #[test]
 fn key_index_resolves_to_stub() {
     let engine = SimEngine::new();
-    let (account, key) = (samples::account_id(), PublicKey([50; 32]));
+    let (account, key) = (samples::account_id(), PublicKey::ed25519([50; 32]));
     commit(&engine, 0, &[ended(7, 10)]);
     let session = SessionId([7; 16]);
     let stub = Stub { session, ..samples::stub() };
@@ -182,7 +182,7 @@ fn key_index_resolves_to_stub() {
 #[test]
 fn explicit_key_index_change_overrides_tombstone() {
     let (engine, mut memory) = (SimEngine::new(), Memory::default());
-    let (account, key, last) = (samples::account_id(), PublicKey([50; 32]), SessionId([2; 16]));
+    let (account, key, last) = (samples::account_id(), PublicKey::ed25519([50; 32]), SessionId([2; 16]));
     let stub = Stub { session: last, ..samples::stub() };
     let deleted = [
         ended(7, 10),
@@ -196,7 +196,7 @@ fn explicit_key_index_change_overrides_tombstone() {
 
 #[test]
 fn key_index_format_is_stable() {
-    let (account, key) = (samples::account_id(), PublicKey([50; 32]));
+    let (account, key) = (samples::account_id(), PublicKey::ed25519([50; 32]));
     let hash = key_hash(&account, &key);
     assert_eq!(hash.to_string(), "6c896c1ba712662427023a5d2fd94626060cab888b3bbf242fd0d08588006b0a");
     assert_ne!(key_hash(&AccountId::new(b"bert").unwrap(), &key), hash);

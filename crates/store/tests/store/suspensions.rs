@@ -35,7 +35,7 @@ fn suspensions() -> Vec<Suspension> {
 fn commands() -> [Command; 2] {
     let (account, session) = (account("ann"), SessionId([6; 16]));
     [
-        Command::Suspend { account: account.clone(), session, key: PublicKey([7; 32]), unlink: unlink() },
+        Command::Suspend { account: account.clone(), session, key: PublicKey::ed25519([7; 32]), unlink: unlink() },
         Command::Lift { account, session, request: RequestId([2; 16]), has_ended: true },
     ]
 }

@@ -197,7 +197,7 @@ mod tests {
         Session {
             id: SessionId([n; 16]),
             seq: n.into(),
-            device_key: PublicKey([n; 32]),
+            device_key: PublicKey::ed25519([n; 32]),
             role: if n == 1 { Role::Primary } else { Role::Companion },
             device: Device { platform: "web".into(), app_version: "1".into(), display_name: vec![0xFF, n] },
             linked_at_ms: 2,

@@ -9,7 +9,7 @@ pub mod reconcile;
 use bytes::Bytes;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::DeviceProof;
-use kindred_core::id::{AccountId, Digest, PublicKey, RequestId, SessionId, Signature, TicketId};
+use kindred_core::id::{AccountId, Digest, KeyType, PublicKey, RequestId, SessionId, Signature, TicketId};
 use kindred_core::limits;
 use kindred_core::model::{
     Actor, Approval, ApprovalKind, Connection, Device, EndReason, Method, Receipt, Requester, Role, Session, SetChange,
@@ -46,7 +46,7 @@ decode_id! {
     ticket_id -> TicketId;
     /// Decodes a request id, which must be 16 bytes.
     request_id -> RequestId;
-    /// Decodes a device's public key, which must be 32 bytes.
+    /// Decodes a device's public key: 32 bytes for Ed25519, or a P-256 point of 33 or 65 bytes.
     device_key -> PublicKey;
     /// Decodes a digest, which must be 32 bytes.
     digest -> Digest;
@@ -78,7 +78,7 @@ pub fn decode_proof(proof: Option<session::DeviceProof>) -> Decoded<(DeviceProof
         request: request_id(&proof.request_id, "proof.request_id")?,
         auth_epoch: proof.auth_epoch,
         nonce: proof.nonce.to_vec(),
-        signature: signature(&proof.signature, "proof.signature")?,
+        signature: key.key_type().decode_signature(&proof.signature).ok_or(Invalid("proof.signature"))?,
     };
     Ok((proof, key))
 }
@@ -126,7 +126,13 @@ pub fn requester(requester: &Requester) -> pairing::Requester {
     pairing::Requester { device: Some(device(&requester.device)), location: requester.location.clone() }
 }
 
+/// Decodes an approval whose signature has 64 bytes.
 pub fn decode_approval(approval: Option<pairing::Approval>) -> Decoded<Approval> {
+    decode_approval_by(KeyType::Ed25519, approval)
+}
+
+/// Decodes an approval whose signature has any encoding that the approver's type of key allows.
+pub fn decode_approval_by(approver: KeyType, approval: Option<pairing::Approval>) -> Decoded<Approval> {
     let approval = approval.ok_or(Invalid("approval"))?;
     let replaces = optional(&approval.replaces, |b| session_id(b, "approval.replaces"))?;
     Ok(Approval {
@@ -138,7 +144,7 @@ pub fn decode_approval(approval: Option<pairing::Approval>) -> Decoded<Approval>
         approver: session_id(&approval.approver, "approval.approver")?,
         envelope_hash: digest(&approval.envelope_hash, "approval.envelope_hash")?,
         lifetime_ms: approval.lifetime_ms,
-        signature: signature(&approval.signature, "approval.signature")?,
+        signature: approver.decode_signature(&approval.signature).ok_or(Invalid("approval.signature"))?,
     })
 }
 

@@ -8,7 +8,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use ed25519_dalek::{Signer as _, SigningKey, VerifyingKey};
 use kindred_core::crypto::canonical::{TicketKey, sha256};
 use kindred_core::crypto::region_keys::Purpose;
-use kindred_core::id::{DeviceKey, Digest, RegionKeyId, Signature};
+use kindred_core::id::{DeviceKey, Digest, KeyType, RegionKeyId, Signature};
 
 /// Number of thumbprint characters in a key name.
 const THUMBPRINT_CHARS: usize = 16;
@@ -86,10 +86,22 @@ pub fn key_name(purpose: Purpose, region: &str, id: &RegionKeyId) -> String {
     }
 }
 
-/// Thumbprint of an Ed25519 key (RFC 7638, RFC 8037 appendix A.3).
-pub fn thumbprint(key: &DeviceKey) -> Digest {
+/// A device key as a JWK with only the required members, in the order that RFC 7638 hashes them.
+pub fn jwk(key: &DeviceKey) -> String {
     let x = URL_SAFE_NO_PAD.encode(key.0);
-    sha256(&[format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{x}"}}"#).as_bytes()])
+    match key.key_type() {
+        KeyType::Ed25519 => format!(r#"{{"crv":"Ed25519","kty":"OKP","x":"{x}"}}"#),
+        KeyType::P256 => {
+            // Only a corrupt stored key has no y. Its thumbprint then matches no token.
+            let y = key.uncompressed().map(|point| URL_SAFE_NO_PAD.encode(&point[DeviceKey::P256_LEN..]));
+            format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{}"}}"#, y.unwrap_or_default())
+        }
+    }
+}
+
+/// The JWK thumbprint of a key (RFC 7638, and RFC 8037 appendix A.3 for Ed25519).
+pub fn thumbprint(key: &DeviceKey) -> Digest {
+    sha256(&[jwk(key).as_bytes()])
 }
 
 /// A public key that verifies tokens.

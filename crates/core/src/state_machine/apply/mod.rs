@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 
 use crate::crypto::canonical::{Canonical, sha256};
 use crate::crypto::request_hash;
-use crate::id::{Digest, RegionIndex, RequestId};
+use crate::id::{Digest, KeyType, PublicKey, RegionIndex, RequestId};
 use crate::limits;
 use crate::model::{Method, Rejection, Stub, SuspensionNotice, Ticket, TicketState};
 use crate::state_machine::command::{Command, Entry, Envelope, Principal};
@@ -188,7 +188,7 @@ impl Tx<'_> {
         {
             return Ok((self.run(envelope)?, self.log_index));
         }
-        let command_hash = fingerprint(&envelope.command);
+        let command_hash = fingerprint(envelope);
         if let Some(Record::Reply(stored)) = self.get(&key)? {
             return stored_reply(&stored, &command_hash, &envelope.command, |key| self.get(key));
         }
@@ -366,9 +366,10 @@ pub(crate) fn stored_reply(
 
 /// Hashes what the caller requested. Fields added by frontends, gateways and leaders (a fresh read, a version, a
 /// location, a key) are excluded, so that a retry through another node counts as the same request.
-pub(crate) fn fingerprint(command: &Command) -> Digest {
+pub(crate) fn fingerprint(envelope: &Envelope) -> Digest {
     let c = |name: &str| Canonical::new("kindred/command/v1").bytes(name.as_bytes());
-    match command {
+    let signer = envelope.principal.key().map_or(KeyType::Ed25519, PublicKey::key_type);
+    match &envelope.command {
         // The home region is excluded: it comes from the claim and may change before a retry.
         Command::Register { account, claim, device_key, device, .. } => c("register")
             .bytes(request_hash::register(account, device_key, device).as_bytes())
@@ -399,7 +400,7 @@ pub(crate) fn fingerprint(command: &Command) -> Digest {
         // The approval's hash covers the envelope; a mismatch is rejected as ApprovalInvalid.
         Command::Approve { ticket, approval, number, .. } => c("approve")
             .bytes(ticket.as_bytes())
-            .bytes(request_hash::approve_with(approval, *number).as_bytes())
+            .bytes(request_hash::approve_by(signer, approval, *number).as_bytes())
             .digest(),
         Command::Deny { ticket } => c("deny").bytes(ticket.as_bytes()).digest(),
         Command::Cancel { ticket } => c("cancel").bytes(ticket.as_bytes()).digest(),

@@ -134,7 +134,9 @@ impl Tx<'_> {
             TicketState::Open => return Ok(Err(Rejection::TicketNotReady)),
             // The same approval under a new request id. A different approval (another replaced session or envelope) is
             // too late and must not be reported as accepted.
-            TicketState::Approved { approval: existing, .. } if existing == approval => {
+            TicketState::Approved { approval: existing, scan, .. }
+                if existing.is_same(approval, &scan.approver_key) =>
+            {
                 return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
             }
             other => return Ok(Err(rejection_for(other))),

@@ -309,7 +309,7 @@ fn deletion_leaves_stubs_and_no_personal_data() {
     fixture.shard.tick(64);
     for (key, record) in &fixture.shard.memory.records {
         let text = format!("{record:?}");
-        assert!(!text.contains("PublicKey(") || matches!(key, Key::Ticket(_)), "{key:?}: {text}");
+        assert!(!text.contains("DeviceKey(") || matches!(key, Key::Ticket(_)), "{key:?}: {text}");
     }
 }
 

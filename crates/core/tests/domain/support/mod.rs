@@ -231,7 +231,7 @@ pub fn account(n: u8) -> AccountId {
 }
 
 pub fn key(n: u8) -> PublicKey {
-    PublicKey([n; 32])
+    PublicKey::ed25519([n; 32])
 }
 
 pub fn request(n: u64) -> RequestId {

@@ -12,7 +12,7 @@ pub fn context(now_ms: u64) -> AdmissionContext<'static> {
 }
 
 pub fn public_key(n: u8) -> PublicKey {
-    PublicKey(SigningKey::from_bytes(&[n; 32]).verifying_key().to_bytes())
+    PublicKey::ed25519(SigningKey::from_bytes(&[n; 32]).verifying_key().to_bytes())
 }
 
 pub fn signature(n: u8, message: &[u8]) -> Signature {

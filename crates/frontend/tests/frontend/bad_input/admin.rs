@@ -145,7 +145,7 @@ fn sample_bundle(id: AccountId) -> Bundle {
     let phone = Session {
         id: SessionId([1; 16]),
         seq: 1,
-        device_key: PublicKey([2; 32]),
+        device_key: PublicKey::ed25519([2; 32]),
         role: Role::Primary,
         device: Device::default(),
         linked_at_ms: 1,

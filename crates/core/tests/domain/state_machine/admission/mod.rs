@@ -148,7 +148,7 @@ fn signed(
     let proof = DeviceProof { account, session, request, auth_epoch, nonce, signature: Signature([0; 64]) };
     let proof = resigned(by, &CLUSTER, method, proof, &hash);
     // Admission must ignore the claimed principal, so claim a wrong one.
-    let envelope = envelope(request, Principal::Key(PublicKey([0xAB; 32])), command);
+    let envelope = envelope(request, Principal::Key(PublicKey::ed25519([0xAB; 32])), command);
     Submission { envelope, proof: Some(proof), possession: None, reference, propose_within_ms: 5_000 }
 }
 
