@@ -10,7 +10,8 @@
 //! same request id and arguments. A request is signed again only if the cluster asks for a new nonce.
 //!
 //! Start with [`device`] and [`Client`]. [`watch`] and [`chain`] follow a session set, and [`tokens`] renews tokens.
-//! Gateways use [`gateway`], which builds on [`revocations`]. [`mod@env`] provides the system clock and entropy.
+//! Gateways use [`gateway`], which builds on [`revocations`], and [`dpop`] against stolen tokens. [`mod@env`] provides
+//! the system clock and entropy.
 //!
 //! # A gateway in ten lines
 //!
@@ -38,6 +39,7 @@
 
 pub mod chain;
 pub mod device;
+pub mod dpop;
 pub mod env;
 pub mod gateway;
 pub mod revocations;

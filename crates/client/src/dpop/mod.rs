@@ -1,0 +1,245 @@
+//! DPoP (RFC 9449): a device signs each HTTP request with the key that its token is bound to, so that a copy of the
+//! token is useless.
+//!
+//! ```text
+//!   request ─► proof: format, signature, method, URL, token hash ─► nonce ─► token, with the proven key ─► first use?
+//!              └───────────────────── Verifier::verify ──────────────────┘   └── the caller's check ──┘   ::consume
+//! ```
+//!
+//! **Invariant:** a [`Verifier`] accepts a proof at most once, and only a proof that comes with a valid token takes
+//! space in its replay cache.
+//!
+//! Devices call [`crate::Device::sign_dpop`]. Gateways call [`Gateway::check_request`], which runs all steps:
+//!
+//! ```no_run
+//! use kindred_client::{Gateway, Verdict, dpop, env};
+//! # fn serve(gateway: &Gateway, headers: &http::HeaderMap) -> Option<()> {
+//!
+//! // One verifier for the whole process: it holds the replay cache.
+//! let verifier = dpop::Verifier::new(&env::real(), dpop::Options { required: true, ..Default::default() });
+//! let request = dpop::Request::from_headers("GET", "https://chat.example/inbox", headers)?;
+//! match gateway.check_request(&verifier, &request) {
+//!     Ok(Verdict::Valid(session)) => println!("accept {}", session.account),
+//!     Ok(other) => println!("reject the token: {other:?}"),
+//!     Err(error) => println!("WWW-Authenticate: {}\nDPoP-Nonce: {:?}", error.challenge(), verifier.nonce()),
+//! }
+//! # None }
+//! ```
+
+mod error;
+mod nonce;
+mod proof;
+mod replay;
+mod request;
+mod url;
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use kindred_core::env::Env;
+use kindred_core::id::PublicKey;
+use parking_lot::Mutex;
+
+use self::nonce::Nonces;
+use self::replay::{ProofId, ReplayCache};
+use self::url::Url;
+use crate::{Gateway, Verdict};
+
+pub use error::Error;
+pub use nonce::NonceKey;
+pub use request::{Request, Scheme, parse_authorization};
+pub use url::{Origin, request_url};
+
+/// The request header that carries the proof.
+pub const PROOF_HEADER: &str = "dpop";
+/// The response header that carries [`Verifier::nonce`].
+pub const NONCE_HEADER: &str = "dpop-nonce";
+/// The accepted values of a proof's `alg`, as the `algs` parameter of a challenge lists them.
+pub const ALGORITHMS: &str = "ES256 EdDSA Ed25519";
+/// Maximum length of a proof.
+pub const PROOF_BYTES_MAX: usize = 8_192;
+/// Maximum length of a proof's `jti`.
+pub const JTI_BYTES_MAX: usize = 256;
+/// Lifetime of a nonce. It shrinks while the replay cache is full.
+pub const NONCE_TTL_MS: i64 = 5 * 60_000;
+/// Without nonces, how far a proof's `iat` may be from the verifier's clock, in either direction.
+pub const IAT_LEEWAY_MS: i64 = 60_000;
+
+/// Configuration of a [`Verifier`].
+#[derive(Clone, Debug)]
+pub struct Options {
+    /// Whether to refuse `Authorization: Bearer`. Only then is a copied token useless.
+    pub required: bool,
+    /// How the age of a proof is established.
+    pub freshness: Freshness,
+    /// The origins at which devices reach this server. If there are any, a proof must name one of them, and only the
+    /// path is taken from [`Request::url`]. Set them if a proxy changes the scheme or host, or if the URL is built from
+    /// an unchecked `Host` header.
+    pub origins: Vec<Origin>,
+    /// Capacity of the replay cache. A proof takes about 64 bytes.
+    pub proofs_max: usize,
+}
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { required: false, freshness: Freshness::Nonce, origins: Vec::new(), proofs_max: 1_000_000 }
+    }
+}
+
+/// How a verifier establishes the age of a proof. Replay caches are not shared, so this also decides whether another
+/// replica accepts a proof that this one has seen.
+#[derive(Clone, Debug)]
+pub enum Freshness {
+    /// The proof needs a nonce from this verifier, and is useless at any other. A load balancer must send a device's
+    /// retry to the replica that supplied the nonce.
+    Nonce,
+    /// The proof needs a nonce from a verifier with this key. Any load balancing works, but each replica accepts a
+    /// captured proof once while its nonce lasts. The replicas' clocks must agree within 5 s.
+    SharedNonce(NonceKey),
+    /// The proof's `iat` must be within [`IAT_LEEWAY_MS`], for clients that do not support nonces. Each replica accepts
+    /// a captured proof once in that time.
+    IssuedAt,
+}
+
+/// A proof that matches its request. It may still be a replay, and its key may not be the token's.
+#[derive(Debug)]
+#[must_use = "check the token with `key`, then pass the proof to `Verifier::consume`"]
+pub struct Proof {
+    key: PublicKey,
+    id: ProofId,
+    /// The time of the nonce or, without nonces, `iat`.
+    issued_ms: i64,
+}
+
+impl Proof {
+    /// The key that signed the proof.
+    pub fn key(&self) -> &PublicKey {
+        &self.key
+    }
+}
+
+/// Verifies proofs, issues nonces and remembers the proofs that were used. Share one among all requests of a process.
+pub struct Verifier {
+    env: Env,
+    required: bool,
+    origins: Vec<Origin>,
+    nonces: Option<Nonces>,
+    used: Mutex<ReplayCache>,
+    /// The largest lead of the wall clock over the monotonic clock so far.
+    wall_offset_ms: AtomicI64,
+}
+
+impl Verifier {
+    /// Creates a verifier. It refuses proofs from before this moment, which a previous process may have accepted.
+    pub fn new(env: &Env, options: Options) -> Self {
+        let wall_offset_ms = AtomicI64::new(i64::MIN);
+        let started_ms = steady_wall_ms(env, &wall_offset_ms);
+        let nonces = match options.freshness {
+            Freshness::Nonce => Some(Nonces::new(env, &NonceKey::random(env), started_ms)),
+            Freshness::SharedNonce(key) => Some(Nonces::new(env, &key, started_ms)),
+            Freshness::IssuedAt => None,
+        };
+        let lifetime_ms = if nonces.is_some() { NONCE_TTL_MS } else { IAT_LEEWAY_MS };
+        let used = Mutex::new(ReplayCache::new(options.proofs_max, lifetime_ms, started_ms));
+        Self { env: env.clone(), required: options.required, origins: options.origins, nonces, used, wall_offset_ms }
+    }
+
+    /// Whether tokens without a proof are refused.
+    pub fn is_required(&self) -> bool {
+        self.required
+    }
+
+    /// A fresh nonce for the `DPoP-Nonce` header; `None` with [`Freshness::IssuedAt`]. Send it in every response to a
+    /// DPoP request, so that an active device never has to repeat a request.
+    pub fn nonce(&self) -> Option<String> {
+        self.nonces.as_ref().map(|nonces| nonces.issue(self.now_ms()))
+    }
+
+    /// The number of proofs in the replay cache.
+    pub fn remembered(&self) -> usize {
+        self.used.lock().len()
+    }
+
+    /// Runs all steps for a request of either scheme. `check_token` receives the proven key, which the token must be
+    /// bound to, or `None` for a bearer token.
+    pub fn check(
+        &self,
+        request: &Request<'_>,
+        check_token: impl FnOnce(Option<&PublicKey>) -> Verdict,
+    ) -> Result<Verdict, Error> {
+        match request.scheme {
+            Scheme::Bearer if self.required => Err(Error::Required),
+            Scheme::Bearer => Ok(check_token(None)),
+            Scheme::Dpop => {
+                let proof = self.verify(request)?;
+                let verdict = check_token(Some(proof.key()));
+                if matches!(verdict, Verdict::Valid(_)) {
+                    self.consume(proof)?;
+                }
+                Ok(verdict)
+            }
+        }
+    }
+
+    /// Checks the request's proof (RFC 9449 §4.3), whatever its scheme, and records nothing. The caller must then check
+    /// the token with [`Proof::key`] as its holder and, if the token is genuine, call [`Self::consume`].
+    pub fn verify(&self, request: &Request<'_>) -> Result<Proof, Error> {
+        let (key, claims) = match request.proofs[..] {
+            [] => return Err(Error::Missing),
+            // A proxy may join repeated headers with commas.
+            [only] if !only.contains(',') => proof::verify(only)?,
+            _ => return Err(Error::Repeated),
+        };
+        if claims.method != request.method {
+            return Err(Error::Method);
+        }
+        if !Url::parse(&claims.url).is_some_and(|signed| signed.matches(request.url, &self.origins)) {
+            return Err(Error::Url);
+        }
+        if claims.token_hash != Some(proof::token_hash(request.token)) {
+            return Err(Error::TokenHash);
+        }
+        let now_ms = self.now_ms();
+        let issued_ms = match &self.nonces {
+            Some(nonces) => nonces.issued_ms(claims.nonce.as_deref().ok_or(Error::NonceMissing)?, now_ms)?,
+            None if claims.issued_ms.abs_diff(now_ms) <= IAT_LEEWAY_MS.unsigned_abs() => claims.issued_ms,
+            None => return Err(Error::IssuedAt),
+        };
+        Ok(Proof { key, id: ProofId::new(&key, &claims.id), issued_ms })
+    }
+
+    /// Records the use of a proof, and fails if it is not the first. Anyone can make proofs, so call this only after
+    /// the token has been found genuine and bound to the proof's key.
+    pub fn consume(&self, proof: Proof) -> Result<(), Error> {
+        let too_old = if self.nonces.is_some() { Error::NonceStale } else { Error::IssuedAt };
+        let now_ms = self.now_ms();
+        self.used.lock().insert(proof.id, proof.issued_ms, now_ms).map_err(|refusal| match refusal {
+            replay::Refusal::Seen => Error::Replayed,
+            replay::Refusal::TooOld => too_old,
+            replay::Refusal::Full => Error::Overloaded,
+        })
+    }
+
+    fn now_ms(&self) -> i64 {
+        steady_wall_ms(&self.env, &self.wall_offset_ms)
+    }
+}
+
+/// The wall clock without its backward steps, which would make expired proofs acceptable again.
+fn steady_wall_ms(env: &Env, offset_ms: &AtomicI64) -> i64 {
+    // In this order, a pause between the two readings cannot raise the offset.
+    let [wall_ms, monotonic_ms] =
+        [env.clock.wall_ms(), env.clock.monotonic_ms()].map(|ms| i64::try_from(ms).unwrap_or(i64::MAX));
+    let lead_ms = wall_ms - monotonic_ms;
+    monotonic_ms.saturating_add(offset_ms.fetch_max(lead_ms, Ordering::Relaxed).max(lead_ms))
+}
+
+impl Gateway {
+    /// Checks an HTTP request locally: its DPoP proof, its token, that the token is bound to the proof's key, and that
+    /// the proof is new. A bearer token is checked as by [`Self::check`], unless the verifier requires DPoP.
+    pub fn check_request(&self, verifier: &Verifier, request: &Request<'_>) -> Result<Verdict, Error> {
+        verifier.check(request, |holder| match holder {
+            Some(holder) => self.check_with_key(request.token, holder),
+            None => self.check(request.token),
+        })
+    }
+}
