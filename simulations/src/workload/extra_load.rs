@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
-use super::operations::{pins, registration};
+use super::operations::{account_migration, pins, registration};
 use super::run_state::Phase;
 use super::spec::WorkloadSpec;
 use crate::clock;
@@ -44,7 +44,8 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let reserve = Reserve { clients, spec, driver, last_success };
     let driver = clients.with_retries(Timing::DEFAULT.deadline, BACKOFF);
     let accounts = (0..RESERVE_ACCOUNTS).map(|index| reserve.run(index));
-    tokio::join!(run_short_lived(clients, &driver, spec.rng(RNG_STREAM)), join_all(accounts));
+    let migrations = spec.plan.iter().map(|planned| account_migration::reach_failpoint(clients, &driver, planned));
+    tokio::join!(run_short_lived(clients, &driver, spec.rng(RNG_STREAM)), join_all(accounts), join_all(migrations));
 }
 
 /// Alternates between a registration race and an attack on a pin, each on a new account.

@@ -28,8 +28,20 @@ pub enum Phase {
     Done,
 }
 
+/// Whether the cluster accepts the requests that need the current cluster version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Rollout {
+    /// A member runs the first release, so they must be refused.
+    Mixed,
+    /// Some nodes may accept them and others not yet.
+    Pending,
+    /// Every member has recorded the current version.
+    Finalized,
+}
+
 pub struct RunState {
     phase: Mutex<Phase>,
+    rollout: Mutex<Rollout>,
     now_us: Arc<AtomicU64>,
     pub recorder: Arc<Recorder>,
     violations: Mutex<Vec<Violation>>,
@@ -72,6 +84,7 @@ impl RunState {
         };
         Ok(Arc::new(Self {
             phase: Mutex::new(Phase::Faults),
+            rollout: Mutex::new(Rollout::Pending),
             now_us,
             recorder: Arc::new(recorder),
             violations: Mutex::default(),
@@ -96,6 +109,14 @@ impl RunState {
         while self.phase() < phase {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    pub fn rollout(&self) -> Rollout {
+        *self.rollout.lock()
+    }
+
+    pub fn set_rollout(&self, rollout: Rollout) {
+        *self.rollout.lock() = rollout;
     }
 
     /// Records a violation, at the current time unless it has one.

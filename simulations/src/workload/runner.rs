@@ -8,7 +8,7 @@ use kindred_check::checkers::session_set::staleness::TRANSIT;
 use kindred_check::{Note, TicketState};
 
 use super::plan::Event;
-use super::run_state::{Phase, RunState, WorldCommand};
+use super::run_state::{Phase, Rollout, RunState, WorldCommand};
 use super::spec::WorkloadSpec;
 use crate::faults::Injection;
 use crate::summary::Violation;
@@ -115,6 +115,7 @@ impl Runner<'_> {
         }
         self.world.step()?;
         self.run_state.set_now_us(u64::try_from(self.world.elapsed().as_micros()).unwrap_or(u64::MAX));
+        self.run_state.set_rollout(self.rollout());
         for event in self.world.take_events() {
             let setup = self.world.setup();
             if let EventKind::SecondCluster { node, cluster } = &event.kind {
@@ -127,6 +128,16 @@ impl Runner<'_> {
         }
         self.observer.after_step(self.world, self.run_state);
         Ok(())
+    }
+
+    fn rollout(&self) -> Rollout {
+        if self.world.is_held_at_first_version() {
+            Rollout::Mixed
+        } else if self.world.is_at_latest_version() {
+            Rollout::Finalized
+        } else {
+            Rollout::Pending
+        }
     }
 
     fn run_until(&mut self, phase: Phase, timeout: Duration) -> Result<(), SimError> {

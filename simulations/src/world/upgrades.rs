@@ -63,6 +63,12 @@ impl World {
         Ok(())
     }
 
+    /// Whether a member that runs the first release keeps the cluster at that release's version.
+    pub fn is_held_at_first_version(&self) -> bool {
+        self.members.iter().any(|member| self.runs_first_release(*member))
+            && self.highest_version().0 == ClusterVersion::INITIAL
+    }
+
     fn note_possible_finalization(&mut self) {
         let is_upgraded = self.members.iter().all(|member| !self.runs_first_release(*member));
         self.upgrade.may_be_finalized |= is_upgraded && self.is_recent(self.upgrade.finalize_sent_at);

@@ -30,6 +30,7 @@ mod tests;
 pub mod timeline;
 mod violation;
 
+pub use history::handoff::{HandoffLimits, HandoffState, HandoffStatus, Party};
 pub use history::note::{Note, RecoveredAccount, StoredTicket, TicketState};
 pub use history::operation::{Level, Operation};
 pub use history::reader::{read, read_file};

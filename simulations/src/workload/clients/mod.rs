@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use self::account::SimAccount;
 use self::gateways::CurrentGateway;
 use self::revocations::ReceivedRevocations;
-use super::run_state::RunState;
+use super::run_state::{Rollout, RunState};
 use crate::faults::Fault;
 use crate::world::ClientConnector;
 
@@ -57,6 +57,10 @@ impl NodeSelector for RunState {
 
     fn on_abandoned(&self) {
         self.count_fault(Fault::ReplyLost);
+    }
+
+    fn accepts_p256(&self) -> bool {
+        self.rollout() == Rollout::Finalized
     }
 }
 

@@ -1,13 +1,38 @@
 //! Account migration under load.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use kindred_client::request_id;
-use kindred_recorder::driver::{Actor, LinkOptions, Route};
+use kindred_recorder::driver::{Actor, Driver, LinkOptions, Route, TestAccount};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
+use crate::clock;
+use crate::faults::Injection;
+use crate::workload::clients::Clients;
 use crate::workload::clients::account::SimAccount;
+use crate::workload::plan::{Event, PlannedFault};
+use crate::workload::run_state::Phase;
+
+/// If the planned fault is a crash at a migration failpoint, migrates a new account out of every region once it is
+/// armed. The regular accounts migrate too rarely to reach the failpoint on that node before it restarts.
+pub async fn reach_failpoint(clients: &Clients, driver: &Arc<Driver>, planned: &PlannedFault) {
+    if !matches!(&planned.event, Event::World(Injection::CrashAtPoint { point, .. }) if point.starts_with("move.")) {
+        return;
+    }
+    tokio::time::sleep(Duration::from_millis(planned.at_ms).saturating_sub(clock::now())).await;
+    let migrate = async |home: usize| {
+        let account = TestAccount::register(driver, &format!("moved{}.{home}", planned.index), home).await?;
+        let (to, request) = (&driver.regions[(home + 1) % driver.regions.len()], request_id(&driver.env));
+        let (operator, route) = (account.actor("operator"), Route::write(home));
+        driver.retry(&operator, route, async |caller| caller.move_home(&account.account, to, request).await).await.ok()
+    };
+    if clients.run_state.phase() == Phase::Faults {
+        Box::pin(join_all((0..driver.regions.len()).map(migrate))).await;
+    }
+}
 
 impl SimAccount {
     /// Migrates the account to a random region, possibly its current one, and links or unlinks a companion meanwhile.

@@ -7,3 +7,4 @@ pub mod pins;
 pub mod races;
 pub mod registration;
 pub mod tokens;
+pub mod version_gate;

@@ -46,6 +46,11 @@ impl World {
         }
     }
 
+    /// Whether the data directory of every member has the current cluster version.
+    pub fn is_at_latest_version(&self) -> bool {
+        self.members.iter().all(|member| self.checks.versions.stored.get(member) == Some(&ClusterVersion::LATEST))
+    }
+
     /// The highest cluster version seen so far, and where.
     pub(in crate::world) fn highest_version(&self) -> (ClusterVersion, &'static str) {
         let Versions { stored, registry, .. } = &self.checks.versions;

@@ -1,5 +1,6 @@
 //! The history format: one JSON object per line. See `docs/testing/history-format.md`.
 
+pub mod handoff;
 pub mod note;
 pub mod operation;
 pub mod reader;
@@ -7,6 +8,7 @@ pub mod recorder;
 
 use serde::{Deserialize, Serialize};
 
+pub use crate::history::handoff::{HandoffLimits, HandoffState, HandoffStatus, Party};
 pub use crate::history::note::{Note, RecoveredAccount, StoredTicket, TicketState};
 pub use crate::history::operation::{Level, Operation};
 
@@ -115,6 +117,9 @@ pub struct Answer {
     /// The tombstones are part of a snapshot and not new revocations (`revocations`).
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub snapshot: bool,
+    /// The status in the reply to a handoff call. `resume_handoffs` may return any number.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub handoffs: Vec<HandoffStatus>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

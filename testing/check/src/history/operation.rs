@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::HandoffLimits;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
 pub enum Operation {
@@ -162,6 +164,44 @@ pub enum Operation {
         primary: String,
         companions: Vec<String>,
     },
+    /// The source begins a history handoff. In every handoff call, `session` is the caller.
+    BeginHandoff {
+        account: String,
+        session: String,
+        companion: String,
+        #[serde(default)]
+        limits: HandoffLimits,
+    },
+    HandoffHeartbeat {
+        account: String,
+        session: String,
+        companion: String,
+        attempt: u64,
+    },
+    AckChunks {
+        account: String,
+        session: String,
+        attempt: u64,
+    },
+    ResumeHandoffs {
+        account: String,
+        session: String,
+    },
+    SkipHandoff {
+        account: String,
+        session: String,
+    },
+    FailHandoff {
+        account: String,
+        session: String,
+        companion: String,
+        attempt: u64,
+    },
+    /// Waits for the next status on a handoff watch.
+    WatchHandoff {
+        account: String,
+        companion: String,
+    },
     /// Deletes the account and ends all its sessions.
     Delete {
         account: String,
@@ -213,6 +253,13 @@ impl Operation {
             Self::MoveHome { .. } => "move_home",
             Self::Pin { .. } => "pin",
             Self::Import { .. } => "import",
+            Self::BeginHandoff { .. } => "begin_handoff",
+            Self::HandoffHeartbeat { .. } => "handoff_heartbeat",
+            Self::AckChunks { .. } => "ack_chunks",
+            Self::ResumeHandoffs { .. } => "resume_handoffs",
+            Self::SkipHandoff { .. } => "skip_handoff",
+            Self::FailHandoff { .. } => "fail_handoff",
+            Self::WatchHandoff { .. } => "watch_handoff",
             Self::Delete { .. } => "delete",
         }
     }
@@ -240,6 +287,13 @@ impl Operation {
             | Self::MoveHome { account, .. }
             | Self::Pin { account, .. }
             | Self::Import { account, .. }
+            | Self::BeginHandoff { account, .. }
+            | Self::HandoffHeartbeat { account, .. }
+            | Self::AckChunks { account, .. }
+            | Self::ResumeHandoffs { account, .. }
+            | Self::SkipHandoff { account, .. }
+            | Self::FailHandoff { account, .. }
+            | Self::WatchHandoff { account, .. }
             | Self::Delete { account, .. } => Some(account),
             Self::Open { .. }
             | Self::Cancel { .. }
@@ -290,6 +344,7 @@ impl Operation {
                 | Self::Renew { .. }
                 | Self::Why { .. }
                 | Self::Watch { .. }
+                | Self::WatchHandoff { .. }
                 | Self::Check { .. }
                 | Self::Revocations
         )

@@ -17,7 +17,7 @@ use std::time::Duration;
 use kindred_check::Recorder;
 use kindred_client::{Client, Device, Error, RetryPolicy};
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, ClusterId, SessionId, TicketId};
+use kindred_core::id::{AccountId, ClusterId, KeyType, SessionId, TicketId};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -43,6 +43,11 @@ pub trait NodeSelector: Send + Sync {
 
     /// Called when an attempt is dropped because of [`Route::abandon_after`].
     fn on_abandoned(&self) {}
+
+    /// Whether every node is known to accept P-256 device keys.
+    fn accepts_p256(&self) -> bool {
+        false
+    }
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -210,8 +215,15 @@ impl Driver {
         Arc::new(Self { timing: Timing { deadline, backoff, ..self.timing }, ..self.clone() })
     }
 
+    /// A new device. Where the nodes accept them, one in four has a P-256 key; more would slow a simulation down.
     pub fn device(&self) -> Device {
-        Device::new(&self.env.random(), self.cluster)
+        let seed: [u8; 32] = self.env.random();
+        let is_p256 = seed[0] % 4 == 0 && self.selector.accepts_p256();
+        Device::with_key_type(if is_p256 { KeyType::P256 } else { KeyType::Ed25519 }, &seed, self.cluster)
+    }
+
+    pub fn p256_device(&self) -> Device {
+        Device::with_key_type(KeyType::P256, &self.env.random(), self.cluster)
     }
 
     /// The client of the node that the selector chooses for `node`.

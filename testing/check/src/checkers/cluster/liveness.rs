@@ -31,7 +31,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut requests: BTreeMap<RequestKey<'_>, Attempts> = BTreeMap::new();
     for op in &timeline.operations {
         // Watches may wait indefinitely, and a gateway's local operations do not involve nodes.
-        if matches!(op.op, Operation::Watch { .. } | Operation::WatchLinked { .. })
+        if matches!(op.op, Operation::Watch { .. } | Operation::WatchLinked { .. } | Operation::WatchHandoff { .. })
             || Operation::GATEWAY_LOCAL.contains(&op.op.name())
         {
             continue;
