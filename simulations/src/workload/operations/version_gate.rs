@@ -15,9 +15,9 @@ impl SimAccount {
         let (device, request) = (self.clients.p256_device(), request_id(&self.clients.env));
         let requester = Requester { device: device_info("web", &self.name), location: "somewhere".into() };
         let actor = self.actor("early browser");
-        let open = self.clients.retry(&actor, Route::write(node), async |caller| {
-            caller.open(&device, &requester, request).await
-        });
+        let open = self
+            .clients
+            .retry(&actor, Route::write(node), async |caller| caller.open(&device, &requester, request).await);
         check_gated(&self.clients.run_state, "OpenTicket with a P-256 key", &open.await);
     }
 }
