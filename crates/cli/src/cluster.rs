@@ -171,6 +171,7 @@ impl Cluster {
                     None => config::Tls::plaintext(Role::Operator),
                 }),
                 tokens: config::Tokens::default(),
+                account_recovery: config::AccountRecovery::default(),
                 limits: config::Limits::default(),
                 raft: raft_config(&options),
                 placement: config::Placement::default(),

@@ -71,6 +71,10 @@ bytes_id!(
     ClaimId, 16
 );
 bytes_id!(
+    /// Identifies an account recovery. Derived from the log entry that started it.
+    RecoveryId, 16
+);
+bytes_id!(
     /// Identifies a region key: the public key of a token key, or a MAC made with a ticket key.
     RegionKeyId, 32
 );

@@ -45,6 +45,14 @@ pub const CODES_OVER_MAX: usize = 16;
 
 /// How long a new companion may end only itself (I20).
 pub const QUARANTINE_MS: u64 = 24 * HOUR_MS;
+/// Default waiting period of an account recovery (I27).
+pub const ACCOUNT_RECOVERY_WAIT_MS_DEFAULT: u64 = 72 * HOUR_MS;
+/// Shortest waiting period that can be configured. Only development needs one this short.
+pub const ACCOUNT_RECOVERY_WAIT_MS_MIN: u64 = 1_000;
+/// Longest waiting period that can be configured.
+pub const ACCOUNT_RECOVERY_WAIT_MS_MAX: u64 = 30 * DAY_MS;
+/// How long after its waiting period an account recovery can be completed.
+pub const ACCOUNT_RECOVERY_READY_MS: u64 = 7 * DAY_MS;
 /// A session's activity is recorded at most once in this period.
 pub const SEEN_GRAIN_MS: u64 = DAY_MS;
 /// The idle clock stops once a shard has seen no session for this long.

@@ -73,6 +73,8 @@ pub const ALL: &[&str] = &[
     "unconfirmed-claim-taken-over",
     "pin-ignored",
     "quarantine-ignored",
+    "account-recovery-skips-wait",
+    "account-recovery-ignores-objection",
     // store
     "tombstone-key-truncated",
     "suspended-read-as-ended",

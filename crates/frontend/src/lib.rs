@@ -32,7 +32,9 @@ mod session;
 use std::sync::{Arc, LazyLock};
 
 use kindred_core::env::Env;
+use kindred_core::limits::ACCOUNT_RECOVERY_WAIT_MS_DEFAULT;
 pub use kindred_wire::calls::REQUEST_BYTES_MAX;
+use kindred_wire::pb::account::v1::account_recovery_server::AccountRecoveryServer;
 use kindred_wire::pb::account::v1::account_server::AccountServer;
 use kindred_wire::pb::admin::v1::admin_server::AdminServer;
 use kindred_wire::pb::edge::v1::keys_server::KeysServer;
@@ -43,6 +45,7 @@ use kindred_wire::shards::{FailpointHook, Shards};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 
+use crate::account::account_recovery::AccountRecoveryService;
 use crate::edge::signing::{NoVault, TokenSigner};
 use crate::middleware::operator_log::Logged;
 
@@ -55,11 +58,17 @@ pub struct ServiceLimits {
     pub request_bytes_max: usize,
     /// Maximum duration of a call. For a streaming response it applies only until the stream starts.
     pub call_timeout: std::time::Duration,
+    /// Waiting period of an account recovery. `None` disables account recovery.
+    pub account_recovery_wait: Option<std::time::Duration>,
 }
 
 impl Default for ServiceLimits {
     fn default() -> Self {
-        Self { request_bytes_max: REQUEST_BYTES_MAX, call_timeout: std::time::Duration::from_secs(30) }
+        Self {
+            request_bytes_max: REQUEST_BYTES_MAX,
+            call_timeout: std::time::Duration::from_secs(30),
+            account_recovery_wait: Some(std::time::Duration::from_millis(ACCOUNT_RECOVERY_WAIT_MS_DEFAULT)),
+        }
     }
 }
 
@@ -81,6 +90,7 @@ pub fn services_with(
     metrics::describe();
     let ctx = context::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
     let (logged, bytes_max) = (Logged(ctx.clone()), limits.request_bytes_max);
+    let recovery = AccountRecoveryService { ctx: ctx.clone(), wait: limits.account_recovery_wait };
     // tonic applies the size limit both before and after decompression.
     let routes = REFLECTION
         .clone()
@@ -88,6 +98,7 @@ pub fn services_with(
             AdminServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(IMPORT_BYTES_MAX),
         )
         .add_service(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .add_service(AccountRecoveryServer::new(recovery).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))

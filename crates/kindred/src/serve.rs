@@ -246,6 +246,7 @@ async fn serve(setup: &Setup, engine: &Arc<RocksEngine>, reload: Arc<Notify>) ->
         peers: config.cluster.peers.clone(),
         bootstrap_window: keks.bootstrap_window(&env),
         replace_after: Duration::from_millis(config.placement.replace_after_ms),
+        account_recovery_wait: config.account_recovery.wait()?,
         map: shard_map(config),
         keks: keks.keks(),
         listen_gateway: config.listen.gateway.clone(),

@@ -89,6 +89,8 @@ pub struct Options {
     /// The health and metrics port. `None` in simulations.
     pub operations: Option<operations::Options>,
     pub tokens: TokenOptions,
+    /// Waiting period of the account recoveries that this node starts. `None` disables account recovery.
+    pub account_recovery_wait: Option<Duration>,
     /// The binary, as reported to peers and operators.
     pub build: Build,
     /// The cluster id to present to devices instead of the one generated at bootstrap.
@@ -233,8 +235,9 @@ impl Node {
         let (shutting_down, stop) = (CancellationToken::new(), CancellationToken::new());
         let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
         let health = health_reporter();
-        let public = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits)
-            .add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
+        let public =
+            public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits, options.account_recovery_wait)
+                .add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let gateways = GrpcServer::new("gateway", public, role, limits, &env);
         let peers = Routes::new(replicas.peer_service());
@@ -299,10 +302,12 @@ fn public_routes(
     env: &Env,
     signer: Arc<TokenSigner>,
     limits: Limits,
+    account_recovery_wait: Option<Duration>,
 ) -> Routes {
     let bounds = kindred_frontend::ServiceLimits {
         request_bytes_max: limits.request_bytes_max,
         call_timeout: limits.call_timeout,
+        account_recovery_wait,
     };
     let shards: Arc<dyn Shards> = replicas.clone();
     let routes = kindred_frontend::services_with(shards, hook, env.clone(), signer, bounds);

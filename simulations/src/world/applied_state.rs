@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use bytes::Bytes;
 use kindred_check::Tombstone;
 use kindred_check::log::{AppliedState, LiveSession};
+use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, Digest, SessionId, ShardId, TicketId};
 use kindred_core::migration::slots::SlotMigrationStep;
@@ -139,6 +140,11 @@ fn linked_and_named(
             (Vec::new(), named)
         }
         Command::ReplacePrimary { account, device_key, ends, .. } if of(account) => {
+            (ids(after, |session| session.device_key == *device_key), ends.clone())
+        }
+        Command::AccountRecovery { account, step: AccountRecoveryStep::Complete { device_key, ends } }
+            if of(account) =>
+        {
             (ids(after, |session| session.device_key == *device_key), ends.clone())
         }
         Command::Delete { account, set_version } if of(account) => (Vec::new(), at(*set_version).unwrap_or_default()),

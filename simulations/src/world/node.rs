@@ -26,6 +26,9 @@ use crate::world::dns_faults::{Resolver, ResolvingNet};
 use crate::world::read_faults::{FaultyEngine, ReadFaults};
 use crate::world::setup::{GATEWAY_PORT, NODE_PORT, Setup};
 
+/// Short enough for a scenario to outlast, and longer than the most that one log entry advances shard time.
+pub const ACCOUNT_RECOVERY_WAIT: std::time::Duration = std::time::Duration::from_secs(20);
+
 /// Why a process died during a step.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ExitCause {
@@ -255,6 +258,7 @@ impl SimNode {
             peers: peers.collect(),
             bootstrap_window: setup.bootstrap_window.saturating_sub(clock::now()),
             replace_after: setup.replace_after,
+            account_recovery_wait: Some(ACCOUNT_RECOVERY_WAIT),
             map: setup.map(),
             keks: setup.keks(self.index, self.misconfigured.load(Ordering::Relaxed)),
             listen_gateway: format!("0.0.0.0:{GATEWAY_PORT}"),

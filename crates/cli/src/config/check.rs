@@ -31,6 +31,7 @@ impl Config {
         let replace_after = REPLACE_AFTER_MS_MIN..=REPLACE_AFTER_MS_MAX;
         check_range("placement.replace_after_ms", self.placement.replace_after_ms, replace_after)?;
         self.check_tokens()?;
+        self.account_recovery.wait()?;
         self.limits.check()?;
         self.tls
             .as_ref()

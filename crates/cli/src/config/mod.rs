@@ -1,6 +1,7 @@
 //! Configuration of `kindred serve`. Flags override environment variables (`KINDRED_NODE__NAME`), which override the
 //! TOML file. Unknown keys are errors, so a misspelled limit never silently falls back to its default.
 
+mod account_recovery;
 mod address;
 mod check;
 mod limits;
@@ -15,6 +16,7 @@ use anyhow::{Context as _, anyhow};
 use kindred_core::id::ClusterId;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
+pub use self::account_recovery::AccountRecovery;
 pub use self::check::check_name;
 pub use self::limits::Limits;
 pub use self::load::Overrides;
@@ -36,6 +38,8 @@ pub struct Config {
     pub tls: Option<Tls>,
     #[serde(default)]
     pub tokens: Tokens,
+    #[serde(default)]
+    pub account_recovery: AccountRecovery,
     #[serde(default)]
     pub limits: Limits,
     #[serde(default)]

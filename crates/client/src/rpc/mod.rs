@@ -1,5 +1,6 @@
 //! The client's methods, one for each RPC.
 
+pub(crate) mod account_recovery;
 pub(crate) mod admin;
 pub(crate) mod calls;
 mod codes;

@@ -122,6 +122,7 @@ fn read_deleted(
         record_version: 0,
         migration: Default::default(),
         audit_trail: Vec::new(),
+        account_recovery: None,
     };
     let key_hashes = view.key_hashes(id, BUNDLE_RECORDS_MAX)?;
     Ok(Some(Bundle { account, tombstones: Vec::new(), stubs, key_hashes, linked: Vec::new(), time_ms, idle_ms }))
@@ -146,8 +147,9 @@ fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Re
         TicketOutcome::Linked(receipt) => Some((ticket, receipt)),
         _ => None,
     });
-    // The audit trail refers to this cluster's commands and log positions, so it is not exported.
-    let account = Account { audit_trail: Vec::new(), ..account };
+    // The audit trail refers to this cluster's commands and log positions, so it is not exported. Nor is an account
+    // recovery: the file would miss a later objection (I27).
+    let account = Account { audit_trail: Vec::new(), account_recovery: None, ..account };
     let bundle = Bundle { account, tombstones, stubs, key_hashes, linked: linked.collect(), time_ms, idle_ms };
     Ok((bundle.size_estimate() <= BUNDLE_BYTES_MAX).then_some(bundle))
 }

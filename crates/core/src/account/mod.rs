@@ -1,5 +1,6 @@
-//! Account rules and records: permissions, activity, audit trail, suspensions and export.
+//! Account rules and records: permissions, activity, audit trail, suspensions, account recovery and export.
 
+pub mod account_recovery;
 pub mod activity;
 pub mod audit;
 pub mod bundle;

@@ -3,6 +3,7 @@
 //!
 //! The table also determines the [`EndReason`] of a sign-out; a caller can never choose it.
 
+use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::permissions;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
@@ -65,12 +66,15 @@ pub enum Action {
     MoveHome,
     /// Denies a session from another region while the home region is unreachable. Ends no session (I23).
     Suspend,
+    /// Starts or completes an account recovery, by the new primary's key (I27).
+    RecoverAccount,
+    ObjectToRecovery,
     /// The cluster's own commands.
     Bookkeeping,
 }
 
 impl Action {
-    pub const ALL: [Self; 21] = [
+    pub const ALL: [Self; 23] = [
         Self::Unlink,
         Self::LinkReplacing,
         Self::UnlinkOthers,
@@ -91,6 +95,8 @@ impl Action {
         Self::PlaceNodes,
         Self::MoveHome,
         Self::Suspend,
+        Self::RecoverAccount,
+        Self::ObjectToRecovery,
         Self::Bookkeeping,
     ];
 
@@ -101,6 +107,8 @@ impl Action {
             Command::UnlinkOthers { .. } => Self::UnlinkOthers,
             Command::Revoke { .. } => Self::Revoke,
             Command::ReplacePrimary { .. } => Self::ReplacePrimary,
+            Command::AccountRecovery { step: AccountRecoveryStep::Cancel { .. }, .. } => Self::ObjectToRecovery,
+            Command::AccountRecovery { .. } => Self::RecoverAccount,
             Command::Delete { .. } => Self::Delete,
             Command::SetLimit { .. } => Self::SetLimit,
             Command::Lock { .. } => Self::Lock,
@@ -258,6 +266,12 @@ pub const TABLE: &[(Action, Target, [Rule; 7])] = {
         // Unlink.
         (A::Suspend,         T::Companion, [Deny,     Deny,       Deny,     Allow,    Deny,     NoProof, NoProof]),
         (A::Suspend,         T::Pinned,    [Deny,     Deny,       Deny,     Allow,    Deny,     NoProof, NoProof]),
+        // The key ends sessions only after the waiting period. Any session may object, even in quarantine.
+        (A::RecoverAccount,  T::Whole,     [Deny,     NoProof,    NoProof,  NoProof,  Deny,     Allow,   NoProof]),
+        (A::RecoverAccount,  T::Primary,   [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
+        (A::RecoverAccount,  T::Companion, [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
+        (A::RecoverAccount,  T::Pinned,    [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
+        (A::ObjectToRecovery, T::Whole,    [Deny,     Allow,      Allow,    Allow,    Deny,     NoProof, NoProof]),
         (A::Bookkeeping,     T::Whole,     [Deny,     Deny,       Deny,     Deny,     Deny,     Deny,    Allow]),
     ]
 };
@@ -272,7 +286,8 @@ pub fn rule(action: Action, target: Target, kind: ActorKind) -> Rule {
 /// Whether the action is permitted on a locked account: for operators, for a session ending itself, and for ticket
 /// steps, which the account's shard does not decide (the link itself is refused).
 pub fn is_allowed_while_locked(action: Action, kind: ActorKind) -> bool {
-    matches!(kind, ActorKind::Operator | ActorKind::Cluster | ActorKind::Key)
+    matches!(kind, ActorKind::Operator | ActorKind::Cluster)
+        || (kind == ActorKind::Key && action != Action::RecoverAccount)
         || (action, kind) == (Action::Unlink, ActorKind::Itself)
         || matches!(action, Action::Decide | Action::Begin | Action::Bookkeeping)
 }
@@ -301,6 +316,20 @@ pub fn authorize(
     now_ms: u64,
 ) -> Result<Permission, Rejection> {
     let kind = actor_kind(actor, target, now_ms);
+    authorize_kind(account, action, (kind, actor), target)
+}
+
+/// Like [`authorize`], for a device key that has no session.
+pub fn authorize_key(account: &Account, action: Action, target: Option<&Session>) -> Result<Permission, Rejection> {
+    authorize_kind(account, action, (ActorKind::Key, None), target)
+}
+
+fn authorize_kind(
+    account: &Account,
+    action: Action,
+    (kind, actor): (ActorKind, Option<&Session>),
+    target: Option<&Session>,
+) -> Result<Permission, Rejection> {
     let permission = match rule(action, Target::of(target), kind) {
         Rule::Allow => Permission::Allow,
         Rule::Ends(reason) => Permission::Ends(reason),

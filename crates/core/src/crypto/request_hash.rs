@@ -72,6 +72,7 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         Command::RotateDeviceKey { account, session, device_key } => {
             (METHOD_ROTATE, rotate(account, session, device_key))
         }
+        Command::AccountRecovery { account, step } => step.signed_request(account),
         Command::Revoke { .. }
         | Command::Lock { .. }
         | Command::Claim { .. }
@@ -248,6 +249,6 @@ fn of_ticket(ticket: &TicketId) -> Digest {
     Canonical::new(TAG_ARGUMENTS).bytes(ticket.as_bytes()).digest()
 }
 
-fn with_device(bytes: Canonical, device: &Device) -> Canonical {
+pub(crate) fn with_device(bytes: Canonical, device: &Device) -> Canonical {
     bytes.bytes(device.platform.as_bytes()).bytes(device.app_version.as_bytes()).bytes(&device.display_name)
 }

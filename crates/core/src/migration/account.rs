@@ -199,7 +199,11 @@ impl Record {
                 return SMALL + 20 * (receipt.sessions_before.len() + receipt.sessions_after.len());
             }
             Record::Account(account) => {
-                account.sessions.len() + account.audit_trail.len() / 4 + account.migration.former_indexes.len() / 16
+                let recovery = usize::from(account.account_recovery.is_some());
+                account.sessions.len()
+                    + recovery
+                    + account.audit_trail.len() / 4
+                    + account.migration.former_indexes.len() / 16
             }
             Record::Change(change) => change.added.len() + change.ended.len(),
             Record::Reply(kept) => match &kept.reply {

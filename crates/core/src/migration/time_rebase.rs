@@ -1,5 +1,6 @@
 //! Converts timestamps from one shard's time to another's, so that migrated records keep their age.
 
+use crate::account::account_recovery::AccountRecovery;
 use crate::model::{Account, Rejection, Session, Ticket, TicketState, Tombstone};
 use crate::state_machine::outcome::{Outcome, Reply};
 use crate::state_machine::state::Record;
@@ -53,6 +54,14 @@ impl TimeRebase {
         if let Some(outbound) = &mut account.migration.outbound {
             outbound.since_ms = self.past(outbound.since_ms);
         }
+        if let Some(recovery) = &mut account.account_recovery {
+            self.account_recovery(recovery);
+        }
+    }
+
+    fn account_recovery(&self, recovery: &mut AccountRecovery) {
+        recovery.ready_at_ms = self.deadline(recovery.ready_at_ms);
+        recovery.expires_at_ms = self.deadline(recovery.expires_at_ms);
     }
 
     fn ticket(&self, ticket: &mut Ticket) {
@@ -104,6 +113,7 @@ impl TimeRebase {
                 tombstones.iter_mut().for_each(|tombstone| self.tombstone(tombstone));
             }
             Ok(Outcome::Session(session) | Outcome::Changed { session, .. }) => self.session(session),
+            Ok(Outcome::AccountRecovery(Some(recovery))) => self.account_recovery(recovery),
             Err(Rejection::QuarantinedActor { until_ms }) => *until_ms = self.deadline(*until_ms),
             _ => {}
         }

@@ -1,6 +1,7 @@
 //! Accounts and their directory entries.
 
 use super::{Actor, MigrationState, Session};
+use crate::account::account_recovery::AccountRecovery;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId};
 
 /// An account and its session set.
@@ -33,6 +34,9 @@ pub struct Account {
     pub migration: MigrationState,
     /// Recent non-membership changes, oldest first.
     pub audit_trail: Vec<AuditEvent>,
+    /// The latest account recovery, unless it completed or was cancelled. It may have expired or met an objection; see
+    /// [`Account::pending_recovery`].
+    pub account_recovery: Option<Box<AccountRecovery>>,
 }
 
 /// Permanent record of a deleted account. It prevents the id from being registered again.
@@ -73,7 +77,7 @@ pub struct AuditEvent {
     pub kind: AuditKind,
     /// The affected session; `None` if the change concerns the whole account.
     pub session: Option<SessionId>,
-    /// The new companion limit, key generation or warning number, depending on `kind`; otherwise 0.
+    /// The new companion limit, key generation, warning number or waiting period, depending on `kind`; otherwise 0.
     pub value: u64,
     pub actor: Actor,
     pub command: RequestId,
@@ -97,6 +101,12 @@ pub enum AuditKind {
     IdleWarned,
     /// The account was imported from another cluster. Its earlier audit trail is not kept.
     Imported,
+    /// An account recovery started. The value is its waiting period in ms.
+    RecoveryStarted,
+    RecoveryObjected,
+    /// A lock or a ReplacePrimary ended the pending account recovery.
+    RecoveryCancelled,
+    RecoveryCompleted,
 }
 
 /// Whether a migration blocks this read or write.

@@ -81,6 +81,8 @@ pub fn account(account: Account, is_again: bool) -> Account {
             - if is_again { 0 } else { account.auth_epoch % INCARNATION_NUMBERS },
         record_version: next_incarnation(account.record_version),
         migration: MigrationState { outbound: None, ..account.migration },
+        // The lost writes may include an objection (I27).
+        account_recovery: None,
         ..account
     }
 }

@@ -4,6 +4,7 @@
 //! confirm with ReadIndex and run `admit` again. A stored reply can be returned immediately. So can NonceStale, which
 //! decides nothing, except for an Unlink: without a confirmed leader, another region turns that into a suspension.
 
+use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::permissions::{self, Action};
 use crate::code::Code;
 use crate::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
@@ -285,6 +286,7 @@ fn check_possession(
 fn principal_of(command: &Command, proof: &DeviceProof, key: PublicKey) -> Result<Principal, Rejection> {
     match command {
         Command::Open { .. } | Command::Register { .. } | Command::Cancel { .. } => Ok(Principal::Key(key)),
+        Command::AccountRecovery { step, .. } if step.new_key().is_some() => Ok(Principal::Key(key)),
         _ => {
             let session = proof.session.ok_or(Rejection::ProofInvalid)?;
             Ok(Principal::Session { session, key, auth_epoch: proof.auth_epoch })
@@ -301,6 +303,13 @@ fn signing_key(
     let proof_account = submission.proof.as_ref().and_then(|p| p.account.as_ref());
     Ok(match &submission.envelope.command {
         Command::Open { device_key, .. } | Command::Register { device_key, .. } => Ok(*device_key),
+        Command::AccountRecovery {
+            account,
+            step: AccountRecoveryStep::Start { device_key, .. } | AccountRecoveryStep::Complete { device_key, .. },
+        } => {
+            let has_session = submission.proof.as_ref().is_some_and(|proof| proof.session.is_some());
+            if proof_account == Some(account) && !has_session { Ok(*device_key) } else { Err(Rejection::ProofInvalid) }
+        }
         // The stored unlink must be the proof that is verified.
         Command::Suspend { account, key, unlink, .. } if submission.proof == Some(unlink.proof(account)) => Ok(*key),
         Command::Suspend { .. } => Err(Rejection::ProofInvalid),
@@ -349,6 +358,7 @@ fn signing_key(
         | Command::UnlinkOthers { account, .. }
         | Command::SetLimit { account, .. }
         | Command::ReplacePrimary { account, .. }
+        | Command::AccountRecovery { account, .. }
         | Command::Delete { account, .. }
         | Command::Pin { account, .. }
         | Command::RotateDeviceKey { account, .. } => {

@@ -1,5 +1,6 @@
 //! Inputs of the state machine: log entries and their commands.
 
+use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::bundle::Bundle;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
@@ -188,6 +189,8 @@ pub enum Command {
     Lift { account: AccountId, session: SessionId, request: RequestId, has_ended: bool },
     /// One step of a split or merge.
     Transfer(SlotMigrationStep),
+    /// One step of replacing the primary without its key ([`crate::account::account_recovery`]).
+    AccountRecovery { account: AccountId, step: AccountRecoveryStep },
 }
 
 /// Why an approved ticket must not be linked.
@@ -237,6 +240,8 @@ impl Command {
             Self::Touch { .. } | Self::Sweep { .. } => None,
             // Idempotent by session; the request id is reserved for the Unlink in the home region.
             Self::Suspend { .. } | Self::Lift { .. } => None,
+            // Idempotent by device key, for as long as that is the primary's.
+            Self::AccountRecovery { step: AccountRecoveryStep::Complete { .. }, .. } => None,
             Self::Register { account, .. }
             | Self::SetLimit { account, .. }
             | Self::Unlink { account, .. }
@@ -246,6 +251,7 @@ impl Command {
             | Self::Pin { account, .. }
             | Self::RotateDeviceKey { account, .. }
             | Self::ReplacePrimary { account, .. }
+            | Self::AccountRecovery { account, .. }
             | Self::Delete { account, .. }
             | Self::Connect { account, .. }
             | Self::MoveHome { account, .. } => Some(Aggregate::Account(account.clone())),
@@ -298,6 +304,7 @@ impl Command {
             | Self::Pin { account, .. }
             | Self::RotateDeviceKey { account, .. }
             | Self::ReplacePrimary { account, .. }
+            | Self::AccountRecovery { account, .. }
             | Self::Delete { account, .. }
             | Self::AttachCode { account, .. }
             | Self::HoldCode { account, .. }
@@ -317,6 +324,7 @@ impl Command {
         match self {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
             Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => ClusterVersion::SUPERSEDED_CODES,
+            Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,
             // This includes `Finalize`, whose proposer checks the members instead.
             _ => ClusterVersion::INITIAL,
         }
@@ -331,6 +339,7 @@ impl Command {
                 | Self::Revoke { .. }
                 | Self::Lock { .. }
                 | Self::ReplacePrimary { .. }
+                | Self::AccountRecovery { step: AccountRecoveryStep::Cancel { .. }, .. }
                 | Self::Delete { .. }
                 | Self::MarkDeleted { .. }
                 | Self::Suspend { .. }

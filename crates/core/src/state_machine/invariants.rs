@@ -105,6 +105,7 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
         locked_at_ms: after.locked_at_ms,
         record_version: before.record_version + 1,
         audit_trail: after.audit_trail.clone(),
+        account_recovery: after.account_recovery.clone(),
         ..without_sessions(before)
     };
     if without_sessions(after) != allowed || after.auth_epoch < before.auth_epoch {

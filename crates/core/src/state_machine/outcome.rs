@@ -1,5 +1,6 @@
 //! Outputs of the state machine: replies to commands, and effects for the leader to perform.
 
+use crate::account::account_recovery::AccountRecovery;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, SessionId, ShardId, TicketId};
 use crate::model::{DirectoryEntry, Receipt, Rejection, Requester, Session, Stub, Ticket, TicketOutcome, Tombstone};
 
@@ -58,6 +59,8 @@ pub enum Outcome {
         stubs: Vec<Stub>,
         set_version: u64,
     },
+    /// The account recovery that the step started, objected to or found unfinished; `None` if there is no such one.
+    AccountRecovery(Option<Box<AccountRecovery>>),
     /// One result per session of the Sweep, in order.
     Swept(Vec<SweepResult>),
     /// The session has been suspended since this shard time.

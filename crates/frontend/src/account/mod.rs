@@ -1,5 +1,6 @@
 //! The `kindred.account.v1.Account` service.
 
+pub(crate) mod account_recovery;
 mod manage;
 
 use kindred_core::crypto::canonical::{Canonical, DeviceProof};
@@ -215,6 +216,7 @@ impl ServiceContext {
             moves: Some(self.migration_status(&account, &read)),
             past: account.audit_trail.iter().map(audit::record_change).collect(),
             suspensions: self.pending_suspensions(&id).await,
+            recovery: account_recovery::pending_recovery(&account, read.shard_time_ms),
         })
     }
 }

@@ -26,6 +26,7 @@ use kindred_wire::status::Failure;
 use kindred_wire::token::unverified_ids;
 use tonic::{Request, Response, Status, Streaming};
 
+use crate::account::account_recovery::pending_recovery;
 use crate::context::{NonceResult, ServiceContext, feed_position, invalid, reply, unexpected};
 use crate::principal::RequestPrincipal;
 use crate::session::suspensions::{UnlinkResult, without_request};
@@ -117,9 +118,9 @@ impl pb::session_server::Session for ServiceContext {
 impl ServiceContext {
     async fn list(&self, request: pb::ListSessionsRequest) -> Result<pb::ListSessionsReply, Failure> {
         let id = convert::account_id(&request.account, "account")?;
-        let (home, account, _) = self.account(&id, &request.home_region).await?;
+        let (home, account, read) = self.account(&id, &request.home_region).await?;
         Ok(pb::ListSessionsReply {
-            recovery: None,
+            recovery: pending_recovery(&account, read.shard_time_ms),
             sessions: account.sessions.iter().map(convert::session).collect(),
             set_version: account.set_version,
             set_digest: convert::raw(account.set_digest.as_bytes()),

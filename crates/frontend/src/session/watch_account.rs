@@ -19,6 +19,7 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::Status;
 
+use crate::account::account_recovery::pending_recovery;
 use crate::context::{ServiceContext, unexpected};
 use crate::session::link_requests::LinkRequests;
 
@@ -46,7 +47,8 @@ struct AccountWatch {
 }
 
 enum AccountRead {
-    Account(Box<Account>, Vec<SetChange>),
+    /// The account, its changes and the shard time of the read.
+    Account(Box<Account>, Vec<SetChange>, u64),
     Deleted(Deletion),
 }
 
@@ -107,8 +109,8 @@ impl AccountWatch {
             let aggregate = Aggregate::Account(self.account.clone());
             let changed = self.ctx.shards().changed(self.shard, aggregate, POLL_INTERVAL_MS);
             let before = self.shard;
-            let (account, changes) = match self.read().await? {
-                AccountRead::Account(account, changes) => (account, changes),
+            let (account, changes, shard_time_ms) = match self.read().await? {
+                AccountRead::Account(account, changes, shard_time_ms) => (account, changes, shard_time_ms),
                 AccountRead::Deleted(Deletion { set_version, log_index, .. }) => {
                     return Ok(Event::Deleted(pb::AccountDeleted { set_version, log_index }));
                 }
@@ -131,7 +133,7 @@ impl AccountWatch {
             }
             if account.record_version > self.record_version {
                 self.record_version = account.record_version;
-                return Ok(Event::Records(records(&account)));
+                return Ok(Event::Records(records(&account, shard_time_ms)));
             }
             if let Some(event) = self.requests.next_event().await {
                 return Ok(event);
@@ -161,7 +163,7 @@ impl AccountWatch {
                     self.requests.set_shard(self.shard);
                     match result.answer {
                         Answer::Changes { account: Some(account), changes } => {
-                            return Ok(AccountRead::Account(account, changes));
+                            return Ok(AccountRead::Account(account, changes, result.shard_time_ms));
                         }
                         Answer::Deleted(deletion) => return Ok(AccountRead::Deleted(deletion)),
                         Answer::Changes { account: None, .. } => return Err(Failure::new(Reason::AccountNotFound)),
@@ -181,9 +183,9 @@ impl AccountWatch {
     }
 }
 
-fn records(account: &Account) -> pb::Records {
+fn records(account: &Account, shard_time_ms: u64) -> pb::Records {
     pb::Records {
-        recovery: None,
+        recovery: pending_recovery(account, shard_time_ms),
         record_version: account.record_version,
         sessions: account.sessions.iter().map(convert::session).collect(),
         set_version: account.set_version,

@@ -147,6 +147,7 @@ impl TestNode {
             region: "eu".into(),
             zone: String::new(),
             replace_after: Duration::from_secs(600),
+            account_recovery_wait: None,
             peers,
             bootstrap_window: Duration::from_secs(600),
             map: ShardMap::initial(&["eu".to_owned()], 1),

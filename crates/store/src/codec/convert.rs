@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 use kindred_core::id::{
-    AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId,
+    AccountId, ClaimId, Digest, PublicKey, RecoveryId, RegionIndex, RegionKeyId, RequestId, SessionId, Signature,
+    TicketId,
 };
 
 use super::Malformed;
@@ -34,6 +35,7 @@ fixed_ids! {
     TicketId: "width of a ticket id",
     RequestId: "width of a request id",
     ClaimId: "width of a claim id",
+    RecoveryId: "width of an account recovery id",
     Digest: "width of a digest",
     Signature: "width of a signature",
     RegionKeyId: "width of a region key id",

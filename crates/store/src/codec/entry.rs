@@ -5,6 +5,7 @@ use kindred_core::code::MatchNumber;
 use kindred_core::state_machine::command::{Command, Decision, Entry, Envelope, Principal};
 
 use super::Malformed;
+use super::account::account_recovery::{recovery_step_from_proto, recovery_step_to_proto};
 use super::account::activity::{activity_to_proto, connect_from_proto, sessions_from_proto};
 use super::account::bundle::{install_from_proto, install_to_proto};
 use super::account::manage::{manage_from_proto, manage_to_proto};
@@ -214,6 +215,7 @@ fn account_command_to_proto(command: &Command) -> Arm {
             Arm::MoveHome(pb::MoveHome { account: raw_account(account), to: to.0.into() })
         }
         Command::Move(step) => Arm::MoveStep(step.into()),
+        Command::AccountRecovery { account, step } => Arm::AccountRecovery(recovery_step_to_proto(account, step)),
         Command::Install { .. }
         | Command::Touch { .. }
         | Command::Sweep { .. }
@@ -317,6 +319,7 @@ impl TryFrom<pb::Command> for Command {
             Arm::Connect(c) => connect_from_proto(c)?,
             Arm::Suspend(c) => suspend_from_proto(c)?,
             Arm::Lift(c) => lift_from_proto(&c)?,
+            Arm::AccountRecovery(step) => recovery_step_from_proto(step)?,
             Arm::SupersedeCode(ticket) => Self::SupersedeCode { ticket: id(&ticket)? },
             Arm::AttachDecoyCode(c) => Self::AttachDecoyCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
             Arm::HoldCode(c) => Self::HoldCode { account: account(&c.account)?, ticket: id(&c.ticket)? },

@@ -5,6 +5,7 @@ use kindred_core::state_machine::outcome::{Effect, IdempotencyRecord, OutboxItem
 use kindred_core::state_machine::state::Timer;
 
 use super::Malformed;
+use super::account::account_recovery::recovery_from_proto;
 use super::account::activity::{sweep_from_proto, sweep_to_proto};
 use super::cluster::account_migration::{migration_ref_to_proto, status_indexes_to_proto};
 use super::convert::{
@@ -59,6 +60,9 @@ impl From<&Outcome> for pb::Outcome {
             Outcome::Deleted { stubs, set_version } => {
                 Arm::Deleted(pb::Deleted { stubs: encode_all(stubs), set_version: *set_version })
             }
+            Outcome::AccountRecovery(recovery) => {
+                Arm::AccountRecovery(pb::AccountRecoveryOutcome { recovery: recovery.as_deref().map(Into::into) })
+            }
             Outcome::Swept(swept) => Arm::Swept(sweep_to_proto(swept)),
             Outcome::Suspended { since_ms } => Arm::SuspendedSinceMs(*since_ms),
         };
@@ -104,6 +108,7 @@ impl TryFrom<pb::Outcome> for Outcome {
             Arm::Deleted(deleted) => {
                 Self::Deleted { stubs: decode_all(deleted.stubs)?, set_version: deleted.set_version }
             }
+            Arm::AccountRecovery(outcome) => Self::AccountRecovery(recovery_from_proto(outcome.recovery)?),
             Arm::Swept(swept) => sweep_from_proto(swept)?,
             Arm::SuspendedSinceMs(since_ms) => Self::Suspended { since_ms },
         })

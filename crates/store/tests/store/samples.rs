@@ -72,6 +72,7 @@ pub fn account() -> Account {
         record_version: 0,
         migration: Default::default(),
         audit_trail: Vec::new(),
+        account_recovery: None,
     }
 }
 

@@ -14,6 +14,7 @@ pub fn record_change(change: &AuditEvent) -> session::RecordChange {
     session::RecordChange {
         version: change.version,
         what: change_kind(change.kind).into(),
+        recovery: recovery_kind(change.kind).into(),
         session: change.session.as_ref().map(|session| raw(session.as_bytes())).unwrap_or_default(),
         value: change.value,
         actor: Some(actor),
@@ -34,5 +35,20 @@ fn change_kind(kind: AuditKind) -> session::Changed {
         AuditKind::KeyRotated => session::Changed::KeyRotated,
         AuditKind::IdleWarned => session::Changed::IdleWarned,
         AuditKind::Imported => session::Changed::Imported,
+        // Released programs match `Changed` exhaustively, so these have an enum of their own.
+        AuditKind::RecoveryStarted
+        | AuditKind::RecoveryObjected
+        | AuditKind::RecoveryCancelled
+        | AuditKind::RecoveryCompleted => session::Changed::Unspecified,
+    }
+}
+
+fn recovery_kind(kind: AuditKind) -> session::RecoveryChange {
+    match kind {
+        AuditKind::RecoveryStarted => session::RecoveryChange::Started,
+        AuditKind::RecoveryObjected => session::RecoveryChange::Objected,
+        AuditKind::RecoveryCancelled => session::RecoveryChange::Cancelled,
+        AuditKind::RecoveryCompleted => session::RecoveryChange::Completed,
+        _ => session::RecoveryChange::Unspecified,
     }
 }

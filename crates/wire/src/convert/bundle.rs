@@ -76,6 +76,7 @@ pub fn decode_bundle(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded
             record_version: bundle.record_version,
             migration: MigrationState::default(),
             audit_trail: Vec::new(),
+            account_recovery: None,
         },
         stubs: stubs.into_iter().map(decode_stub).collect::<Decoded<_>>()?,
         tombstones: tombstones.into_iter().map(decode_tombstone).collect::<Decoded<_>>()?,
@@ -264,6 +265,7 @@ mod tests {
             record_version: 9,
             migration: MigrationState::default(),
             audit_trail: Vec::new(),
+            account_recovery: None,
         };
         let original = Bundle {
             account,

@@ -65,6 +65,7 @@ impl Tx<'_> {
             record_version: incarnation::initial(0, self.log_index),
             migration: Default::default(),
             audit_trail: Vec::new(),
+            account_recovery: None,
         };
         let before = account.clone();
         let session = self.new_session(&mut account, envelope, Role::Primary, *device_key);

@@ -42,7 +42,9 @@ impl Tx<'_> {
             let mut account = Account { auth_epoch, locked_at_ms: locked.then(|| self.now()), ..before.clone() };
             let kind = if locked { AuditKind::Locked } else { AuditKind::Unlocked };
             account.push_audit_event(self.audit_event(&before, envelope, (kind, 0), None));
-            self.commit_records(&before, account, None);
+            let account = self.commit_records(&before, account, None);
+            // Suspended devices cannot see the notice, so no waiting period may run during a lock (I27).
+            self.cancel_pending_recovery(envelope, &account);
         }
         Ok(Ok(Outcome::Locked { locked, auth_epoch, set_version: before.set_version }))
     }
@@ -165,6 +167,8 @@ impl Tx<'_> {
         account.sessions.push(session.clone());
         let new = session.id;
         let account = self.commit_set(&before, account, vec![session], tombstones.clone(), envelope.request);
+        // The new primary would otherwise be replaced after less than a full waiting period of its own.
+        self.cancel_pending_recovery(envelope, &account);
         let (set_version, auth_epoch) = (account.set_version, account.auth_epoch);
         Ok(Ok(Outcome::Replaced { session: new, tombstones, set_version, auth_epoch }))
     }

@@ -3,6 +3,7 @@
 
 mod account;
 mod account_migration;
+mod account_recovery;
 mod activity;
 mod code;
 mod directory;
@@ -232,6 +233,7 @@ impl Tx<'_> {
                 self.rotate(envelope, account, session, device_key)
             }
             Command::ReplacePrimary { .. } => self.replace_primary(envelope),
+            Command::AccountRecovery { account, step } => self.account_recovery(envelope, account, step),
             Command::Delete { account, set_version } => self.delete_account(envelope, account, *set_version),
             Command::MarkDeleted { account, claim } => self.mark_deleted(account, claim),
             Command::Link { .. } => self.link(envelope),
@@ -423,6 +425,10 @@ pub(crate) fn fingerprint(envelope: &Envelope) -> Digest {
         Command::ReplacePrimary { account, device_key, device, keep_companions, .. } => c("replace-primary")
             .bytes(request_hash::replace_primary(account, device_key, device, *keep_companions).as_bytes())
             .digest(),
+        Command::AccountRecovery { account, step } => {
+            let (method, arguments) = step.signed_request(account);
+            c(method).bytes(arguments.as_bytes()).digest()
+        }
         Command::Delete { account, .. } => c("delete").bytes(account.as_bytes()).digest(),
         Command::MoveHome { account, to } => c("move-home").bytes(account.as_bytes()).u64(to.0.into()).digest(),
         Command::Connect { account, session, gateway, continues } => c("connect")

@@ -93,6 +93,8 @@ impl Fixture {
                 let (device, ends) = (Device::default(), account.sessions.iter().map(|s| s.id).collect());
                 Command::ReplacePrimary { account: id, device_key: key(77), device, keep_companions: false, ends }
             }
+            // See the `account_recovery` tests.
+            Action::RecoverAccount | Action::ObjectToRecovery => return None,
             // These need other fixtures: see the `import`, `region_keys`, `registry`, `activity`, `connections` and
             // `suspensions` tests.
             Action::Install
@@ -283,6 +285,11 @@ fn table_covers_all_reasons_and_upholds_invariants() {
                 assert_ne!(target, Target::Whole);
                 // I20: a quarantined session ends only itself.
                 assert_ne!(actor_kind, ActorKind::Quarantined, "{action:?}");
+                // I27: a key without a session ends sessions only by completing an account recovery.
+                if action == Action::RecoverAccount {
+                    assert_eq!((actor_kind, reason), (ActorKind::Key, EndReason::PrimaryReplaced));
+                    continue;
+                }
                 // Ending a session needs a proof or an operator.
                 assert!(!matches!(actor_kind, ActorKind::Key | ActorKind::Cluster), "{action:?}");
                 if target == Target::Primary && actor_kind != ActorKind::Operator {

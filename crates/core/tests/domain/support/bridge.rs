@@ -239,6 +239,7 @@ impl Bridge {
                 let ended: Vec<_> = tombstones.iter().map(|t| t.session.seq).collect();
                 format!("replaced {} {ended:?} v{set_version} e{auth_epoch}", self.seqs[session])
             }
+            Ok(Outcome::AccountRecovery(recovery)) => format!("account recovery {}", recovery.is_some()),
             Ok(Outcome::Swept(swept)) => format!("swept {}", swept.len()),
             Ok(Outcome::Suspended { since_ms }) => format!("suspended since {since_ms}"),
             Ok(Outcome::Deleted { stubs, set_version }) => {

@@ -177,6 +177,7 @@ fn sample_bundle(id: AccountId) -> Bundle {
         record_version: 1,
         migration: Default::default(),
         audit_trail: Vec::new(),
+        account_recovery: None,
     };
     Bundle {
         account,

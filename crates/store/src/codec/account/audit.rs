@@ -42,5 +42,8 @@ impl TryFrom<pb::RecordChange> for AuditEvent {
 
 enum_codec! {
     kind_to_proto, kind_from_proto, "kind of an audit event",
-    AuditKind = Changed { Locked, Unlocked, Limit, Pinned, Unpinned, KeyRotated, IdleWarned, Imported }
+    AuditKind = Changed {
+        Locked, Unlocked, Limit, Pinned, Unpinned, KeyRotated, IdleWarned, Imported, RecoveryStarted, RecoveryObjected,
+        RecoveryCancelled, RecoveryCompleted
+    }
 }

@@ -1,5 +1,6 @@
 //! Protobuf conversions for account records and commands.
 
+pub(crate) mod account_recovery;
 pub(crate) mod activity;
 mod audit;
 pub(crate) mod bundle;

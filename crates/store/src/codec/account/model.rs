@@ -7,6 +7,7 @@ use kindred_core::model::{
 };
 use kindred_core::state_machine::state::Shard;
 
+use super::account_recovery::recovery_from_proto;
 use crate::codec::Malformed;
 use crate::codec::cluster::account_migration::moves_from_proto;
 use crate::codec::convert::{
@@ -176,6 +177,7 @@ impl From<&Account> for pb::Account {
             locked_at_ms: account.locked_at_ms,
             record_version: account.record_version,
             past: encode_all(&account.audit_trail),
+            account_recovery: account.account_recovery.as_deref().map(Into::into),
             leaving: account.migration.outbound.as_ref().map(Into::into),
             came: account.migration.last_move.as_ref().map(Into::into),
             listed: encode_all(&account.migration.former_indexes),
@@ -201,6 +203,7 @@ impl TryFrom<pb::Account> for Account {
             locked_at_ms: message.locked_at_ms,
             record_version: message.record_version,
             audit_trail: decode_all(message.past)?,
+            account_recovery: recovery_from_proto(message.account_recovery)?,
             migration: moves_from_proto((message.leaving, message.came), message.listed)?,
         })
     }

@@ -1,0 +1,145 @@
+//! Account recovery: the owner replaces a lost primary without its key. See `docs/design/security.md`.
+//!
+//! ```text
+//!   Start ──► waiting ──waiting period──► ready ──Complete──► the new key is the primary
+//!                └───────────┬──────────────┘
+//!                            └─► ended by an objection, a lock, ReplacePrimary, another Start or expiry
+//! ```
+//!
+//! The state is part of the account record, so it follows migrations. Readiness and expiry are comparisons with shard
+//! time and need no timer.
+//!
+//! **Invariant:** a primary is replaced without its key only after the full waiting period with no objection (I27).
+
+use crate::crypto::canonical::Canonical;
+use crate::crypto::request_hash::{TAG_ARGUMENTS, with_device};
+use crate::id::{AccountId, Digest, PublicKey, RecoveryId, SessionId};
+use crate::model::{Account, Device, Role, Session};
+
+pub const METHOD_START: &str = "kindred.account.v1.AccountRecovery/StartRecovery";
+pub const METHOD_COMPLETE: &str = "kindred.account.v1.AccountRecovery/CompleteRecovery";
+pub const METHOD_CANCEL: &str = "kindred.account.v1.AccountRecovery/CancelRecovery";
+
+/// A request to replace the primary without its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AccountRecovery {
+    pub id: RecoveryId,
+    /// Key of the new primary.
+    pub device_key: PublicKey,
+    pub device: Device,
+    pub end_companions: bool,
+    /// The leader's wall clock at the start. Informational only.
+    pub started_wall_ms: u64,
+    /// Shard time at which the waiting period ends.
+    pub ready_at_ms: u64,
+    /// Shard time from which it can no longer be completed.
+    pub expires_at_ms: u64,
+    /// A device objected. The record stays, so that the new device can learn why it was refused.
+    pub has_objection: bool,
+}
+
+impl AccountRecovery {
+    pub fn is_pending(&self, now_ms: u64) -> bool {
+        !self.has_objection && now_ms < self.expires_at_ms
+    }
+
+    /// The sessions of `account` that completing this recovery ends, in `seq` order.
+    pub fn sessions_to_end<'a>(&self, account: &'a Account) -> Vec<&'a Session> {
+        account.sessions.iter().filter(|session| session.role == Role::Primary || self.end_companions).collect()
+    }
+}
+
+/// What [`AccountRecoveryStep::Complete`] would find for one device key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RecoveryStatus<'a> {
+    /// The key is already the primary's.
+    Recovered(SessionId),
+    Waiting(&'a AccountRecovery),
+    Ready(&'a AccountRecovery),
+    /// The key was linked as this companion during the waiting period, and a key cannot have two sessions.
+    KeyLinked(SessionId),
+    Objected(&'a AccountRecovery),
+    /// The key's recovery expired, was replaced or cancelled, or never started.
+    Absent,
+}
+
+impl Account {
+    /// The recovery to which devices can object.
+    pub fn pending_recovery(&self, now_ms: u64) -> Option<&AccountRecovery> {
+        self.account_recovery.as_deref().filter(|recovery| recovery.is_pending(now_ms))
+    }
+
+    pub fn recovery_status(&self, device_key: &PublicKey, now_ms: u64) -> RecoveryStatus<'_> {
+        let linked = self.sessions.iter().find(|session| session.device_key == *device_key);
+        if let Some(primary) = linked.filter(|session| session.role == Role::Primary) {
+            return RecoveryStatus::Recovered(primary.id);
+        }
+        let Some(recovery) = self.account_recovery.as_deref().filter(|recovery| recovery.device_key == *device_key)
+        else {
+            return RecoveryStatus::Absent;
+        };
+        let (has_objection, is_waiting) = (recovery.has_objection, now_ms < recovery.ready_at_ms);
+        #[cfg(kindred_mutants)]
+        let has_objection = has_objection && !crate::mutants::is("account-recovery-ignores-objection");
+        #[cfg(kindred_mutants)]
+        let is_waiting = is_waiting && !crate::mutants::is("account-recovery-skips-wait");
+        match linked {
+            _ if has_objection => RecoveryStatus::Objected(recovery),
+            _ if now_ms >= recovery.expires_at_ms => RecoveryStatus::Absent,
+            Some(companion) => RecoveryStatus::KeyLinked(companion.id),
+            None if is_waiting => RecoveryStatus::Waiting(recovery),
+            None => RecoveryStatus::Ready(recovery),
+        }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum AccountRecoveryStep {
+    /// By the new key. The node that takes the request sets `wait_ms` from its configuration; no caller chooses it.
+    Start { device_key: PublicKey, device: Device, end_companions: bool, wait_ms: u64 },
+    /// By the new key. `ends` must list [`AccountRecovery::sessions_to_end`] (I2).
+    Complete { device_key: PublicKey, ends: Vec<SessionId> },
+    /// An objection, by a live session.
+    Cancel { recovery: RecoveryId },
+}
+
+impl AccountRecoveryStep {
+    /// The key without a session that must sign the step; `None` if a session signs it.
+    pub fn new_key(&self) -> Option<&PublicKey> {
+        match self {
+            Self::Start { device_key, .. } | Self::Complete { device_key, .. } => Some(device_key),
+            Self::Cancel { .. } => None,
+        }
+    }
+
+    /// The method and argument hash that the step's proof covers.
+    pub fn signed_request(&self, account: &AccountId) -> (&'static str, Digest) {
+        match self {
+            Self::Start { device_key, device, end_companions, .. } => {
+                (METHOD_START, start_hash(account, device_key, device, *end_companions))
+            }
+            Self::Complete { device_key, .. } => (METHOD_COMPLETE, complete_hash(account, device_key)),
+            Self::Cancel { recovery } => (METHOD_CANCEL, cancel_hash(account, recovery)),
+        }
+    }
+}
+
+/// Hashes the arguments of StartRecovery: account, device key, platform, app version, display name, end_companions (0
+/// or 1).
+pub fn start_hash(account: &AccountId, device_key: &PublicKey, device: &Device, end_companions: bool) -> Digest {
+    with_device(arguments(account).bytes(device_key.as_bytes()), device).u64(end_companions.into()).digest()
+}
+
+/// Hashes the arguments of CompleteRecovery: account, device key.
+pub fn complete_hash(account: &AccountId, device_key: &PublicKey) -> Digest {
+    arguments(account).bytes(device_key.as_bytes()).digest()
+}
+
+/// Hashes the arguments of CancelRecovery: account, recovery id.
+pub fn cancel_hash(account: &AccountId, recovery: &RecoveryId) -> Digest {
+    arguments(account).bytes(recovery.as_bytes()).digest()
+}
+
+fn arguments(account: &AccountId) -> Canonical {
+    Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes())
+}

@@ -1,0 +1,167 @@
+//! Applies the steps of an account recovery ([`crate::account::account_recovery`]).
+
+use super::{StepResult, Tx};
+use crate::account::account_recovery::{AccountRecovery, AccountRecoveryStep, RecoveryStatus};
+use crate::account::permissions::{self, Action, Permission};
+use crate::crypto::canonical::sha256;
+use crate::id::{AccountId, PublicKey, RecoveryId, SessionId};
+use crate::limits::{ACCOUNT_RECOVERY_READY_MS, ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN};
+use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, Rejection, Role, Session, oversized_field};
+use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::outcome::{Outcome, Reply};
+
+/// Stands for the owner in the audit trail, who has no session when a recovery starts.
+const OWNER_ACTOR: &str = "account recovery";
+
+impl Tx<'_> {
+    pub(super) fn account_recovery(
+        &mut self,
+        envelope: &Envelope,
+        id: &AccountId,
+        step: &AccountRecoveryStep,
+    ) -> StepResult {
+        let Some(account) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
+        if step.new_key().is_some_and(|key| envelope.principal != Principal::Key(*key)) {
+            return Ok(Err(Rejection::ProofInvalid));
+        }
+        match step {
+            AccountRecoveryStep::Start { device_key, device, end_companions, wait_ms } => {
+                Ok(self.start_recovery(envelope, &account, (device_key, device), *end_companions, *wait_ms))
+            }
+            AccountRecoveryStep::Complete { device_key, ends } => {
+                Ok(self.complete_recovery(envelope, &account, device_key, ends))
+            }
+            AccountRecoveryStep::Cancel { recovery } => self.object_to_recovery(envelope, &account, recovery),
+        }
+    }
+
+    fn start_recovery(
+        &mut self,
+        envelope: &Envelope,
+        before: &Account,
+        (device_key, device): (&PublicKey, &Device),
+        end_companions: bool,
+        wait_ms: u64,
+    ) -> Reply {
+        permissions::authorize_key(before, Action::RecoverAccount, None)?;
+        if let Some(field) = oversized_field(device) {
+            return Err(Rejection::InvalidRequest(field));
+        }
+        if !(ACCOUNT_RECOVERY_WAIT_MS_MIN..=ACCOUNT_RECOVERY_WAIT_MS_MAX).contains(&wait_ms) {
+            return Err(Rejection::InvalidRequest("command"));
+        }
+        if let Some(same) = before.sessions.iter().find(|session| session.device_key == *device_key) {
+            return Err(Rejection::DeviceKeyAlreadyLinked { session: same.id });
+        }
+        // A different choice waits in full, because devices that did not object were shown the earlier one.
+        if let Some(running) = before.pending_recovery(self.now())
+            && (running.device_key, running.end_companions) == (*device_key, end_companions)
+        {
+            return Ok(outcome(Some(running)));
+        }
+        let mut id = [0; RecoveryId::LEN];
+        id.copy_from_slice(&sha256(&[b"account recovery", self.entropy.as_bytes()]).0[..RecoveryId::LEN]);
+        let ready_at_ms = self.now() + wait_ms;
+        let recovery = AccountRecovery {
+            id: RecoveryId(id),
+            device_key: *device_key,
+            device: device.clone(),
+            end_companions,
+            started_wall_ms: self.wall_ms,
+            ready_at_ms,
+            expires_at_ms: ready_at_ms + ACCOUNT_RECOVERY_READY_MS,
+            has_objection: false,
+        };
+        let event = self.audit_event(before, envelope, (AuditKind::RecoveryStarted, wait_ms), None);
+        self.put_recovery(before, Some(&recovery), AuditEvent { actor: Actor::Operator(OWNER_ACTOR.into()), ..event });
+        Ok(outcome(Some(&recovery)))
+    }
+
+    /// Idempotent by device key, so its reply is not stored.
+    fn complete_recovery(
+        &mut self,
+        envelope: &Envelope,
+        before: &Account,
+        device_key: &PublicKey,
+        ends: &[SessionId],
+    ) -> Reply {
+        let recovery = match before.recovery_status(device_key, self.now()) {
+            RecoveryStatus::Ready(recovery) => recovery,
+            RecoveryStatus::Recovered(session) => {
+                let Account { set_version, auth_epoch, .. } = *before;
+                return Ok(Outcome::Replaced { session, tombstones: Vec::new(), set_version, auth_epoch });
+            }
+            RecoveryStatus::Waiting(recovery) | RecoveryStatus::Objected(recovery) => {
+                return Ok(outcome(Some(recovery)));
+            }
+            RecoveryStatus::KeyLinked(session) => return Err(Rejection::DeviceKeyAlreadyLinked { session }),
+            RecoveryStatus::Absent => return Ok(outcome(None)),
+        };
+        permissions::authorize_key(before, Action::RecoverAccount, None)?;
+        let ending = recovery.sessions_to_end(before);
+        if !ending.iter().map(|session| &session.id).eq(ends) {
+            return Err(Rejection::SetVersionConflict { current: before.set_version });
+        }
+        let reason_for = |session| match permissions::authorize_key(before, Action::RecoverAccount, Some(session))? {
+            Permission::Ends(reason) => Ok((session, reason)),
+            Permission::Allow | Permission::Skip => Err(Rejection::CallerNotAllowed),
+        };
+        let ending: Vec<_> = ending.into_iter().map(reason_for).collect::<Result<_, _>>()?;
+
+        let mut account = Account { auth_epoch: before.auth_epoch + 1, ..before.clone() };
+        account.sessions.retain(|session| !ends.contains(&session.id));
+        let primary = self.new_session(&mut account, envelope, Role::Primary, *device_key);
+        let primary = Session { device: recovery.device.clone(), ..primary };
+        account.sessions.push(primary.clone());
+        // The new primary is the actor, so that a signed-out device can name the phone that took over.
+        let (session, actor) = (primary.id, Actor::Session(primary.id));
+        let tombstones: Vec<_> = ending
+            .into_iter()
+            .map(|(ended, reason)| self.new_tombstone(before, ended.clone(), reason, actor.clone(), envelope))
+            .collect();
+        let account = self.commit_set(before, account, vec![primary], tombstones.clone(), envelope.request);
+        let event = self.audit_event(&account, envelope, (AuditKind::RecoveryCompleted, 0), Some(session));
+        let Account { set_version, auth_epoch, .. } = self.put_recovery(&account, None, AuditEvent { actor, ..event });
+        Ok(Outcome::Replaced { session, tombstones, set_version, auth_epoch })
+    }
+
+    /// An objection counts until the recovery completes, even after the waiting period.
+    fn object_to_recovery(&mut self, envelope: &Envelope, before: &Account, id: &RecoveryId) -> StepResult {
+        // A stale `auth_epoch` must not cost a device its objection. The recovery id already dates the request.
+        let mut envelope = envelope.clone();
+        if let Principal::Session { auth_epoch, .. } = &mut envelope.principal {
+            *auth_epoch = before.auth_epoch;
+        }
+        if let Err(rejection) = self.authorize(&envelope, &before.id, None)? {
+            return Ok(Err(rejection));
+        }
+        Ok(Ok(match before.account_recovery.as_deref().filter(|recovery| recovery.id == *id) {
+            Some(pending) if pending.is_pending(self.now()) => {
+                let objected = AccountRecovery { has_objection: true, ..pending.clone() };
+                let event = self.audit_event(before, &envelope, (AuditKind::RecoveryObjected, 0), None);
+                self.put_recovery(before, Some(&objected), event);
+                outcome(Some(&objected))
+            }
+            other => outcome(other.filter(|recovery| recovery.has_objection)),
+        }))
+    }
+
+    /// Cancels the pending recovery, if there is one, as a side effect of the command in `envelope`.
+    pub(super) fn cancel_pending_recovery(&mut self, envelope: &Envelope, account: &Account) {
+        if account.pending_recovery(self.now()).is_some() {
+            let event = self.audit_event(account, envelope, (AuditKind::RecoveryCancelled, 0), None);
+            self.put_recovery(account, None, event);
+        }
+    }
+
+    /// Raises `record_version`, which notifies the account's watches.
+    fn put_recovery(&mut self, before: &Account, recovery: Option<&AccountRecovery>, event: AuditEvent) -> Account {
+        let mut account = Account { account_recovery: recovery.cloned().map(Box::new), ..before.clone() };
+        account.push_audit_event(event);
+        self.commit_records(before, account, None)
+    }
+}
+
+fn outcome(recovery: Option<&AccountRecovery>) -> Outcome {
+    Outcome::AccountRecovery(recovery.cloned().map(Box::new))
+}

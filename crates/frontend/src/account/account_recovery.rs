@@ -1,0 +1,199 @@
+//! The `kindred.account.v1.AccountRecovery` service. The caller, a gateway, has verified who owns the account.
+
+use std::time::Duration;
+
+use kindred_core::account::account_recovery::{
+    AccountRecovery, AccountRecoveryStep, METHOD_COMPLETE, RecoveryStatus, complete_hash,
+};
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::id::{AccountId, PublicKey, RecoveryId, SessionId};
+use kindred_core::model::{Account, Rejection};
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_wire::convert;
+use kindred_wire::pb::account::v1 as pb;
+use kindred_wire::pb::account::v1::complete_recovery_reply::Outcome as Progress;
+use kindred_wire::pb::session::v1::PendingRecovery;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, WHY};
+use tonic::{Request, Response, Status};
+
+use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid, reply, unexpected};
+
+/// Attempts at completing a recovery while the sessions that it ends keep changing.
+const COMPLETE_ATTEMPTS_MAX: u32 = 3;
+
+#[derive(Clone)]
+pub(crate) struct AccountRecoveryService {
+    pub(crate) ctx: ServiceContext,
+    /// The waiting period; `None` if account recovery is disabled.
+    pub(crate) wait: Option<Duration>,
+}
+
+#[tonic::async_trait]
+impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
+    async fn start_recovery(
+        &self,
+        request: Request<pb::StartRecoveryRequest>,
+    ) -> Result<Response<pb::StartRecoveryReply>, Status> {
+        reply(self.start(request.into_inner()).await)
+    }
+
+    async fn complete_recovery(
+        &self,
+        request: Request<pb::CompleteRecoveryRequest>,
+    ) -> Result<Response<pb::CompleteRecoveryReply>, Status> {
+        let (progress, nonce) = self.complete(request.into_inner()).await?;
+        reply(Ok((pb::CompleteRecoveryReply { outcome: Some(progress) }, nonce)))
+    }
+
+    async fn cancel_recovery(
+        &self,
+        request: Request<pb::CancelRecoveryRequest>,
+    ) -> Result<Response<pb::CancelRecoveryReply>, Status> {
+        reply(self.cancel(request.into_inner()).await)
+    }
+}
+
+impl AccountRecoveryService {
+    async fn start(&self, request: pb::StartRecoveryRequest) -> NonceResult<pb::StartRecoveryReply> {
+        let device = convert::decode_device(request.device)?;
+        let (signed, account, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
+        self.check_version()?;
+        let wait_ms = u64::try_from(self.enabled_wait()?.as_millis()).unwrap_or(u64::MAX);
+        let step = AccountRecoveryStep::Start { device_key, device, end_companions: request.end_companions, wait_ms };
+        let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
+        match self.ctx.submit_account(&account, &request.home_region, submission).await? {
+            (Outcome::AccountRecovery(Some(recovery)), committed) => {
+                let recovery = Some(to_proto(&recovery, committed.shard_time_ms));
+                Ok((pb::StartRecoveryReply { recovery }, committed.nonce))
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Answers from a linearizable read unless the recovery is ready, so that polling adds nothing to the log.
+    async fn complete(&self, request: pb::CompleteRecoveryRequest) -> NonceResult<Progress> {
+        let (signed, id, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
+        self.check_version()?;
+        if !self.ctx.is_valid_proof(&device_key, METHOD_COMPLETE, &signed.proof, &complete_hash(&id, &device_key)) {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        for _ in 0..COMPLETE_ATTEMPTS_MAX {
+            let (home, account, read) = self.ctx.account(&id, &request.home_region).await?;
+            let home_region = self.ctx.region_name(home);
+            let progress = match account.recovery_status(&device_key, read.shard_time_ms) {
+                RecoveryStatus::Ready(recovery) => {
+                    match self.replace_primary(&signed, &account, recovery, &home_region).await {
+                        Err(failure) if failure.reason == Reason::SetVersionConflict => continue,
+                        result => return result,
+                    }
+                }
+                RecoveryStatus::Recovered(session) => Ok(recovered(session, account.auth_epoch, &home_region)),
+                RecoveryStatus::Waiting(recovery) | RecoveryStatus::Objected(recovery) => {
+                    Ok(unfinished(Some(recovery), read.shard_time_ms))
+                }
+                RecoveryStatus::Absent => Ok(unfinished(None, read.shard_time_ms)),
+                RecoveryStatus::KeyLinked(session) => Err(Rejection::DeviceKeyAlreadyLinked { session }),
+            };
+            let nonce = self.ctx.check_nonce(read.shard, &signed.proof.nonce).await?;
+            return Ok((progress.map_err(|rejection| Failure::from(&rejection))?, nonce));
+        }
+        Err(Failure::new(Reason::Overloaded).with(WHY, "the account's sessions keep changing; try again"))
+    }
+
+    /// The shard decides again, so an objection that commits after the read still wins.
+    async fn replace_primary(
+        &self,
+        signed: &SignedRequest,
+        account: &Account,
+        recovery: &AccountRecovery,
+        home_region: &str,
+    ) -> NonceResult<Progress> {
+        self.enabled_wait()?;
+        let ends = recovery.sessions_to_end(account).iter().map(|session| session.id).collect();
+        let step = AccountRecoveryStep::Complete { device_key: recovery.device_key, ends };
+        let submission = signed.submission(Command::AccountRecovery { account: account.id.clone(), step });
+        let (outcome, committed) = self.ctx.submit_account(&account.id, home_region, submission).await?;
+        let progress = match outcome {
+            Outcome::Replaced { session, auth_epoch, .. } => recovered(session, auth_epoch, home_region),
+            Outcome::AccountRecovery(recovery) => unfinished(recovery.as_deref(), committed.shard_time_ms),
+            _ => return Err(unexpected()),
+        };
+        Ok((progress, committed.nonce))
+    }
+
+    /// Works where account recovery is disabled too, because another node may have started one.
+    async fn cancel(&self, request: pb::CancelRecoveryRequest) -> NonceResult<pb::CancelRecoveryReply> {
+        let signed = SignedRequest::decode(request.proof)?;
+        let account = signed.account()?;
+        signed.session()?;
+        let recovery = RecoveryId::from_slice(&request.recovery)
+            .ok_or_else(|| invalid("recovery").expecting(format!("exactly {} bytes", RecoveryId::LEN)))?;
+        self.check_version()?;
+        let step = AccountRecoveryStep::Cancel { recovery };
+        let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
+        match self.ctx.submit_account(&account, &request.home_region, submission).await? {
+            (Outcome::AccountRecovery(objected), committed) => {
+                Ok((pb::CancelRecoveryReply { cancelled: objected.is_some() }, committed.nonce))
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    fn check_version(&self) -> Result<(), Failure> {
+        // A node that has not joined a cluster knows neither its version nor the id that proofs cover.
+        self.ctx.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
+        if self.ctx.shards().cluster_version() < ClusterVersion::ACCOUNT_RECOVERY {
+            let why = "account recovery is available only after an operator runs `kindred ctl upgrade finalize`";
+            return Err(invalid("cluster_version").with(WHY, why));
+        }
+        Ok(())
+    }
+
+    fn enabled_wait(&self) -> Result<Duration, Failure> {
+        let why = "account recovery is disabled (account_recovery.wait is off); ask an operator to replace the primary";
+        self.wait.ok_or_else(|| Failure::new(Reason::CallerNotAllowed).with(WHY, why))
+    }
+}
+
+/// Decodes a proof that must name an account, no session, and `device_key` as its signer.
+fn signed_by_new_key(
+    proof: Option<kindred_wire::pb::session::v1::DeviceProof>,
+    device_key: &[u8],
+) -> Result<(SignedRequest, AccountId, PublicKey), Failure> {
+    let signed = SignedRequest::decode(proof)?;
+    let (account, device_key) = (signed.account()?, convert::device_key(device_key, "device_key")?);
+    if signed.proof.session.is_some() || signed.key != device_key {
+        return Err(Failure::new(Reason::ProofInvalid));
+    }
+    Ok((signed, account, device_key))
+}
+
+fn recovered(session: SessionId, auth_epoch: u64, home_region: &str) -> Progress {
+    let (session, home_region) = (convert::raw(session.as_bytes()), home_region.to_owned());
+    Progress::Recovered(pb::Recovered { session, auth_epoch, home_region })
+}
+
+fn unfinished(recovery: Option<&AccountRecovery>, now_ms: u64) -> Progress {
+    match recovery {
+        Some(waiting) if !waiting.has_objection => Progress::Waiting(to_proto(waiting, now_ms)),
+        _ => Progress::None(pb::NoRecovery { objected: recovery.is_some() }),
+    }
+}
+
+/// The notice for the account's devices, at shard time `now_ms`.
+pub(crate) fn pending_recovery(account: &Account, now_ms: u64) -> Option<PendingRecovery> {
+    account.pending_recovery(now_ms).map(|recovery| to_proto(recovery, now_ms))
+}
+
+fn to_proto(recovery: &AccountRecovery, now_ms: u64) -> PendingRecovery {
+    PendingRecovery {
+        id: convert::raw(recovery.id.as_bytes()),
+        device: Some(convert::device(&recovery.device)),
+        end_companions: recovery.end_companions,
+        ready_in_ms: recovery.ready_at_ms.saturating_sub(now_ms),
+        expires_in_ms: recovery.expires_at_ms.saturating_sub(now_ms),
+        started_wall_ms: recovery.started_wall_ms,
+    }
+}
