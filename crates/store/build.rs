@@ -3,7 +3,7 @@ use std::error::Error;
 fn main() -> Result<(), Box<dyn Error>> {
     let root = "../../proto";
     let files =
-        ["kindred/storage/v1/storage.proto", "kindred/shard/v1/shard.proto"].map(|file| format!("{root}/{file}"));
+        ["storage/v1/handoff", "storage/v1/storage", "shard/v1/shard"].map(|file| format!("{root}/kindred/{file}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed={file}");
     }

@@ -71,6 +71,7 @@ pub use gateway::{Gateway, Verdict};
 pub use rpc::account_recovery::RecoveryProgress;
 pub use rpc::admin::AccountExport;
 pub use rpc::calls::Approve;
+pub use rpc::handoff::HandoffWatch;
 pub use rpc::operator::Operator;
 #[doc(hidden)]
 #[allow(deprecated)]

@@ -19,6 +19,7 @@
 //! - [`id`], [`limits`], [`env`](mod@env): identifiers, every bound, and the interfaces for time and randomness.
 //! - [`code`], [`reconcile`]: pairing by typed code; comparing a client's view with the session set.
 //! - [`account`]: permissions, audit trail, idle expiry, suspensions, export bundles and the digest chain.
+//! - [`handoff`]: progress and stalls of a history transfer to a new session.
 //! - [`crypto`]: signed encodings, signature verification, nonces and region keys.
 //! - [`cluster`]: shard map, node registry, replica placement and membership planning.
 //! - [`migration`]: moving accounts between regions and slots between shards.
@@ -29,6 +30,7 @@ pub mod cluster;
 pub mod code;
 pub mod crypto;
 pub mod env;
+pub mod handoff;
 pub mod id;
 pub mod limits;
 pub mod migration;

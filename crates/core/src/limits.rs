@@ -220,6 +220,33 @@ pub const ACCOUNT_PAYLOAD_KEPT_MS: u64 = HOUR_MS;
 /// Most status-list indexes from former home regions per account. They are needed for a day; the oldest are dropped.
 pub const FORMER_STATUS_INDEXES_MAX: usize = 512;
 
+/// Default time within which each side of a handoff must send its first heartbeat.
+pub const HANDOFF_FIRST_HEARTBEAT_MS: u64 = 20_000;
+/// Default silence after which a side has stalled a handoff.
+pub const HANDOFF_STALL_MS: u64 = 120_000;
+/// Default time until a handoff expires.
+pub const HANDOFF_TOTAL_MS: u64 = HOUR_MS;
+/// Shortest settable time limit of a handoff.
+pub const HANDOFF_TIMEOUT_MS_MIN: u64 = 1_000;
+/// Longest settable time limit of a handoff.
+pub const HANDOFF_TIMEOUT_MS_MAX: u64 = DAY_MS;
+/// Retention of an ended handoff.
+pub const HANDOFF_KEPT_MS: u64 = DAY_MS;
+/// Most chunks of a handoff.
+pub const HANDOFF_CHUNKS_MAX: u32 = 65_536;
+/// Most references in a handoff's manifest.
+pub const HANDOFF_REFERENCES_MAX: usize = 256;
+/// Largest total size of the references in a handoff's manifest.
+pub const HANDOFF_REFERENCE_BYTES_MAX: usize = 16 * 1024;
+/// Longest explanation of a failed handoff.
+pub const HANDOFF_FAILURE_BYTES_MAX: usize = 128;
+/// Most handoffs whose heartbeats and progress one command records.
+pub const HANDOFF_REPORTS_MAX: usize = 256;
+// A full account with the largest manifests must still be able to migrate.
+const _: () = assert!((COMPANION_LIMIT_MAX as usize + 1) * HANDOFF_REFERENCE_BYTES_MAX < ACCOUNT_PAYLOAD_BYTES_MAX / 2);
+// A session whose handoff was removed must not look like a new one that is waiting for its first.
+const _: () = assert!(HANDOFF_KEPT_MS >= HANDOFF_TOTAL_MS && QUARANTINE_MS >= HANDOFF_TOTAL_MS);
+
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
 

@@ -23,6 +23,7 @@ pub(crate) const ONE_OF: &str = "one of: ";
 /// has the rule of its last component, unless it has its own.
 pub fn for_field(field: &str) -> Option<String> {
     let rule = |name| size(name).or_else(|| request(name)).or_else(|| operation(name)).or_else(|| bundle(name));
+    let rule = |name| rule(name).or_else(|| handoff(name));
     rule(field).or_else(|| rule(field.rsplit_once('.')?.1))
 }
 
@@ -98,6 +99,25 @@ fn request(field: &str) -> Option<String> {
         "positions" => "positions that this stream has delivered".into(),
         "shards" => "shards that hold accounts".into(),
         "size" => "a message with fewer list entries".into(),
+        _ => return None,
+    })
+}
+
+/// Fields of the handoff calls.
+fn handoff(field: &str) -> Option<String> {
+    Some(match field {
+        "companion" => format!("a session id of exactly {} bytes; in BeginHandoff, not the caller's", SessionId::LEN),
+        "manifest" => "a manifest".into(),
+        "manifest.chunks" => format!("1 to {HANDOFF_CHUNKS_MAX}"),
+        "manifest.references" => {
+            format!("at most {HANDOFF_REFERENCES_MAX} references of at most {HANDOFF_REFERENCE_BYTES_MAX} bytes in all")
+        }
+        "timeouts.first_heartbeat_ms" | "timeouts.stall_ms" | "timeouts.total_ms" => {
+            format!("{HANDOFF_TIMEOUT_MS_MIN} to {HANDOFF_TIMEOUT_MS_MAX}, or 0 for the default")
+        }
+        "chunks_sent" => "at most the manifest's number of chunks from the source, and 0 from the companion".into(),
+        "chunks_acked" => "at most the manifest's number of chunks".into(),
+        "failure" => format!("at most {HANDOFF_FAILURE_BYTES_MAX} bytes"),
         _ => return None,
     })
 }

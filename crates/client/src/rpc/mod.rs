@@ -4,6 +4,7 @@ pub(crate) mod account_recovery;
 pub(crate) mod admin;
 pub(crate) mod calls;
 mod codes;
+pub(crate) mod handoff;
 mod manage;
 mod nodes;
 pub(crate) mod operator;

@@ -69,12 +69,14 @@ pub enum Action {
     /// Starts or completes an account recovery, by the new primary's key (I27).
     RecoverAccount,
     ObjectToRecovery,
+    /// Begins, skips or fails a history handoff. Ends no session (I12).
+    Handoff,
     /// The cluster's own commands.
     Bookkeeping,
 }
 
 impl Action {
-    pub const ALL: [Self; 23] = [
+    pub const ALL: [Self; 24] = [
         Self::Unlink,
         Self::LinkReplacing,
         Self::UnlinkOthers,
@@ -97,6 +99,7 @@ impl Action {
         Self::Suspend,
         Self::RecoverAccount,
         Self::ObjectToRecovery,
+        Self::Handoff,
         Self::Bookkeeping,
     ];
 
@@ -129,7 +132,9 @@ impl Action {
             ) => Self::Bookkeeping,
             Command::Registry(_) => Self::PlaceNodes,
             Command::MoveHome { .. } => Self::MoveHome,
+            Command::Handoff { .. } => Self::Handoff,
             Command::Claim { .. }
+            | Command::ReportHandoffs(_)
             | Command::ConfirmClaim { .. }
             | Command::MarkDeleted { .. }
             | Command::Expire { .. }
@@ -272,6 +277,8 @@ pub const TABLE: &[(Action, Target, [Rule; 7])] = {
         (A::RecoverAccount,  T::Companion, [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
         (A::RecoverAccount,  T::Pinned,    [Deny,     Deny,       Deny,     Deny,     Deny,     HANDOVER, Deny]),
         (A::ObjectToRecovery, T::Whole,    [Deny,     Allow,      Allow,    Allow,    Deny,     NoProof, NoProof]),
+        // Only the handoff's source or companion may end it.
+        (A::Handoff,         T::Whole,     [Deny,     Allow,      Allow,    Allow,    Deny,     NoProof, NoProof]),
         (A::Bookkeeping,     T::Whole,     [Deny,     Deny,       Deny,     Deny,     Deny,     Deny,    Allow]),
     ]
 };

@@ -73,7 +73,11 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
             (METHOD_ROTATE, rotate(account, session, device_key))
         }
         Command::AccountRecovery { account, step } => step.signed_request(account),
+        Command::Handoff { account, companion, step } => {
+            crate::handoff::request_hash::of_step(account, companion, step)
+        }
         Command::Revoke { .. }
+        | Command::ReportHandoffs(_)
         | Command::Lock { .. }
         | Command::Claim { .. }
         | Command::ConfirmClaim { .. }

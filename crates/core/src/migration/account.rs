@@ -193,6 +193,9 @@ impl Record {
                 state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
                 ..
             }) => 4 + envelope.len() / SESSION,
+            Record::Handoff(handoff) => {
+                return SESSION + handoff.manifest.references.iter().map(|bytes| bytes.len() + 4).sum::<usize>();
+            }
             Record::Suspensions(all) => all.len() / 4,
             Record::Stub(_) | Record::KeyIndex(_) => return SMALL,
             Record::Outcome(TicketOutcome::Linked(receipt)) => {

@@ -90,6 +90,12 @@ impl TimeRebase {
                     code.attached_at_ms = self.past(code.attached_at_ms);
                 }
             }
+            Record::Handoff(handoff) => {
+                (handoff.reported_ms, handoff.due_ms) = (self.past(handoff.reported_ms), self.deadline(handoff.due_ms));
+                for liveness in [&mut handoff.source_liveness, &mut handoff.companion_liveness] {
+                    liveness.seen_ms = self.past(liveness.seen_ms);
+                }
+            }
             Record::Ticket(ticket) => self.ticket(ticket),
             Record::Deleted(deletion) => deletion.at_ms = self.past(deletion.at_ms),
             Record::StagedPayload(payload) => {

@@ -361,6 +361,7 @@ fn signing_key(
         | Command::AccountRecovery { account, .. }
         | Command::Delete { account, .. }
         | Command::Pin { account, .. }
+        | Command::Handoff { account, .. }
         | Command::RotateDeviceKey { account, .. } => {
             if proof_account != Some(account) {
                 return Ok(Err(Rejection::ProofInvalid));

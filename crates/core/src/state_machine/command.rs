@@ -8,6 +8,7 @@ use crate::cluster::version::ClusterVersion;
 use crate::code::MatchNumber;
 use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::KeyStep;
+use crate::handoff::{HandoffStep, Report};
 use crate::id::{
     AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
 };
@@ -189,6 +190,10 @@ pub enum Command {
     Lift { account: AccountId, session: SessionId, request: RequestId, has_ended: bool },
     /// One step of a split or merge.
     Transfer(SlotMigrationStep),
+    /// Begins, skips or fails the history handoff to `companion` ([`crate::handoff`]).
+    Handoff { account: AccountId, companion: SessionId, step: HandoffStep },
+    /// Records heartbeats and progress of handoffs. The acknowledgement of the last chunk completes a handoff.
+    ReportHandoffs(Vec<Report>),
     /// One step of replacing the primary without its key ([`crate::account::account_recovery`]).
     AccountRecovery { account: AccountId, step: AccountRecoveryStep },
 }
@@ -236,6 +241,8 @@ impl Command {
             Self::RegionKeys(_) | Self::Registry(_) | Self::Move(_) | Self::Transfer(_) => None,
             // Repeating a repair has no effect.
             Self::Repair(_) => None,
+            // Reports commute and may be repeated.
+            Self::ReportHandoffs(_) => None,
             // A repeat finds nothing due.
             Self::Touch { .. } | Self::Sweep { .. } => None,
             // Idempotent by session; the request id is reserved for the Unlink in the home region.
@@ -253,6 +260,7 @@ impl Command {
             | Self::ReplacePrimary { account, .. }
             | Self::AccountRecovery { account, .. }
             | Self::Delete { account, .. }
+            | Self::Handoff { account, .. }
             | Self::Connect { account, .. }
             | Self::MoveHome { account, .. } => Some(Aggregate::Account(account.clone())),
             Self::Open { ticket, .. }
@@ -309,7 +317,12 @@ impl Command {
             | Self::AttachCode { account, .. }
             | Self::HoldCode { account, .. }
             | Self::DetachCode { account, .. }
+            | Self::Handoff { account, .. }
             | Self::Connect { account, .. } => Some(account),
+            Self::ReportHandoffs(reports) => {
+                let first = &reports.first()?.account;
+                reports.iter().all(|report| report.account == *first).then_some(first)
+            }
             Self::Link { approval, .. } => Some(&approval.account),
             Self::Install { bundle, .. } => Some(&bundle.account.id),
             Self::Repair(Repair::Readmit(lost)) => Some(&lost.account),
@@ -325,6 +338,7 @@ impl Command {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
             Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => ClusterVersion::SUPERSEDED_CODES,
             Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,
+            Self::Handoff { .. } | Self::ReportHandoffs(_) => ClusterVersion::HANDOFFS,
             // This includes `Finalize`, whose proposer checks the members instead.
             _ => ClusterVersion::INITIAL,
         }

@@ -144,6 +144,11 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
     check_account(after)
 }
 
+/// Checks that a handoff command left the account, and so its session set, as it was (I12).
+pub fn check_handoff_isolation(before: Option<&Account>, after: Option<&Account>) -> Result<(), String> {
+    if before == after { Ok(()) } else { Err("a handoff command changed the account (I12)".into()) }
+}
+
 /// Checks one session set (I4): sorted by `seq`, every `seq` already issued, one session per device key, at most one
 /// primary. The companion limit is not checked, because lowering it ends no session (I8).
 pub fn check_account(account: &Account) -> Result<(), String> {

@@ -9,6 +9,7 @@ use crate::cluster::shard_map::ShardMap;
 use crate::code::{AttachedCode, CodeState, Codes};
 use crate::crypto::region_keys::RegionKeys;
 use crate::crypto::ticket_keys::TicketKeys;
+use crate::handoff::query::{HandoffsAnswer, Selector};
 use crate::id::{AccountId, Digest, PublicKey, RegionKeyId, SessionId, ShardId, Signature, Slot, TicketId};
 use crate::limits::{
     ACCOUNTS_SCANNED_MAX, CODE_TICKET_TTL_MS, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX,
@@ -95,6 +96,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         Query::Suspensions(id) => {
             Answer::Suspensions(record!(Suspensions, view.get(&Key::Suspensions(id.clone()))?).unwrap_or_default())
         }
+        Query::Handoffs(id, selector) => crate::handoff::query::answer(view, &shard, id, *selector)?,
         // The leader handles Sign outside the state machine.
         Query::Sign { .. } => Answer::Signed(None),
         Query::Code(id) => Answer::Code(match view.get(&Key::Codes(id.clone()))? {
@@ -256,6 +258,8 @@ pub enum Query {
     FindSessions(Option<AccountId>, Vec<SessionId>),
     /// The account's suspensions, stored in a shard outside its home region.
     Suspensions(AccountId),
+    /// The account and some of its handoffs. Answered like [`Self::Account`] if there is no such account.
+    Handoffs(AccountId, Selector),
     Map,
     /// Signs with an encrypted token key that not every node can decrypt. The leader handles it outside the state
     /// machine and returns [`Answer::Signed`].
@@ -354,6 +358,7 @@ pub enum Answer {
     },
     /// The account's suspensions, oldest first.
     Suspensions(Vec<Suspension>),
+    Handoffs(Box<HandoffsAnswer>),
     /// The requested signature; `None` if this replica cannot decrypt the key.
     Signed(Option<Signature>),
     /// The account is migrating or has migrated. Any single-account query can get this answer.
@@ -437,6 +442,7 @@ impl Query {
             | Self::Changes(account, _)
             | Self::Outcome(account, _)
             | Self::Code(account)
+            | Self::Handoffs(account, _)
             | Self::Reconcile(account, _) => Some(account),
             _ => None,
         }

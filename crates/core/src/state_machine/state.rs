@@ -7,6 +7,7 @@ use crate::cluster::slots::Slots;
 use crate::code::Codes;
 use crate::crypto::canonical::Canonical;
 use crate::crypto::region_keys::RegionKeys;
+use crate::handoff::Handoff;
 use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Slot, TicketId};
 use crate::limits::{CHANGES_KEPT, TIMERS_PASSED_MAX};
 use crate::model::{
@@ -61,6 +62,8 @@ pub enum Key {
     Moved(AccountId),
     /// The suspensions of an account whose home region was unreachable.
     Suspensions(AccountId),
+    /// The history handoff to a session, until `HANDOFF_KEPT_MS` after its end.
+    Handoff(AccountId, SessionId),
     /// The latest known shard map, in the first directory shard and in every shard that has gained or lost slots.
     Map,
 }
@@ -76,6 +79,7 @@ impl Key {
             | Self::AccountReply(account, _)
             | Self::KeyIndex(account, _)
             | Self::Stub(account, _)
+            | Self::Handoff(account, _)
             | Self::Codes(account) => Some(account),
             Self::Shard
             | Self::Directory(_)
@@ -124,6 +128,8 @@ pub enum Timer {
     ForgottenRemoval(SessionId),
     /// Expires a suspension or renews its notice to gateways.
     Suspension(AccountId, SessionId),
+    /// Expires the open handoff to a session, or removes the ended one.
+    Handoff(AccountId, SessionId),
 }
 
 impl Timer {
@@ -131,7 +137,7 @@ impl Timer {
     pub fn is_removal(&self) -> bool {
         let is_more =
             matches!(self, Self::Removals(_) | Self::TombstoneAgeing(..) | Self::Erasure(_) | Self::Suspension(..));
-        is_more || self.removes().is_some()
+        is_more || matches!(self, Self::Handoff(..)) || self.removes().is_some()
     }
 
     /// Whether the timer can be batched into [`Self::Removals`]. `CodesRemoval` cannot: it is rescheduled when the
@@ -148,6 +154,7 @@ impl Timer {
             | Self::Removals(_)
             | Self::TombstoneAgeing(..)
             | Self::Erasure(_)
+            | Self::Handoff(..)
             | Self::Suspension(..) => None,
             Self::TicketRemoval(ticket) => Some(Key::Ticket(*ticket)),
             Self::AccountReplyRemoval(account, request) => Some(Key::AccountReply(account.clone(), *request)),
@@ -213,6 +220,7 @@ pub enum Record {
     Moved(ForwardingRecord),
     /// An account's suspensions; never empty.
     Suspensions(Vec<Suspension>),
+    Handoff(Handoff),
     Map(Box<ShardMap>),
 }
 

@@ -39,7 +39,9 @@ impl DiskSpace {
 
     /// Whether a leader has room for `command`.
     pub(crate) fn admits(&self, command: &Command) -> bool {
-        !self.is_low() || (command.may_use_disk_reserve() && !self.is_exhausted.load(Ordering::Relaxed))
+        // Like ticks, reports add no records. If they were refused, healthy devices would be reported as stalled.
+        let is_report = matches!(command, Command::ReportHandoffs(_));
+        is_report || !self.is_low() || (command.may_use_disk_reserve() && !self.is_exhausted.load(Ordering::Relaxed))
     }
 }
 
@@ -58,6 +60,7 @@ mod tests {
             [(300, [true, true]), (255, [true, false]), (63, [false, false]), (300, [true, false]), (320, [true, true])]
         {
             disk.update(free_mib << 20);
+            assert!(disk.admits(&Command::ReportHandoffs(Vec::new())));
             assert_eq!([disk.admits(&unlink), disk.admits(&other)], expected, "{free_mib} MiB");
         }
     }

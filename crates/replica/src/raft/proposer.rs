@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use kindred_core::env::Env;
-use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
+use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, HANDOFF_REFERENCE_BYTES_MAX};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::state_machine::command::{Command, Entry, Envelope};
@@ -160,6 +160,8 @@ fn weight(envelope: &Envelope) -> usize {
     match &envelope.command {
         Command::Approve { envelope, .. } => BASE + envelope.len(),
         Command::Expire { tickets } => BASE + 20 * tickets.len(),
+        Command::Handoff { .. } => BASE + HANDOFF_REFERENCE_BYTES_MAX,
+        Command::ReportHandoffs(reports) => BASE + 160 * reports.len(),
         Command::Install { bundle, .. } => bundle.size_estimate(),
         Command::Move(MoveStep::Stage(payload)) => payload.size_estimate(),
         Command::Transfer(SlotMigrationStep::Stage(batch)) => batch.size_estimate(),

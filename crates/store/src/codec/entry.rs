@@ -8,6 +8,7 @@ use super::Malformed;
 use super::account::account_recovery::{recovery_step_from_proto, recovery_step_to_proto};
 use super::account::activity::{activity_to_proto, connect_from_proto, sessions_from_proto};
 use super::account::bundle::{install_from_proto, install_to_proto};
+use super::account::handoff;
 use super::account::manage::{manage_from_proto, manage_to_proto};
 use super::account::suspension::{lift_from_proto, suspend_from_proto, suspension_to_proto};
 use super::convert::{
@@ -214,6 +215,8 @@ fn account_command_to_proto(command: &Command) -> Arm {
         Command::MoveHome { account, to } => {
             Arm::MoveHome(pb::MoveHome { account: raw_account(account), to: to.0.into() })
         }
+        Command::Handoff { account, companion, step } => Arm::Handoff(handoff::step_to_proto(account, companion, step)),
+        Command::ReportHandoffs(reports) => Arm::ReportHandoffs(pb::HandoffReports { reports: encode_all(reports) }),
         Command::Move(step) => Arm::MoveStep(step.into()),
         Command::AccountRecovery { account, step } => Arm::AccountRecovery(recovery_step_to_proto(account, step)),
         Command::Install { .. }
@@ -314,6 +317,8 @@ impl TryFrom<pb::Command> for Command {
             Arm::Recall(repair) => Self::Repair(repair.try_into()?),
             Arm::MoveHome(c) => Self::MoveHome { account: account(&c.account)?, to: region(c.to)? },
             Arm::MoveStep(step) => Self::Move(step.try_into()?),
+            Arm::Handoff(step) => handoff::step_from_proto(step)?,
+            Arm::ReportHandoffs(c) => Self::ReportHandoffs(decode_all(c.reports)?),
             Arm::Touch(seen) => Self::Touch { seen: sessions_from_proto(&seen.sessions)? },
             Arm::Sweep(named) => Self::Sweep { sessions: sessions_from_proto(&named.sessions)? },
             Arm::Connect(c) => connect_from_proto(c)?,

@@ -8,7 +8,7 @@ use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus, SessionStatusSummary, TicketAnswer};
 
-use super::account::{reconcile, revocations, suspension};
+use super::account::{handoff, reconcile, revocations, suspension};
 use super::cluster::recovery;
 use super::convert::{
     UNIT, account, decode_all, decode_required, encode_all, id, optional_id, raw, raw_account, required, struct_codec,
@@ -106,6 +106,7 @@ impl From<&Query> for pb::Query {
             Query::RegionKeys => Arm::RegionKeys(UNIT),
             Query::Revoked(after) => Arm::Revoked(*after),
             Query::Registry => Arm::Registry(UNIT),
+            Query::Handoffs(account, selector) => Arm::Handoffs(handoff::query_to_proto(account, selector)),
             Query::Map => Arm::ShardMap(UNIT),
             Query::FindSessions(after, sessions) => {
                 Arm::Holders(recovery::holders_query_to_proto(after.as_ref(), sessions))
@@ -140,6 +141,7 @@ impl TryFrom<pb::Query> for Query {
             Arm::RegionKeys(_) => Self::RegionKeys,
             Arm::Revoked(after) => Self::Revoked(after),
             Arm::Registry(_) => Self::Registry,
+            Arm::Handoffs(query) => handoff::query_from_proto(query)?,
             Arm::ShardMap(_) => Self::Map,
             Arm::Holders(query) => {
                 let (after, sessions) = recovery::holders_query_from_proto(&query)?;
@@ -188,6 +190,7 @@ impl From<&Answer> for pb::Answer {
             Answer::Redirect(redirect) => Arm::Elsewhere(redirect.into()),
             Answer::Map(Some(map)) => Arm::ShardMap(map.as_ref().into()),
             Answer::Map(None) => Arm::NoMap(UNIT),
+            Answer::Handoffs(found) => Arm::Handoffs(found.as_ref().into()),
             Answer::WrongShard => Arm::WrongShard(UNIT),
             Answer::Nonce { is_fresh, next } => {
                 Arm::Nonce(pb::NonceAnswer { is_fresh: *is_fresh, next: Bytes::copy_from_slice(next) })
@@ -234,6 +237,7 @@ impl TryFrom<pb::Answer> for Answer {
             Arm::Elsewhere(redirect) => Self::Redirect(redirect.try_into()?),
             Arm::ShardMap(map) => Self::Map(Some(map.try_into()?)),
             Arm::NoMap(_) => Self::Map(None),
+            Arm::Handoffs(found) => Self::Handoffs(Box::new(found.try_into()?)),
             Arm::WrongShard(_) => Self::WrongShard,
             Arm::Nonce(a) => Self::Nonce { is_fresh: a.is_fresh, next: a.next.into() },
             Arm::Code(pb::CodeAnswer { ticket: None, .. }) => Self::Code(None),

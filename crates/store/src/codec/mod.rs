@@ -76,6 +76,7 @@ pub enum Kind {
     StagedPayload = 200,
     Moved = 201,
     Suspensions = 230,
+    Handoff = 235,
     Map = 240,
 }
 
@@ -166,6 +167,7 @@ pub fn encode_record(record: &Record) -> Bytes {
         Record::StagedPayload(payload) => wrap_message(Kind::StagedPayload, &pb::Luggage::from(payload.as_ref())),
         Record::Moved(moved) => wrap_message(Kind::Moved, &pb::Moved::from(moved)),
         Record::Suspensions(all) => wrap_message(Kind::Suspensions, &account::suspension::list_to_proto(all)),
+        Record::Handoff(handoff) => wrap_message(Kind::Handoff, &pb::Handoff::from(handoff)),
         Record::Map(map) => wrap_message(Kind::Map, &pb::ShardMap::from(map.as_ref())),
     }
 }
@@ -200,6 +202,7 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
             let session = SessionId::from_slice(&unwrap_record(Kind::KeyIndex, bytes)?);
             Record::KeyIndex(session.ok_or(Malformed("width of a session id"))?)
         }
+        Key::Handoff(..) => Record::Handoff(read::<pb::Handoff, _>(Kind::Handoff, bytes, "handoff")?),
         Key::Codes(_) => Record::Codes(read::<pb::Codes, _>(Kind::Codes, bytes, "codes")?),
         Key::RegionKeys => Record::RegionKeys(read::<pb::RegionKeys, _>(Kind::RegionKeys, bytes, "region keys")?),
         Key::Revoked(_) => Record::Revoked(read::<pb::Revoked, _>(Kind::Revoked, bytes, "revoked sessions")?),

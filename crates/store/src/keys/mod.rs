@@ -35,6 +35,7 @@
 //! | 200 StagedPayload | account | staged incoming account | account migration |
 //! | 201 Moved | account | account that migrated away, permanent | account migration |
 //! | 230 Suspensions | account | remote account with suspensions, for `SUSPENSION_MS_MAX` | Suspend, Lift, Tick |
+//! | 235 Handoff | account, session | handoff, until `HANDOFF_KEPT_MS` after its end | handoffs, sign-outs, Tick |
 //! | 240 Map | none | first directory shard, and shard that migrated slots | slot migration |
 //!
 //! # Column `meta`: shard ‖ tag (u8)
@@ -78,10 +79,11 @@ const REPLAYED: u8 = 190;
 const STAGED_PAYLOAD: u8 = 200;
 const MOVED: u8 = 201;
 const SUSPENSIONS: u8 = 230;
+const HANDOFF: u8 = 235;
 const MAP: u8 = 240;
 
 /// The tags of the records that migrate with an account, in key order.
-const ACCOUNT_RECORD_TAGS: [u8; 8] = [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES];
+const ACCOUNT_RECORD_TAGS: [u8; 9] = [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES, HANDOFF];
 
 const TICKET_DEADLINE: u8 = 1;
 const SAGA: u8 = 2;
@@ -96,6 +98,7 @@ const CODES_REMOVAL: u8 = 60;
 const REVOKED_REMOVAL: u8 = 140;
 const FORGOTTEN_REMOVAL: u8 = 190;
 const SUSPENSION: u8 = 230;
+const HANDOFF_DUE: u8 = 235;
 
 /// A per-shard key in column `meta`. Values are records of [`MetaKey::kind`] with a payload defined by the replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -232,6 +235,7 @@ fn parse_key(reader: &mut KeyReader<'_>) -> Result<Key, Malformed> {
         REVOKED => Key::Revoked(reader.u64()?),
         REGISTRY => Key::Registry,
         MAP => Key::Map,
+        HANDOFF => Key::Handoff(reader.account()?, SessionId(reader.array()?)),
         REPLAYED => Key::Replayed(SessionId(reader.array()?)),
         STAGED_PAYLOAD => Key::StagedPayload(reader.account()?),
         MOVED => Key::Moved(reader.account()?),
@@ -284,6 +288,7 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
         Key::Outbox(number) => push_fields(out, OUTBOX, None, &[&number.to_be_bytes()]),
         Key::KeyIndex(account, hash) => push_fields(out, KEY_INDEX, Some(account), &[hash.as_bytes()]),
         Key::Stub(account, session) => push_fields(out, STUB, Some(account), &[session.as_bytes()]),
+        Key::Handoff(account, companion) => push_fields(out, HANDOFF, Some(account), &[companion.as_bytes()]),
         Key::Deleted(account) => push_fields(out, DELETED, Some(account), &[]),
         Key::Codes(account) => push_fields(out, CODES, Some(account), &[]),
         Key::StagedPayload(account) => push_fields(out, STAGED_PAYLOAD, Some(account), &[]),
@@ -322,6 +327,7 @@ fn push_timer(out: &mut Vec<u8>, timer: &Timer) {
         Timer::TombstoneAgeing(account, session) => {
             push_fields(out, TOMBSTONE_AGEING, Some(account), &[session.as_bytes()]);
         }
+        Timer::Handoff(account, companion) => push_fields(out, HANDOFF_DUE, Some(account), &[companion.as_bytes()]),
         Timer::Erasure(account) => push_fields(out, ERASURE, Some(account), &[]),
         Timer::Removals(log_index) => push_fields(out, REMOVALS, None, &[&log_index.to_be_bytes()]),
         Timer::CodesRemoval(account) => push_fields(out, CODES_REMOVAL, Some(account), &[]),
@@ -414,6 +420,7 @@ impl KeyReader<'_> {
             TICKET_REPLY_REMOVAL => Timer::TicketReplyRemoval(TicketId(self.array()?), RequestId(self.array()?)),
             OUTCOME_REMOVAL => Timer::OutcomeRemoval(self.account()?, TicketId(self.array()?)),
             TOMBSTONE_AGEING => Timer::TombstoneAgeing(self.account()?, SessionId(self.array()?)),
+            HANDOFF_DUE => Timer::Handoff(self.account()?, SessionId(self.array()?)),
             ERASURE => Timer::Erasure(self.account()?),
             REMOVALS => Timer::Removals(self.u64()?),
             CODES_REMOVAL => Timer::CodesRemoval(self.account()?),

@@ -4,6 +4,7 @@
 pub mod approvals;
 pub mod audit;
 pub mod bundle;
+pub mod handoff;
 pub mod reconcile;
 
 use bytes::Bytes;

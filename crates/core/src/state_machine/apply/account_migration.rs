@@ -54,7 +54,7 @@ impl Tx<'_> {
         match &before.migration.outbound {
             Some(outbound) if outbound.to == to => return Ok(Ok(Outcome::Done)),
             Some(outbound) if to == self.region && !outbound.is_fenced => {
-                self.cancel_outbound(&before, outbound.home_epoch);
+                self.cancel_outbound(&before, outbound.home_epoch)?;
                 return Ok(Ok(Outcome::Done));
             }
             Some(_) => return Ok(Err(Rejection::AccountElsewhere(Redirect::Moving))),
@@ -156,14 +156,15 @@ impl Tx<'_> {
             !outbound.is_fenced
         };
         if let Some((before, _)) = found.filter(|(_, outbound)| can_abort(outbound)) {
-            self.cancel_outbound(&before, home_epoch);
+            self.cancel_outbound(&before, home_epoch)?;
         }
         Ok(Ok(Outcome::Done))
     }
 
     /// Makes the account writable again. The attempt's epoch is consumed, because a staged payload may carry it.
-    fn cancel_outbound(&mut self, before: &Account, home_epoch: u64) {
+    fn cancel_outbound(&mut self, before: &Account, home_epoch: u64) -> Result<(), ReadError> {
         self.put_migration_state(before, MigrationState { outbound: None, ..before.migration.clone() }, home_epoch);
+        self.resume_handoffs(before)
     }
 
     fn activate(&mut self, id: &AccountId, home_epoch: u64) -> StepResult {
@@ -171,7 +172,7 @@ impl Tx<'_> {
             return Ok(Ok(Outcome::Done));
         }
         match self.staged_payload(id)? {
-            Some(payload) if payload.home_epoch == home_epoch => self.install_payload(payload),
+            Some(payload) if payload.home_epoch == home_epoch => self.install_payload(payload)?,
             _ => return Ok(Err(Rejection::AccountNotFound)),
         }
         Ok(Ok(Outcome::Done))
@@ -223,8 +224,9 @@ impl Tx<'_> {
     }
 
     /// Installs a migrated account's records, including stored replies, so that in-flight requests can continue here.
-    fn install_payload(&mut self, payload: AccountPayload) {
+    fn install_payload(&mut self, payload: AccountPayload) -> Result<(), ReadError> {
         let AccountPayload { account: id, from, shard, home_epoch, records, .. } = payload;
+        let migrating = records.iter().find_map(|(_, record)| record!(Account, Some(record)).cloned());
         for (key, record) in records {
             let record = match record {
                 Record::Account(account) => Record::Account(self.rehome(account, (from, shard), home_epoch)),
@@ -239,6 +241,7 @@ impl Tx<'_> {
         self.delete(Key::StagedPayload(id.clone()));
         self.delete(Key::Moved(id.clone()));
         self.touched.push(Aggregate::Account(id));
+        migrating.map_or(Ok(()), |account| self.resume_handoffs(&account))
     }
 
     fn rehome(
@@ -289,6 +292,9 @@ impl Tx<'_> {
                 (now_ms + RESULT_TTL_MS, Timer::AccountReplyRemoval(id.clone(), *request))
             }
             (Key::Codes(id), Record::Codes(codes)) => (codes.until_ms, Timer::CodesRemoval(id.clone())),
+            (Key::Handoff(id, companion), Record::Handoff(handoff)) => {
+                (handoff.due_ms, Timer::Handoff(id.clone(), *companion))
+            }
             (_, Record::Ticket(ticket)) => self.ticket_timer(ticket),
             (Key::TicketReply(ticket, request), _) => {
                 (now_ms + RESULT_TTL_MS, Timer::TicketReplyRemoval(*ticket, *request))

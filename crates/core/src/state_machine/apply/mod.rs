@@ -8,6 +8,7 @@ mod activity;
 mod code;
 mod directory;
 mod erase;
+mod handoff;
 mod import;
 mod manage;
 mod recovery;
@@ -24,7 +25,7 @@ use std::collections::BTreeMap;
 
 use crate::crypto::canonical::{Canonical, sha256};
 use crate::crypto::request_hash;
-use crate::id::{Digest, KeyType, PublicKey, RegionIndex, RequestId};
+use crate::id::{AccountId, Digest, RegionIndex, RequestId, SessionId};
 use crate::limits;
 use crate::model::{Method, Rejection, Stub, SuspensionNotice, Ticket, TicketState};
 use crate::state_machine::command::{Command, Entry, Envelope, Principal};
@@ -54,6 +55,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         writes: BTreeMap::new(),
         removals: BTreeMap::new(),
         revoked: Vec::new(),
+        shrunk_accounts: Vec::new(),
         status_indexes: Vec::new(),
         notices: Vec::new(),
         touched: Vec::new(),
@@ -69,6 +71,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
     for (position, envelope) in (0u64..).zip(&entry.commands) {
         tx.entropy = sha256(&[&entry.entropy, &log_index.to_be_bytes(), &position.to_be_bytes()]);
         replies.push(tx.run_once(envelope)?);
+        tx.end_handoffs()?;
     }
     tx.write_revocations();
     tx.write_removals();
@@ -110,6 +113,8 @@ struct Tx<'a> {
     removals: BTreeMap<u64, Vec<Timer>>,
     /// Sessions that this entry has ended so far.
     revoked: Vec<Stub>,
+    /// Accounts in which the current command has ended a session, each with the sessions that it had before.
+    shrunk_accounts: Vec<(AccountId, Vec<SessionId>)>,
     /// Status-list indexes of sessions that ended after migrating away.
     status_indexes: Vec<u64>,
     /// Suspension notices for gateways.
@@ -260,6 +265,8 @@ impl Tx<'_> {
             Command::Move(step) => self.apply_move_step(step),
             Command::Transfer(step) => self.transfer(step),
             Command::Repair(repair) => self.repair(envelope, repair),
+            Command::Handoff { account, companion, step } => self.handoff_step(envelope, (account, companion), step),
+            Command::ReportHandoffs(reports) => self.report_handoffs(envelope, reports),
             Command::Touch { seen } => self.touch(seen),
             Command::Sweep { sessions } => self.sweep(envelope, sessions),
             Command::Connect { account, session, gateway, continues } => {
@@ -295,6 +302,11 @@ impl Tx<'_> {
                 Timer::Suspension(account, session) => {
                     removed += 1;
                     self.on_suspension_timer(account, session)?;
+                    true
+                }
+                Timer::Handoff(account, companion) => {
+                    removed += 1;
+                    self.on_handoff_timer(account, companion)?;
                     true
                 }
                 Timer::Erasure(account) => {
@@ -437,6 +449,10 @@ pub(crate) fn fingerprint(envelope: &Envelope) -> Digest {
             .bytes(gateway.as_bytes())
             .u64(*continues)
             .digest(),
+        Command::Handoff { account, companion, step } => {
+            let (method, arguments) = crate::handoff::request_hash::of_step(account, companion, step);
+            c(method).bytes(arguments.as_bytes()).digest()
+        }
         // Inherently idempotent; no reply is stored.
         Command::Claim { .. }
         | Command::ConfirmClaim { .. }
@@ -459,6 +475,7 @@ pub(crate) fn fingerprint(envelope: &Envelope) -> Digest {
         | Command::Transfer(_)
         | Command::Repair(_)
         | Command::Touch { .. }
+        | Command::ReportHandoffs(_)
         | Command::Sweep { .. }
         | Command::Suspend { .. }
         | Command::Lift { .. } => c("none").digest(),

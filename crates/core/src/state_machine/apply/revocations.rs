@@ -8,10 +8,14 @@ use crate::state_machine::outcome::Aggregate;
 use crate::state_machine::state::{Key, Record, Timer};
 
 impl Tx<'_> {
-    /// Queues ended sessions for the revocation feed, here and in former home regions.
+    /// Queues ended sessions for the revocation feed, here and in former home regions, and for
+    /// [`Self::end_handoffs`].
     pub(super) fn revoke(&mut self, account: &Account, ended: &[Tombstone]) {
         self.revoked.extend(ended.iter().map(Stub::from));
         self.revoke_former_indexes(account, ended);
+        if !ended.is_empty() {
+            self.shrunk_accounts.push((account.id.clone(), account.sessions.iter().map(|s| s.id).collect()));
+        }
     }
 
     /// Writes the entry's revocations and suspension notices as one batch, after all its commands have run.

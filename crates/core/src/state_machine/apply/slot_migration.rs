@@ -124,6 +124,8 @@ impl Tx<'_> {
                     self.schedule_move(id, outbound.home_epoch, 0);
                 }
             }
+            // No heartbeat was recorded while the slot was frozen, and the batch does not say for how long.
+            (_, Record::Handoff(handoff)) => handoff.excuse_silence(u64::MAX, self.now()),
             (_, Record::Reply(stored)) => stored.shard = stored.shard.or(Some(from)),
             (Key::StagedPayload(id), Record::StagedPayload(payload)) => {
                 self.schedule_move(id, payload.home_epoch, MOVE_TAKEOVER_MS)

@@ -102,6 +102,7 @@ impl Fixture {
             | Action::PlaceNodes
             | Action::Sweep
             | Action::Connect
+            | Action::Handoff
             | Action::Suspend => return None,
             Action::Link | Action::LinkReplacing | Action::Decide | Action::Begin | Action::Bookkeeping => return None,
         })

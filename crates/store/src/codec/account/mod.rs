@@ -4,6 +4,7 @@ pub(crate) mod account_recovery;
 pub(crate) mod activity;
 mod audit;
 pub(crate) mod bundle;
+pub(crate) mod handoff;
 pub(crate) mod manage;
 pub(crate) mod model;
 pub(crate) mod reconcile;
