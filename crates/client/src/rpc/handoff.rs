@@ -80,7 +80,11 @@ impl Client {
     }
 
     /// Returns the open handoffs of `linked`, as source or companion. Counts as a heartbeat for each.
-    pub async fn resume_handoffs(&self, linked: &LinkedDevice, request: RequestId) -> Result<Vec<HandoffStatus>, Error> {
+    pub async fn resume_handoffs(
+        &self,
+        linked: &LinkedDevice,
+        request: RequestId,
+    ) -> Result<Vec<HandoffStatus>, Error> {
         let hash = request_hash::of_session(&linked.account, &linked.session);
         let message = || pb::ResumeHandoffsRequest {
             proof: Some(linked.sign(request_hash::METHOD_RESUME, request, &hash)),

@@ -53,7 +53,10 @@ pub enum State {
     Completed,
     Skipped,
     /// `failure` is the side's own explanation, or [`SESSION_ENDED`].
-    Failed { by: Side, failure: String },
+    Failed {
+        by: Side,
+        failure: String,
+    },
     /// Keeps the stall, if there was one at the deadline.
     Expired(Option<Stall>),
 }
@@ -109,9 +112,15 @@ impl Timeouts {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HandoffStep {
     /// The signer becomes the source. `timeouts` are as signed, without defaults.
-    Begin { manifest: Manifest, timeouts: Timeouts },
+    Begin {
+        manifest: Manifest,
+        timeouts: Timeouts,
+    },
     Skip,
-    Fail { attempt: u64, failure: String },
+    Fail {
+        attempt: u64,
+        failure: String,
+    },
 }
 
 impl HandoffStep {
@@ -228,9 +237,10 @@ impl Handoff {
         }
         self.chunks_acked = self.chunks_acked.max(report.chunks_acked).min(self.manifest.chunks);
         self.chunks_sent = self.chunks_sent.max(report.chunks_sent).min(self.manifest.chunks).max(self.chunks_acked);
-        for (liveness, seen_ms) in
-            [(&mut self.source_liveness, report.source_seen_ms), (&mut self.companion_liveness, report.companion_seen_ms)]
-        {
+        for (liveness, seen_ms) in [
+            (&mut self.source_liveness, report.source_seen_ms),
+            (&mut self.companion_liveness, report.companion_seen_ms),
+        ] {
             if let Some(seen_ms) = seen_ms {
                 *liveness = Liveness { seen_ms: liveness.seen_ms.max(seen_ms.min(now_ms)), has_responded: true };
             }

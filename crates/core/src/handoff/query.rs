@@ -37,7 +37,8 @@ pub(crate) fn answer(view: &dyn View, shard: &Shard, id: &AccountId, selector: S
         Selector::To(companion) => handoffs.extend(read(companion)?),
         Selector::OpenFor(session) => {
             for companion in &account.sessions {
-                handoffs.extend(read(companion.id)?.filter(|found| found.is_open() && found.side_of(&session).is_some()));
+                handoffs
+                    .extend(read(companion.id)?.filter(|found| found.is_open() && found.side_of(&session).is_some()));
             }
         }
     }

@@ -83,7 +83,8 @@ const HANDOFF: u8 = 235;
 const MAP: u8 = 240;
 
 /// The tags of the records that migrate with an account, in key order.
-const ACCOUNT_RECORD_TAGS: [u8; 9] = [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES, HANDOFF];
+const ACCOUNT_RECORD_TAGS: [u8; 9] =
+    [ACCOUNT, TOMBSTONE, CHANGE, OUTCOME, ACCOUNT_REPLY, KEY_INDEX, STUB, CODES, HANDOFF];
 
 const TICKET_DEADLINE: u8 = 1;
 const SAGA: u8 = 2;
