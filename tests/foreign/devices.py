@@ -7,19 +7,37 @@ apart. What a device must keep between calls is small: key, account, session, au
 import os
 from copy import copy
 
+from cryptography.hazmat.primitives import hashes
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
+
 from ed25519 import SigningKey
 from encoding import (ACCOUNT, PAIRING, SESSION, Caller, Forked, View, approval_bytes, arguments, caller_for, from_base64url,
                       proof_bytes, read_qr, sha256)
 from wire import Refused, Unanswered
 
 
+class P256Key:
+    """A P-256 key that signs like a hardware keystore: in DER, and differently every time."""
+
+    def __init__(self, scalar=None):
+        curve = ec.SECP256R1()
+        self._key = ec.derive_private_key(int.from_bytes(scalar, "big"), curve) if scalar else ec.generate_private_key(curve)
+        self.public = self._key.public_key().public_bytes(Encoding.X962, PublicFormat.CompressedPoint)
+        self.uncompressed = self._key.public_key().public_bytes(Encoding.X962, PublicFormat.UncompressedPoint)
+
+    def sign(self, message, deterministic=False):
+        """A DER signature; by RFC 6979 if it is to be deterministic."""
+        return self._key.sign(message, ec.ECDSA(hashes.SHA256(), deterministic_signing=deterministic))
+
+
 class Device:
     """One installation of an app."""
 
-    def __init__(self, cluster, cluster_id, node, platform, name):
+    def __init__(self, cluster, cluster_id, node, platform, name, key):
         self.cluster, self.cluster_id, self.node = cluster, cluster_id, node
         self.words = {"platform": platform, "app_version": "1.0", "display_name": name.encode()}
-        self.key = SigningKey()
+        self.key = key
         self.account = self.session = b""
         self.auth_epoch, self.home_region = 0, ""
         self.nonces = {}  # by account or ticket: the nonce that came with the last answer about it
@@ -33,7 +51,7 @@ class Device:
             request.home_region = self.home_region
         epoch = self.auth_epoch if auth_epoch is None else auth_epoch
         caller = caller_for(method, self.account, self.session, epoch)
-        hashed = arguments(method, caller, request)
+        hashed = arguments(method, caller, request, self.key.public)
         self._prove(request.proof, self.key, caller, method, request_id, hashed, nonce)
         if newcomer:
             self._prove(request.possession, newcomer, Caller(self.account), method, request_id, hashed, nonce)
@@ -144,8 +162,8 @@ class Device:
         return companion.await_linked(watch)
 
     def rotate_key(self):
-        """Gives this session another key; the old one is forgotten only once the cluster has taken the new one."""
-        key = SigningKey()
+        """Gives this session a key of the other type; the old one is forgotten only once the cluster has taken the new one."""
+        key = SigningKey() if isinstance(self.key, P256Key) else P256Key()
         reply = self.ask(SESSION + "RotateDeviceKey", newcomer=key, device_key=key.public)
         self.key = key
         return reply

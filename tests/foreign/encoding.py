@@ -7,6 +7,7 @@ test vectors and the live client go through the same lines.
 import base64
 import hashlib
 import re
+from copy import deepcopy
 from typing import NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
@@ -129,8 +130,11 @@ FIELDS = {
 }
 
 
-def arguments(method, caller, request):
-    """The hash that ties a proof to what is asked for, so that nobody between can change it."""
+def arguments(method, caller, request, signer=b""):
+    """The hash that ties a proof to what is asked for, so that nobody between can change it. `signer` is the caller's key."""
+    if method == PAIRING + "ApproveTicket" and len(signer) == 33:
+        request = deepcopy(request)
+        request.approval.signature = b""  # a P-256 signature is an absent field
     return sha256(canonical("kindred/arguments/v1", *FIELDS[method](caller, request)))
 
 
@@ -192,7 +196,7 @@ def read_qr(text):
         raise ValueError(f"not a Kindred code: {text!r}")
     found = {name: values[0] for name, values in parse_qs(parts.query, strict_parsing=True).items()}
     code = QrCode(from_base64url(found["r"]), from_base64url(found["k"]), found["g"])
-    if len(code.reference) != 34 or len(code.device_key) != 32 or not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", code.region):
+    if len(code.reference) != 34 or len(code.device_key) not in (32, 33) or not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", code.region):
         raise ValueError(f"a Kindred code with odd contents: {text!r}")
     return code
 

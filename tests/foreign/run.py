@@ -13,12 +13,14 @@ with 2 for a wrong command line.
 import os
 import sys
 import time
+from itertools import cycle
 from pathlib import Path
 
 import arriving
 import leaving
 import refusals
-from devices import Device
+from devices import Device, P256Key
+from ed25519 import SigningKey
 from encoding import ACCOUNT, SESSION, Forked
 from tokens import NotTaken, PublicDocuments
 from wire import Cluster, Protos, Refused, Unanswered
@@ -32,7 +34,8 @@ LIFE = (arriving.register, arriving.link_by_qr, arriving.link_by_code, arriving.
 class Household:
     """The people, and what they know."""
 
-    def __init__(self, cluster, operator, web, witness):
+    def __init__(self, cluster, operator, web, witness, key_types):
+        self.key_types = cycle(key_types)
         self.cluster, self.operator, self.web, self.witness = cluster, operator, web, witness
         told = [cluster.ask(ACCOUNT + "GetCluster", node) for node in range(len(cluster.nodes))]
         self.cluster_id, self.regions = told[0].cluster, list(told[0].regions)
@@ -48,7 +51,7 @@ class Household:
 
     def device(self, node, platform, name):
         """A new installation near that node."""
-        return Device(self.cluster, self.cluster_id, node, platform, name)
+        return Device(self.cluster, self.cluster_id, node, platform, name, next(self.key_types)())
 
     def region_near(self, device):
         """The region of the node that a device reaches."""
@@ -95,13 +98,15 @@ def cluster(page, protos, nodes, web, tls=None):
     nodes = nodes.split(",")
     try:
         operator = tls and Cluster(compiled, nodes, tls, "operator")
-        Household(Cluster(compiled, nodes, tls), operator, PublicDocuments(web), witness).live()
+        # Devices take the key types in turn, so between the two households every device has each type.
+        for key_types in ((SigningKey, P256Key), (P256Key, SigningKey)):
+            Household(Cluster(compiled, nodes, tls), operator, PublicDocuments(web), witness, key_types).live()
     except Unexpected as unexpected:
         print(unexpected)
     except (Refused, Unanswered, Forked, NotTaken, OSError) as broken:
         print(witness.explain(broken))
     else:
-        print(f"a household lived on {len(nodes)} nodes: {witness.agreed} answers as documented, "
+        print(f"two households lived on {len(nodes)} nodes: {witness.agreed} answers as documented, "
               f"{time.monotonic() - begun:.1f} s{'' if operator else ', nothing asked as an operator'}")
         return 0
     return 1

@@ -10,6 +10,7 @@ import urllib.request
 import zlib
 
 import jwt
+from cryptography.hazmat.primitives.asymmetric import ec
 
 from encoding import base64url, from_base64url, sha256
 
@@ -23,7 +24,11 @@ class NotTaken(Exception):
 
 
 def thumbprint(device_key):
-    """RFC 7638 of an Ed25519 key: SHA-256 over the required members in the order of the alphabet, without spaces."""
+    """RFC 7638 of a key: SHA-256 over the required members in the order of the alphabet, without spaces."""
+    if len(device_key) == 33:
+        point = ec.EllipticCurvePublicKey.from_encoded_point(ec.SECP256R1(), device_key).public_numbers()
+        x, y = (base64url(number.to_bytes(32, "big")) for number in (point.x, point.y))
+        return sha256(f'{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}'.encode())
     return sha256(f'{{"crv":"Ed25519","kty":"OKP","x":"{base64url(device_key)}"}}'.encode())
 
 

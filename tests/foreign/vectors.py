@@ -9,13 +9,17 @@ import hmac
 import re
 from types import SimpleNamespace as Fields
 
+from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
+
 import tokens
+from devices import P256Key
 from ed25519 import SigningKey
 from encoding import (ACCOUNT, CODE_LETTERS, PAIRING, SESSION, Caller, approval_bytes, arguments, beginning, caller_for,
                       change_bytes, number_to_match, proof_bytes, sha256, slot, ticket_id)
 
 CLUSTER, TICKET_KEY = b"\xc1" * 16, b"\x44" * 32
 PHONE, COMPANION, TOKEN_KEY = SigningKey(b"\x01" * 32), SigningKey(b"\x02" * 32), SigningKey(b"\x03" * 32)
+P256_ORDER = 0xffffffff00000000ffffffffffffffffbce6faada7179e84f3b9cac2fc632551
 ANN = Caller(b"ann", b"\x33" * 16, 1)
 VICTIM, THIRD, REQUEST_ID = b"\x55" * 16, b"\x66" * 16, b"\x22" * 16
 DEVICE = Fields(platform="web", app_version="1.2.3", display_name=b"Ann's laptop")
@@ -156,6 +160,41 @@ VECTORS = {
     "kid": tokens.key_id("eu", TOKEN_KEY.public),
     "token": TOKEN,
 }
+
+
+def p256_vectors():
+    """The same people and requests with P-256 keys."""
+    phone, companion = P256Key(b"\x01" * 32), P256Key(b"\x02" * 32)
+    ticket = ticket_id(1, companion.public, REQUEST_ID)
+    made = Fields(**{**vars(approval()), "ticket": ticket, "device_key_hash": sha256(companion.public)})
+    signed, unlink = approval_bytes(CLUSTER, made), proof(**UNLINK, at=NONCE)
+    number = number_to_match(companion.public, ticket)
+    approve = lambda number: arguments(PAIRING + "ApproveTicket", ANN, Fields(approval=made, number=number), phone.public)  # noqa: E731
+    raw = lambda *scalars: b"".join(scalar.to_bytes(32, "big") for scalar in scalars)  # noqa: E731
+    der = phone.sign(unlink, deterministic=True)
+    r, s = decode_dss_signature(der)
+    return {
+        "phone public key": phone.public,
+        "phone, uncompressed": phone.uncompressed,
+        "companion public key": companion.public,
+        "thumbprint, phone": tokens.thumbprint(phone.public),
+        "ticket id": ticket,
+        "number to match": number,
+        "arguments Register": hashed(ACCOUNT + "Register", device_key=phone.public, device=DEVICE),
+        "arguments OpenTicket": hashed(PAIRING + "OpenTicket", device_key=companion.public, account=b"",
+                                       requester=Fields(device=DEVICE, location="Lyon")),
+        "arguments RotateDeviceKey": hashed(SESSION + "RotateDeviceKey", device_key=companion.public),
+        "approval bytes": signed,
+        "approval signature": raw(*decode_dss_signature(phone.sign(signed, deterministic=True))),
+        "arguments ApproveTicket": approve(""),
+        "arguments Approve, number": approve(number),
+        "proof signature": raw(r, s),
+        "proof signature, DER": der,
+        "proof signature, high s": raw(r, P256_ORDER - s),
+    }
+
+
+VECTORS.update({f"P-256 {label}": value for label, value in p256_vectors().items()})
 
 
 def read_page(text):

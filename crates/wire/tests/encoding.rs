@@ -1,17 +1,18 @@
 //! Checks the documented signing test vectors against the code. A change to any vector breaks every deployed device.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
-use std::fmt::Write as _;
+use std::fmt::{Display, Write as _};
 
 use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_core::account::set_digest;
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
+use kindred_core::crypto::device_key::SecretKey;
 use kindred_core::crypto::nonce::nonce;
 use kindred_core::crypto::request_hash;
 use kindred_core::crypto::signatures::verify;
 use kindred_core::id::{
-    AccountId, ClusterId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId, hex,
+    AccountId, ClusterId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId, hex, unhex, KeyType,
 };
 use kindred_core::model::{Approval, ApprovalKind, Device, Requester};
 use kindred_core::reconcile::{ClientView, Set};
@@ -217,11 +218,61 @@ fn token_vectors() -> String {
     text
 }
 
+/// The vectors for P-256 keys. The DER and high-s signatures are checked by verifying them.
+fn p256_vectors() -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, value: &dyn Display| writeln!(text, "P-256 {name:<26} {value}").unwrap();
+    let [phone, companion] = [0x01, 0x02].map(|seed| SecretKey::new(KeyType::P256, &[seed; 32]));
+    let (phone_key, key) = (phone.public_key(), companion.public_key());
+    let ticket = TicketId::compose(RegionIndex(1), Slot::of(key.as_bytes()), &key, &REQUEST);
+    let number = MatchNumber::of(&key, &ticket);
+    let requester = Requester { device: device(), location: "Lyon".into() };
+    let link = Approval { ticket, device_key_hash: sha256(&[key.as_bytes()]), ..approval(ApprovalKind::Link) };
+    line("phone public key", &phone_key);
+    line("phone, uncompressed", &hex(&phone_key.uncompressed().unwrap()));
+    line("companion public key", &key);
+    line("thumbprint, phone", &thumbprint(&phone_key));
+    line("ticket id", &ticket);
+    line("number to match", &number);
+    line("arguments Register", &request_hash::register(&account(), &phone_key, &device()));
+    line("arguments OpenTicket", &request_hash::open(&key, &requester));
+    line("arguments RotateDeviceKey", &request_hash::rotate(&account(), &SESSION, &key));
+    line("approval bytes", &hex(&approval_bytes(&CLUSTER, &link)));
+    line("approval signature", &phone.sign(&approval_bytes(&CLUSTER, &link)));
+    line("arguments ApproveTicket", &request_hash::approve_by(KeyType::P256, &link, None));
+    line("arguments Approve, number", &request_hash::approve_by(KeyType::P256, &link, Some(number)));
+    line("proof signature", &phone.sign(&documented("proof bytes, Unlink, nonce")));
+    text
+}
+
+const DOCUMENT: &str = include_str!("../../../docs/reference/encoding.md");
+
+/// The bytes of the vector with this label.
+fn documented(label: &str) -> Vec<u8> {
+    let mut lines = DOCUMENT.lines().filter_map(|line| line.rsplit_once(' '));
+    unhex(lines.find(|(name, _)| name.trim_end() == label).unwrap().1).unwrap()
+}
+
+#[test]
+fn every_documented_form_of_a_p256_proof_verifies() {
+    let unsigned = convert::proof(&proof(request_hash::METHOD_UNLINK, &Digest([0; 32])), &companion());
+    for key in ["P-256 phone public key", "P-256 phone, uncompressed"] {
+        for form in ["", ", DER", ", high s"] {
+            let mut sent = unsigned.clone();
+            sent.device_key = documented(key).into();
+            sent.signature = documented(&format!("P-256 proof signature{form}")).into();
+            let (proof, key) = convert::decode_proof(Some(sent)).unwrap();
+            assert_eq!(key.as_bytes(), documented("P-256 phone public key"));
+            assert!(verify(&key, &documented("proof bytes, Unlink, nonce"), &proof.signature), "{form}");
+            assert!(!verify(&key, &documented("proof bytes, Unlink"), &proof.signature), "{form}");
+        }
+    }
+}
+
 #[test]
 fn documented_vectors_match_code() {
-    let document = include_str!("../../../docs/reference/encoding.md");
-    for vectors in [vectors(), code_vectors(), chain_vectors(), token_vectors()] {
-        assert!(document.contains(&vectors), "docs/reference/encoding.md must contain exactly:\n{vectors}");
+    for vectors in [vectors(), code_vectors(), chain_vectors(), token_vectors(), p256_vectors()] {
+        assert!(DOCUMENT.contains(&vectors), "docs/reference/encoding.md must contain exactly:\n{vectors}");
     }
     for method in [
         request_hash::METHOD_REGISTER,
@@ -241,7 +292,7 @@ fn documented_vectors_match_code() {
         request_hash::METHOD_PIN,
         request_hash::METHOD_ROTATE,
     ] {
-        assert!(document.contains(method), "{method} is not documented");
+        assert!(DOCUMENT.contains(method), "{method} is not documented");
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs the Python client in `tests/foreign/`, which is written from `proto/` and `docs/` alone and has its own
-//! Ed25519, through an account's whole lifecycle. A failure means that the documentation or the cluster is wrong.
+//! Ed25519, through an account's whole lifecycle with both types of device key. A failure means that the documentation
+//! or the cluster is wrong.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
