@@ -12,7 +12,8 @@ use kindred_core::crypto::nonce::nonce;
 use kindred_core::crypto::request_hash;
 use kindred_core::crypto::signatures::verify;
 use kindred_core::id::{
-    AccountId, ClusterId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot, TicketId, hex, unhex, KeyType,
+    AccountId, ClusterId, Digest, KeyType, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot,
+    TicketId, hex, unhex,
 };
 use kindred_core::model::{Approval, ApprovalKind, Device, Requester};
 use kindred_core::reconcile::{ClientView, Set};
