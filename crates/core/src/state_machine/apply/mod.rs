@@ -25,7 +25,7 @@ use std::collections::BTreeMap;
 
 use crate::crypto::canonical::{Canonical, sha256};
 use crate::crypto::request_hash;
-use crate::id::{AccountId, Digest, RegionIndex, RequestId, SessionId};
+use crate::id::{AccountId, Digest, KeyType, PublicKey, RegionIndex, RequestId, SessionId};
 use crate::limits;
 use crate::model::{Method, Rejection, Stub, SuspensionNotice, Ticket, TicketState};
 use crate::state_machine::command::{Command, Entry, Envelope, Principal};
