@@ -103,6 +103,11 @@ impl ClusterArgs {
         self.client_over(self.tls.net(role)?)
     }
 
+    /// The nodes' addresses, in order of preference.
+    pub fn addresses(&self) -> &[String] {
+        &self.address
+    }
+
     /// Loads the gateway's certificate, for a server that reloads it itself; `None` with `--plaintext`.
     pub fn gateway_tls(&self) -> anyhow::Result<Option<Tls>> {
         self.tls.load(Role::Gateway)

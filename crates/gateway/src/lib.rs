@@ -1,3 +1,107 @@
-//! The public gateway, which serves the device-facing RPCs to browsers and phones.
+//! The public gateway: serves the device-facing RPCs to browsers and phones, and calls the cluster for them.
+//!
+//! ```text
+//!   device ─► server ──────► request ───────────► rpc ──────────────► cluster ─► nodes
+//!             TLS, HTTP,     client address,      allow list, auth,   failover
+//!             timeouts       origin, quotas       redaction
+//! ```
+//!
+//! The gateway stores nothing, and enforces docs/reference/gateway-security.md. It must not know how the cluster stores
+//! sessions or verifies device proofs. **Invariant:** it reports SIGNED_OUT only with a tombstone from the cluster. Its
+//! own failures are retryable errors.
+//!
+//! Start with [`PublicGateway`] and [`Config`], then the method table in `rpc/methods.rs`.
 
+mod auth;
+mod cluster;
+mod config;
 pub mod demo;
+pub mod metrics;
+mod quota;
+mod request;
+mod rpc;
+mod server;
+
+use std::sync::Arc;
+
+use kindred_core::env::Env;
+use kindred_wire::net::Net;
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+
+pub use self::auth::jwks::JwksSource;
+pub use self::auth::owner::IdentityProvider;
+pub use self::config::{Config, Limits, Ownership, TlsFiles};
+pub use self::request::client::parse_network;
+pub use self::request::origin::{AllowedOrigin, PublicUrl};
+pub use self::rpc::methods::MethodPattern;
+
+/// Why the gateway cannot start.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    #[error("no node address given; pass at least one host:port")]
+    NoAddress,
+    #[error("invalid node address `{0}`; expected host:port")]
+    Address(String),
+    #[error("cannot use the public listener's TLS files: {0}")]
+    Tls(#[from] kindred_wire::tls::Error),
+    #[error("cannot load the identity provider's keys from {location}: {cause}")]
+    Jwks { location: String, cause: String },
+}
+
+/// A gateway. Clones share all state.
+#[derive(Clone)]
+pub struct PublicGateway(Arc<State>);
+
+struct State {
+    config: Config,
+    env: Env,
+    cluster: cluster::Cluster,
+    owners: auth::owner::Owners,
+    dpop: kindred_client::dpop::Verifier,
+    quotas: quota::Quotas,
+    tls: Option<server::tls::ServerTls>,
+    reload: Arc<Notify>,
+}
+
+impl PublicGateway {
+    /// Creates a gateway for the nodes at `addresses` (`host:port`), in order of preference. `net` must authenticate as
+    /// a gateway. Reads the configured files, but opens no connection. Must be called inside a Tokio runtime.
+    pub fn new(config: Config, net: Arc<dyn Net>, addresses: &[String], env: &Env) -> Result<Self, Error> {
+        Ok(Self(Arc::new(State {
+            cluster: cluster::Cluster::new(net, addresses)?,
+            owners: auth::owner::Owners::new(&config.ownership)?,
+            dpop: kindred_client::dpop::Verifier::new(env, config.dpop.clone()),
+            quotas: quota::Quotas::new(&config.limits),
+            tls: config.tls.clone().map(server::tls::ServerTls::load).transpose()?,
+            reload: Arc::default(),
+            env: env.clone(),
+            config,
+        })))
+    }
+
+    /// Serves until `shutdown` completes, then lets requests in progress finish for a few seconds. Requests that are
+    /// not gRPC go to `routes`, under the same limits and origin rule.
+    pub async fn serve(self, listener: TcpListener, routes: axum::Router, shutdown: impl Future<Output = ()>) {
+        let state = &self.0;
+        let reload_tls = async {
+            if let Some(tls) = &state.tls {
+                tls.reload_loop(&state.reload).await;
+            }
+        };
+        tokio::select! {
+            () = server::run(state.clone(), listener, routes, shutdown) => {}
+            _ = futures::future::join3(state.cluster.check_health(), state.owners.refresh_keys(), reload_tls) => {}
+        }
+    }
+
+    /// Reads the public listener's TLS files now, instead of within a few seconds.
+    pub fn reload(&self) {
+        self.0.reload.notify_one();
+    }
+
+    /// Why calls would fail now; empty if the gateway is ready.
+    pub fn unready_reasons(&self) -> Vec<String> {
+        self.0.cluster.unready_reasons()
+    }
+}

@@ -1,4 +1,4 @@
-//! The `kindred` binary: the server, the gateway sidecar, and commands for operators and devices.
+//! The `kindred` binary: the server, the public gateway, the sidecar, and commands for operators and devices.
 //!
 //! `demo`, `chaos`, `bench` and `sim` are separate programs; see [`tools`].
 
@@ -8,7 +8,9 @@ mod dev;
 mod edge;
 #[cfg(test)]
 mod fuzz;
+mod gateway;
 mod phone;
+mod probes;
 mod progress;
 mod recover;
 mod serve;
@@ -70,6 +72,8 @@ enum Command {
     Companion(companion::Args),
     /// Renew a device's token and print it.
     Token(token::Args),
+    /// Run the public gateway, which serves browsers and phones over gRPC-Web.
+    Gateway(Box<gateway::Args>),
     /// Run the sidecar that checks tokens for NGINX, Envoy and other gateways.
     Edge(edge::Args),
     /// Administer accounts, keys, nodes, shards and regions.
@@ -109,6 +113,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Phone(args) => runtime(1)?.block_on(phone::run(args)),
         Command::Companion(args) => runtime(1)?.block_on(companion::run(args)),
         Command::Token(args) => runtime(1)?.block_on(token::run(args)),
+        Command::Gateway(args) => runtime(0)?.block_on(gateway::run(*args)),
         Command::Edge(args) => runtime(0)?.block_on(edge::run(args)),
         Command::Ctl(args) => runtime(1)?.block_on(ctl::run(args)),
         Command::Bench(args) => tools::exec("bench", &args.arguments),

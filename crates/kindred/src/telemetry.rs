@@ -68,6 +68,7 @@ mod tests {
             kindred_frontend::metrics::ALL,
             kindred_node::metrics::ALL,
             crate::edge::metrics::ALL,
+            kindred_gateway::metrics::ALL,
             &[super::LINES_DROPPED],
         ];
         crates.into_iter().flatten()
@@ -90,8 +91,10 @@ mod tests {
         let mut problems = Vec::new();
         for (name, kind, _, help) in all() {
             let words: Vec<_> = name.split('_').collect();
-            let has_crate_prefix =
-                matches!(words[..2], ["kindred", "process" | "wire" | "replica" | "frontend" | "node" | "edge"]);
+            let has_crate_prefix = matches!(
+                words[..2],
+                ["kindred", "process" | "wire" | "replica" | "frontend" | "node" | "edge" | "gateway"]
+            );
             let has_valid_suffix = (*kind == "counter") == name.ends_with("_total");
             if !has_crate_prefix || !has_valid_suffix || help.is_empty() || name.ends_with("_ms") {
                 problems.push(name);

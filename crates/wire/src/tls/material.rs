@@ -128,13 +128,6 @@ impl fmt::Debug for Material {
 
 impl Files {
     pub(super) fn read(&self) -> Result<FileContents, Error> {
-        let read = |path: &PathBuf| {
-            let length = std::fs::metadata(path).map_err(|error| file_error(path, error))?.len();
-            if length > FILE_BYTES_MAX {
-                return Err(file_error(path, format!("file is {length} bytes; the limit is {FILE_BYTES_MAX}")));
-            }
-            std::fs::read(path).map_err(|error| file_error(path, error))
-        };
         Ok(FileContents { certificate: read(&self.certificate)?, key: read(&self.key)?, trust: read(&self.trust)? })
     }
 
@@ -150,9 +143,7 @@ impl Files {
         for certificate in &authorities {
             roots.add(certificate.clone()).map_err(|error| file_error(&self.trust, error))?;
         }
-        // Discard the parse error, which could quote the key.
-        let key = PrivateKeyDer::from_pem_slice(&normalize(&bytes.key))
-            .map_err(|_| file_error(&self.key, "contains no PEM private key, or only an encrypted one"))?;
+        let key = private_key(&bytes.key, &self.key)?;
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let parts = ParsedFiles { chain, key, roots: Arc::new(roots), identity, provider };
         let now = UnixTime::now();
@@ -190,6 +181,28 @@ impl Files {
         }
         Err(file_error(&self.certificate, format!("certificate is for {identity}; this node needs …/node/{name}")))
     }
+}
+
+/// Reads a certificate chain and a private key from PEM files, for a server outside the cluster's trust domain.
+pub fn read_key_pair(
+    certificate: &Path,
+    key: &Path,
+) -> Result<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>), Error> {
+    Ok((certificates(&read(certificate)?, certificate)?, private_key(&read(key)?, key)?))
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, Error> {
+    let length = std::fs::metadata(path).map_err(|error| file_error(path, error))?.len();
+    if length > FILE_BYTES_MAX {
+        return Err(file_error(path, format!("file is {length} bytes; the limit is {FILE_BYTES_MAX}")));
+    }
+    std::fs::read(path).map_err(|error| file_error(path, error))
+}
+
+fn private_key(pem: &[u8], path: &Path) -> Result<PrivateKeyDer<'static>, Error> {
+    // Discard the parse error, which could quote the key.
+    PrivateKeyDer::from_pem_slice(&normalize(pem))
+        .map_err(|_| file_error(path, "contains no PEM private key, or only an encrypted one"))
 }
 
 fn file_error(path: &Path, why: impl ToString) -> Error {

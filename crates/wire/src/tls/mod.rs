@@ -23,7 +23,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 pub use self::identity::{Identity, NoIdentity, PART_BYTES_MAX};
 use self::material::Material;
-pub use self::material::{Error, Files};
+pub use self::material::{Error, Files, read_key_pair};
 use self::validity::ExpiryWarning;
 use crate::net::{Listener, Net, Stream};
 use crate::shards::BoxFuture;

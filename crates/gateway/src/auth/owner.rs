@@ -1,0 +1,168 @@
+//! Account ownership: verifies the JWT with which the operator's identity provider vouches for an account id.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use http::HeaderMap;
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::{Algorithm, AlgorithmFamily, DecodingKey, Validation};
+use kindred_client::dpop::{self, Scheme};
+use kindred_core::env::Env;
+use kindred_core::id::AccountId;
+use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
+use serde_json::Value;
+use tonic::Status;
+
+use super::Credential;
+use super::jwks::{JwksSource, KeyCache};
+use crate::cluster::unavailable;
+use crate::rpc::not_allowed;
+use crate::{Error, Ownership};
+
+/// How far the provider's clock may be ahead of the gateway's, in seconds. An expired JWT gets no such allowance.
+const CLOCK_AHEAD_MAX_S: u32 = 60;
+
+/// The service that signs the operator's users in.
+#[derive(Clone, Debug)]
+pub struct IdentityProvider {
+    /// Must equal `iss`.
+    pub issuer: String,
+    /// Must be in `aud`.
+    pub audience: String,
+    pub jwks: JwksSource,
+    /// The top-level claim whose value is the account id.
+    pub account_claim: String,
+    /// How long after its `iat` a JWT can start a recovery.
+    pub recovery_max_age: Duration,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Purpose {
+    Register,
+    Recover,
+}
+
+/// Which account a caller may claim.
+pub(crate) enum Owner {
+    Any,
+    Of(AccountId),
+}
+
+impl Owner {
+    pub(crate) fn require(&self, account: &[u8]) -> Result<(), Status> {
+        match self {
+            Self::Of(own) if own.as_bytes() != account => {
+                Err(not_allowed("the identity provider's JWT is for another account; sign in as the account's owner"))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+pub(crate) enum Owners {
+    Verified(Box<IdentityProvider>, Arc<KeyCache>),
+    Open { allows_recovery: bool },
+}
+
+impl Owners {
+    pub(crate) fn new(ownership: &Ownership) -> Result<Self, Error> {
+        Ok(match ownership {
+            Ownership::Verified(provider) => Self::Verified(Box::new(provider.clone()), KeyCache::new(&provider.jwks)?),
+            Ownership::OpenRegistration => Self::Open { allows_recovery: false },
+            Ownership::Development => Self::Open { allows_recovery: true },
+        })
+    }
+
+    /// Keeps the provider's keys current until dropped.
+    pub(crate) async fn refresh_keys(&self) {
+        if let Self::Verified(_, keys) = self {
+            keys.refresh_loop().await;
+        }
+    }
+
+    pub(crate) async fn authenticate(&self, headers: &HeaderMap, purpose: Purpose, env: &Env) -> Result<Owner, Status> {
+        match self {
+            Self::Open { allows_recovery: false } if purpose == Purpose::Recover => {
+                Err(not_allowed("account recovery needs an identity provider, and this gateway has none"))
+            }
+            Self::Open { .. } => Ok(Owner::Any),
+            Self::Verified(provider, keys) => {
+                let bearer =
+                    dpop::Request::from_headers("POST", "", headers).filter(|sent| sent.scheme == Scheme::Bearer);
+                let bearer = bearer.ok_or_else(|| invalid("is missing; send it as `Authorization: Bearer`"))?;
+                let claims = provider.verify(bearer.token, keys).await?;
+                provider.account(&claims, purpose, env.clock.wall_ms() as f64 / 1_000.0).map(Owner::Of)
+            }
+        }
+    }
+}
+
+impl IdentityProvider {
+    /// Returns the claims of a JWT with a valid signature, issuer and audience.
+    async fn verify(&self, jwt: &str, keys: &Arc<KeyCache>) -> Result<Value, Status> {
+        let header = jsonwebtoken::decode_header(jwt).ok().filter(|header| header.crit.is_none());
+        let header = header.filter(|header| header.alg.family() != AlgorithmFamily::Hmac);
+        let header = header.ok_or_else(|| invalid("is malformed, or is not signed with RSA, ECDSA or EdDSA"))?;
+        let candidates = keys.find(header.kid.as_deref(), header.alg).await;
+        let candidates =
+            candidates.ok_or_else(|| unavailable("the gateway cannot load the identity provider's keys"))?;
+        for key in &candidates {
+            match self.decode(jwt, header.alg, key) {
+                Ok(claims) => return Ok(claims),
+                Err(ErrorKind::InvalidSignature) => {}
+                Err(ErrorKind::ExpiredSignature) => return Err(expired()),
+                Err(ErrorKind::ImmatureSignature) => return Err(invalid("is not valid yet")),
+                Err(ErrorKind::InvalidIssuer) => return Err(invalid("has another issuer than the gateway expects")),
+                Err(ErrorKind::InvalidAudience) => return Err(invalid("is for another audience than this gateway")),
+                Err(ErrorKind::MissingRequiredClaim(name)) => {
+                    return Err(invalid(&format!("has no valid `{name}` claim")));
+                }
+                Err(_) => return Err(invalid("is malformed")),
+            }
+        }
+        Err(invalid("is not signed by any of the provider's published keys"))
+    }
+
+    fn decode(&self, jwt: &str, algorithm: Algorithm, key: &DecodingKey) -> Result<Value, ErrorKind> {
+        let mut validation = Validation::new(algorithm);
+        validation.set_issuer(&[&self.issuer]);
+        validation.set_audience(&[&self.audience]);
+        // The library checks `iss` and `aud` only if they are present.
+        validation.set_required_spec_claims(&["exp", "iss", "aud"]);
+        (validation.validate_nbf, validation.leeway) = (true, CLOCK_AHEAD_MAX_S.into());
+        jsonwebtoken::decode::<Value>(jwt, key, &validation).map(|data| data.claims).map_err(|error| error.into_kind())
+    }
+
+    /// Returns the account that verified claims name, if they are recent enough for `purpose`.
+    fn account(&self, claims: &Value, purpose: Purpose, now_s: f64) -> Result<AccountId, Status> {
+        if claims["exp"].as_f64().is_none_or(|expires_s| expires_s <= now_s) {
+            return Err(expired());
+        }
+        let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.recovery_max_age.as_secs_f64();
+        if purpose == Purpose::Recover
+            && !claims["iat"].as_f64().is_some_and(|issued_s| recent.contains(&(now_s - issued_s)))
+        {
+            let max_s = self.recovery_max_age.as_secs();
+            return Err(invalid(&format!(
+                "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again"
+            )));
+        }
+        let account = match &claims[&self.account_claim] {
+            Value::String(text) => AccountId::new(text.as_bytes()),
+            Value::Number(number) if !number.is_f64() => AccountId::new(number.to_string().as_bytes()),
+            _ => None,
+        };
+        let claim = &self.account_claim;
+        account.ok_or_else(|| {
+            invalid(&format!("has no `{claim}` claim with an account id of 1 to {ACCOUNT_ID_BYTES_MAX} bytes"))
+        })
+    }
+}
+
+fn invalid(problem: &str) -> Status {
+    Credential::OwnerToken.invalid(format!("the identity provider's JWT {problem}"))
+}
+
+fn expired() -> Status {
+    invalid("has expired; sign in again")
+}

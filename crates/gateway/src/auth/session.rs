@@ -1,0 +1,188 @@
+//! Authenticates a device by its session token and DPoP proof. The cluster checks every token linearizably, so a read
+//! that starts after an unlink is refused.
+
+use futures::StreamExt as _;
+use kindred_client::dpop::{self, Scheme};
+use kindred_core::id::PublicKey;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::error::v1::Reason as PbReason;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, WHY};
+use kindred_wire::token::{self, Claims, TokenError};
+use prost::Message as _;
+use tonic::Status;
+use tonic::metadata::MetadataMap;
+
+use super::Credential;
+use crate::State;
+use crate::cluster::unavailable;
+use crate::rpc::methods::VALIDATE;
+use crate::rpc::{Call, decode_reply, not_allowed};
+
+/// The holder of a genuine token. Not `Debug`, because the token is a credential.
+pub(crate) struct Caller {
+    pub(crate) token: String,
+    pub(crate) claims: Claims,
+    /// What the caller gets for any read but its own status; `None` if its session is live.
+    denial: Option<Status>,
+}
+
+impl Caller {
+    pub(crate) fn is_live(&self) -> bool {
+        self.denial.is_none()
+    }
+
+    pub(crate) fn is(&self, account: &[u8], session: &[u8]) -> bool {
+        self.claims.account.as_bytes() == account && self.claims.session.as_bytes()[..] == *session
+    }
+
+    pub(crate) fn require_live_in(&self, account: &[u8]) -> Result<(), Status> {
+        if self.claims.account.as_bytes() != account {
+            return Err(not_allowed("the token is for another account; a device may read only its own"));
+        }
+        self.denial.clone().map_or(Ok(()), Err)
+    }
+}
+
+pub(crate) async fn authenticate(call: &Call) -> Result<Caller, Status> {
+    let (state, verifier) = (&*call.state, &call.state.dpop);
+    let request = dpop::Request::from_headers("POST", &call.url, &call.headers).ok_or_else(|| {
+        Credential::Token.invalid("this call needs a session token in the Authorization header; RenewToken issues one")
+    })?;
+    // The cluster verifies the signature below. Until then the claims are not used.
+    let claims = token::claims(request.token).ok_or_else(|| Credential::Token.invalid(TokenError::Unreadable))?;
+    let proof = match request.scheme {
+        Scheme::Bearer if verifier.is_required() => Err(dpop::Error::Required),
+        Scheme::Bearer => Ok(None),
+        Scheme::Dpop => verifier.verify(&request).map(Some),
+    };
+    let proof = proof.map_err(|error| dpop_error(verifier, error))?;
+    let holder = proof.as_ref().map(|proof| *proof.key());
+    let verdict = validate(state, request.token, holder).await?;
+    let denial = denial(verdict, &claims, state.env.clock.wall_ms() / 1_000)?;
+    if let Some(proof) = proof {
+        verifier.consume(proof).map_err(|error| dpop_error(verifier, error))?;
+    }
+    Ok(Caller { token: request.token.to_owned(), claims, denial })
+}
+
+/// The error for a caller who is missing from the session set. Absence is not a sign-out, so this asks the cluster.
+pub(crate) async fn explain_absence(state: &State, caller: &Caller) -> Status {
+    let verdict = validate(state, &caller.token, None).await;
+    match verdict.and_then(|verdict| denial(verdict, &caller.claims, state.env.clock.wall_ms() / 1_000)) {
+        Ok(Some(error)) | Err(error) => error,
+        Ok(None) => unavailable("the watch is out of step with the session"),
+    }
+}
+
+/// Whether the token was issued for the session's present device key.
+pub(crate) fn is_key_current(claims: &Claims, record: &pb::SessionRecord) -> bool {
+    PublicKey::from_slice(&record.device_key).is_some_and(|key| token::signing::thumbprint(&key) == claims.holder)
+}
+
+async fn validate(state: &State, token: &str, holder: Option<PublicKey>) -> Result<Option<Verdict>, Status> {
+    let request = pb::ValidateRequest {
+        token: token.to_owned(),
+        holder: holder.map(|key| raw(key.as_bytes())).unwrap_or_default(),
+        level: pb::Level::Linearizable.into(),
+        ..Default::default()
+    };
+    let response = state.cluster.call(&VALIDATE, request.encode_to_vec().into(), MetadataMap::new()).await?;
+    let reply = response.into_inner().next().await.transpose()?.unwrap_or_default();
+    Ok(decode_reply::<pb::ValidateReply>(reply)?.verdict)
+}
+
+/// Fails unless the verdict shows that the token is genuine. Otherwise returns [`Caller::denial`].
+fn denial(verdict: Option<Verdict>, claims: &Claims, now_s: u64) -> Result<Option<Status>, Status> {
+    match verdict {
+        Some(Verdict::Valid(_)) => Ok(None),
+        Some(Verdict::SignedOut(ended)) => match ended.tombstone {
+            Some(tombstone) => Ok(Some(Failure::signed_out(tombstone).into())),
+            None => Err(undetermined()),
+        },
+        Some(Verdict::Suspended(pb::Suspended { unlinked: true, .. })) => {
+            Ok(Some(unavailable("the session is suspended until the account's home region decides on its unlink")))
+        }
+        // A lock ends no session, so devices may still read, and see it lifted. But the node has not checked that the
+        // token is current, and would not renew it now.
+        Some(Verdict::Suspended(locked)) => {
+            let is_current =
+                !claims.is_expired(now_s) && locked.session.is_some_and(|own| is_key_current(claims, &own));
+            if is_current { Ok(None) } else { Err(Failure::new(Reason::AccountLocked).into()) }
+        }
+        Some(Verdict::Stale(stale)) => Err(token_error(stale.problem())),
+        Some(Verdict::Malformed(malformed)) => Err(token_error(malformed.problem())),
+        // After a disaster recovery, RenewToken readmits a session that the cluster has lost.
+        Some(Verdict::Undetermined(doubt))
+            if matches!(doubt.reason(), PbReason::SessionUnknown | PbReason::AccountNotFound) =>
+        {
+            Err(Credential::Token
+                .invalid("the cluster does not know the token's session; the device must renew the token"))
+        }
+        Some(Verdict::Undetermined(_)) | None => Err(undetermined()),
+    }
+}
+
+fn undetermined() -> Status {
+    unavailable("the cluster cannot check the session now")
+}
+
+fn token_error(problem: pb::TokenProblem) -> Status {
+    Credential::Token.invalid(TokenError::from_proto(problem).unwrap_or(TokenError::Unreadable))
+}
+
+fn dpop_error(verifier: &dpop::Verifier, error: dpop::Error) -> Status {
+    match verifier.nonce().filter(|_| error.needs_nonce()) {
+        Some(nonce) => Failure::new(Reason::NonceStale).with("dpop_nonce", nonce).with(WHY, error).into(),
+        None if error == dpop::Error::Overloaded => Failure::new(Reason::Overloaded).with(WHY, error).into(),
+        None => Credential::Dpop.invalid(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::id::{AccountId, ClusterId, SessionId};
+
+    use super::*;
+
+    #[test]
+    fn only_a_tombstone_is_a_sign_out_and_a_lock_accepts_only_a_current_token() {
+        let [key, other_key] = [1, 2].map(|seed| kindred_client::Device::new(&[seed; 32], ClusterId([0; 16])).key());
+        let claims = Claims {
+            audience: token::Audience::Edge,
+            client: String::new(),
+            id: [0; 16],
+            account: AccountId::new(b"ann").unwrap(),
+            session: SessionId([1; 16]),
+            region: String::new(),
+            set_version: 1,
+            key_generation: 0,
+            issued_s: 0,
+            expires_s: 100,
+            renew_s: 50,
+            holder: token::signing::thumbprint(&key),
+            status: None,
+        };
+        let reason = |verdict, now_s| {
+            denial(verdict, &claims, now_s).unwrap_or_else(Some).map(|error| Reason::of(&error).unwrap())
+        };
+        let suspended = |unlinked, key: PublicKey| {
+            let record = pb::SessionRecord { device_key: raw(key.as_bytes()), ..Default::default() };
+            Some(Verdict::Suspended(pb::Suspended { since_ms: 0, session: Some(record.into()), unlinked }))
+        };
+        let ended = |tombstone| Some(Verdict::SignedOut(pb::SignedOut { tombstone }.into()));
+        let doubt = |reason: PbReason| {
+            Some(Verdict::Undetermined(pb::Undetermined { retry_after_ms: 0, reason: reason.into() }))
+        };
+        assert_eq!(reason(suspended(false, key), 0), None);
+        assert_eq!(reason(suspended(false, key), 1_000), Some(Reason::AccountLocked));
+        assert_eq!(reason(suspended(false, other_key), 0), Some(Reason::AccountLocked));
+        assert_eq!(reason(ended(Some(pb::Tombstone::default())), 1_000), Some(Reason::SignedOut));
+        assert_eq!(reason(doubt(PbReason::SessionUnknown), 0), Some(Reason::ProofInvalid));
+        for verdict in [None, ended(None), suspended(true, key), doubt(PbReason::SignedOut)] {
+            assert_eq!(reason(verdict, 0), Some(Reason::ShardUnavailable));
+        }
+    }
+}

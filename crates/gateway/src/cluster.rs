@@ -1,0 +1,195 @@
+//! Calls to the cluster: connections, health checks and failover.
+//!
+//! **Invariant:** a write goes to another node only if the previous attempt certainly had no effect. Otherwise the
+//! caller gets OUTCOME_UNKNOWN, and decides whether to repeat it.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::uri::PathAndQuery;
+use kindred_wire::net::{Net, channel};
+use kindred_wire::nonce;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, WHY};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+use tonic::metadata::MetadataMap;
+use tonic::transport::Channel;
+use tonic::{Request, Response, Status};
+use tonic_health::pb::HealthCheckRequest;
+use tonic_health::pb::health_check_response::ServingStatus;
+use tonic_health::pb::health_client::HealthClient;
+
+use crate::Error;
+use crate::rpc::codec::BytesCodec;
+use crate::rpc::methods::{Kind, Method};
+
+/// A node serves a limited number of streams per connection, so open watches would otherwise block all other calls.
+pub(crate) const CALLS_PER_CONNECTION_MAX: usize = 256;
+/// Time for one node to reply, or to start a stream.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
+/// No further node is tried this long after the first.
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(20);
+const HEALTH_INTERVAL: Duration = Duration::from_secs(1);
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The encoded reply messages of a call. A unary call has one.
+pub(crate) type Replies = BoxStream<'static, Result<Bytes, Status>>;
+
+pub(crate) struct Cluster {
+    net: Arc<dyn Net>,
+    nodes: Vec<Node>,
+}
+
+struct Node {
+    address: String,
+    is_serving: AtomicBool,
+    /// Each call holds a reference to its connection, so the reference count is the connection's load.
+    connections: Mutex<Vec<Arc<Channel>>>,
+}
+
+impl Cluster {
+    pub(crate) fn new(net: Arc<dyn Net>, addresses: &[String]) -> Result<Self, Error> {
+        let node = |address: &String| {
+            let first = channel(net.clone(), address).map_err(|_| Error::Address(address.clone()))?;
+            let connections = Mutex::new(vec![Arc::new(first)]);
+            Ok(Node { address: address.clone(), is_serving: AtomicBool::new(false), connections })
+        };
+        let nodes = addresses.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
+        if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes }) }
+    }
+
+    /// Calls the first serving node, and others if necessary. Every error has a [`Reason`]. Of the node's metadata,
+    /// only the nonce is returned.
+    pub(crate) async fn call(
+        &self,
+        method: &Method,
+        message: Bytes,
+        metadata: MetadataMap,
+    ) -> Result<Response<Replies>, Status> {
+        let (serving, others): (Vec<_>, Vec<_>) = self.nodes.iter().partition(|node| node.is_serving());
+        let (started, mut last) = (Instant::now(), unavailable("the gateway cannot reach the cluster"));
+        for node in serving.into_iter().chain(others) {
+            if started.elapsed() > FAILOVER_TIMEOUT {
+                break;
+            }
+            let Some(connection) = self.connection(node) else { continue };
+            let request = Request::from_parts(metadata.clone(), tonic::Extensions::new(), message.clone());
+            let status = match timeout(ATTEMPT_TIMEOUT, attempt(connection, method, request)).await {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(status)) => status,
+                Err(_) => Status::deadline_exceeded("no reply in time"),
+            };
+            match Reason::of(&status) {
+                // These had no effect, and may be particular to the node.
+                Some(Reason::ShardUnavailable | Reason::Overloaded) => last = status,
+                Some(_) => return Err(status),
+                None => {
+                    node.record_health(Err(&status));
+                    if method.kind == Kind::Write && !is_connect_error(&status) {
+                        return Err(Failure::new(Reason::OutcomeUnknown).into());
+                    }
+                }
+            }
+        }
+        Err(last)
+    }
+
+    fn connection(&self, node: &Node) -> Option<Arc<Channel>> {
+        let mut connections = node.connections.lock();
+        if let Some(free) = connections.iter().find(|open| Arc::strong_count(open) <= CALLS_PER_CONNECTION_MAX) {
+            return Some(free.clone());
+        }
+        let added = Arc::new(channel(self.net.clone(), &node.address).ok()?);
+        connections.push(added.clone());
+        Some(added)
+    }
+
+    /// Checks every node until dropped, so that calls avoid failed nodes and return to the preferred one.
+    pub(crate) async fn check_health(&self) {
+        futures::future::join_all(self.nodes.iter().map(|node| self.check_node(node))).await;
+    }
+
+    async fn check_node(&self, node: &Node) {
+        loop {
+            if let Some(connection) = self.connection(node) {
+                let mut health = HealthClient::new(Channel::clone(&connection));
+                let result = match timeout(HEALTH_TIMEOUT, health.check(HealthCheckRequest::default())).await {
+                    Ok(Ok(reply)) if reply.get_ref().status() == ServingStatus::Serving => Ok(()),
+                    Ok(Ok(_)) => Err(Status::unavailable("the node is not ready")),
+                    Ok(Err(status)) => Err(status),
+                    Err(_) => Err(Status::deadline_exceeded("no reply in time")),
+                };
+                node.record_health(result.as_ref().copied());
+            }
+            let serving = self.nodes.iter().filter(|node| node.is_serving()).count();
+            metrics::gauge!(crate::metrics::NODES).set(serving as f64);
+            sleep(HEALTH_INTERVAL).await;
+        }
+    }
+
+    pub(crate) fn unready_reasons(&self) -> Vec<String> {
+        let none = "no node is serving; check the cluster, its addresses and the gateway's certificate";
+        let none = (!self.nodes.iter().any(Node::is_serving)).then(|| none.to_owned());
+        self.net.unready_reason().into_iter().chain(none).collect()
+    }
+}
+
+impl Node {
+    fn is_serving(&self) -> bool {
+        self.is_serving.load(Ordering::Relaxed)
+    }
+
+    fn record_health(&self, result: Result<(), &Status>) {
+        match (self.is_serving.swap(result.is_ok(), Ordering::Relaxed), result) {
+            (false, Ok(())) => tracing::info!(node = %self.address, "node is serving"),
+            (true, Err(status)) => tracing::warn!(node = %self.address, error = %root_cause(status), "node failed"),
+            (false, Err(status)) => tracing::debug!(node = %self.address, error = %root_cause(status), "node failed"),
+            (true, Ok(())) => {}
+        }
+    }
+}
+
+async fn attempt(
+    connection: Arc<Channel>,
+    method: &Method,
+    request: Request<Bytes>,
+) -> Result<Response<Replies>, Status> {
+    let mut grpc = tonic::client::Grpc::new(Channel::clone(&connection));
+    grpc.ready().await.map_err(|error| Status::from_error(error.into()))?;
+    let path = PathAndQuery::from_static(method.path);
+    let (metadata, replies) = if method.kind == Kind::Watch {
+        let (metadata, events, _) = grpc.server_streaming(request, path, BytesCodec::any()).await?.into_parts();
+        let events = events.map_err(move |status| {
+            let _held = &connection;
+            if Reason::of(&status).is_some() { status } else { unavailable("the gateway lost its node") }
+        });
+        (metadata, events.boxed())
+    } else {
+        let (metadata, reply, _) = grpc.unary(request, path, BytesCodec::any()).await?.into_parts();
+        (metadata, stream::iter([Ok(reply)]).boxed())
+    };
+    Ok(nonce::reply(replies, &nonce::from_reply(&metadata).unwrap_or_default()))
+}
+
+/// A failure of the gateway, after which the same call can be repeated.
+pub(crate) fn unavailable(cause: &str) -> Status {
+    Failure::new(Reason::ShardUnavailable).with(WHY, format!("{cause}; keep the credentials and try again")).into()
+}
+
+fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {
+    std::iter::successors(std::error::Error::source(status), |error| error.source())
+}
+
+/// Whether the call failed before there was a connection to send it on.
+fn is_connect_error(status: &Status) -> bool {
+    causes(status).any(|error| error.is::<tonic::ConnectError>())
+}
+
+fn root_cause(status: &Status) -> String {
+    causes(status).last().map_or_else(|| status.message().to_owned(), ToString::to_string)
+}

@@ -1,0 +1,109 @@
+//! The gateway's settings and limits (docs/reference/public-gateway.md).
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use ipnet::IpNet;
+
+use crate::{AllowedOrigin, IdentityProvider, MethodPattern, PublicUrl};
+
+/// How the gateway decides who may register or recover an account.
+#[derive(Clone, Debug)]
+pub enum Ownership {
+    /// Register and StartRecovery need a JWT from this provider.
+    Verified(IdentityProvider),
+    /// Anyone may register any unused account id. Nobody may start a recovery.
+    OpenRegistration,
+    /// Anyone may also start the recovery of any account, and so take it over. Only for `kindred dev`.
+    Development,
+}
+
+/// PEM files for the public listener.
+#[derive(Clone, Debug)]
+pub struct TlsFiles {
+    /// The server certificate, followed by any intermediates.
+    pub certificate: PathBuf,
+    pub key: PathBuf,
+}
+
+/// Start from [`Config::new`]. There is no `Default`, because no choice of [`Ownership`] is a safe one.
+#[derive(Clone, Debug)]
+pub struct Config {
+    pub ownership: Ownership,
+    /// Narrows the device-facing methods. Empty allows all of them.
+    pub methods: Vec<MethodPattern>,
+    /// Origins, besides the gateway's own, whose pages may call it.
+    pub origins: Vec<AllowedOrigin>,
+    /// The URL under which devices reach the gateway. By default it is derived from each request.
+    pub public_url: Option<PublicUrl>,
+    /// Peers whose `X-Forwarded-For`, `X-Forwarded-Proto` and location header are believed.
+    pub trusted_proxies: Vec<IpNet>,
+    /// The header in which a trusted proxy names the client's location.
+    pub location_header: Option<http::HeaderName>,
+    /// Home region of new accounts. Empty means the region of the node that answers.
+    pub home_region: String,
+    pub dpop: kindred_client::dpop::Options,
+    pub tls: Option<TlsFiles>,
+    pub limits: Limits,
+}
+
+impl Config {
+    /// Plain HTTP, every device-facing method, no other origin, no trusted proxy, and optional DPoP.
+    pub fn new(ownership: Ownership) -> Self {
+        Self {
+            ownership,
+            methods: Vec::new(),
+            origins: Vec::new(),
+            public_url: None,
+            trusted_proxies: Vec::new(),
+            location_header: None,
+            home_region: String::new(),
+            dpop: kindred_client::dpop::Options::default(),
+            tls: None,
+            limits: Limits::default(),
+        }
+    }
+}
+
+/// "Address" means a client's IPv4 address or IPv6 /64.
+#[derive(Clone, Copy, Debug)]
+pub struct Limits {
+    /// Size of a request body as sent.
+    pub body_bytes_max: usize,
+    pub connections_max: usize,
+    /// Does not apply to trusted proxies.
+    pub connections_per_address_max: usize,
+    /// Requests in progress, including open streams.
+    pub requests_max: usize,
+    pub requests_per_address_max: usize,
+    /// Requests that one address may start per minute. It may use a minute's allowance at once.
+    pub requests_per_minute: u32,
+    /// The same for the calls that write to the log without a session: OpenTicket, Register and StartRecovery.
+    pub anonymous_writes_per_minute: u32,
+    /// Time for each of the TLS handshake, a request's headers and its body.
+    pub read_timeout: Duration,
+}
+
+impl Limits {
+    pub const DEFAULT: Self = Self {
+        body_bytes_max: 256 * 1024,
+        connections_max: 8_192,
+        connections_per_address_max: 256,
+        requests_max: 8_192,
+        requests_per_address_max: 256,
+        requests_per_minute: 6_000,
+        anonymous_writes_per_minute: 300,
+        read_timeout: Duration::from_secs(10),
+    };
+
+    /// The most connections that the gateway opens to one node.
+    pub fn connections_per_node(&self) -> usize {
+        self.requests_max / crate::cluster::CALLS_PER_CONNECTION_MAX + 1
+    }
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self::DEFAULT
+    }
+}

@@ -1,0 +1,127 @@
+//! Who is calling: the client's address and location, from the socket or from a trusted proxy.
+
+use std::net::{IpAddr, SocketAddr};
+
+use http::{HeaderMap, HeaderName};
+use ipnet::IpNet;
+use kindred_core::limits::LABEL_BYTES_MAX;
+
+/// The other end of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Peer {
+    pub(crate) address: IpAddr,
+    /// Whether it is a trusted proxy.
+    pub(crate) is_trusted: bool,
+}
+
+impl Peer {
+    pub(crate) fn new(address: IpAddr, proxies: &[IpNet]) -> Self {
+        // A dual-stack listener reports IPv4 clients as IPv4-mapped IPv6 addresses.
+        let address = address.to_canonical();
+        Self { address, is_trusted: proxies.iter().any(|network| network.contains(&address)) }
+    }
+
+    /// The rightmost `X-Forwarded-For` entry that is not a trusted proxy. Whatever is left of it came from the client.
+    /// An unreadable entry ends the search at the proxy that wrote it.
+    pub(crate) fn client_address(self, headers: &HeaderMap, proxies: &[IpNet]) -> IpAddr {
+        let mut hop = self;
+        for entry in entries_from_right(headers, "x-forwarded-for") {
+            match parse_address(entry).filter(|_| hop.is_trusted) {
+                Some(address) => hop = Self::new(address, proxies),
+                None => break,
+            }
+        }
+        hop.address
+    }
+
+    /// Whether a trusted proxy says that the client used TLS.
+    pub(crate) fn forwards_https(self, headers: &HeaderMap) -> bool {
+        self.is_trusted
+            && entries_from_right(headers, "x-forwarded-proto").any(|entry| entry.eq_ignore_ascii_case(b"https"))
+    }
+
+    /// What the owner is shown before approving a link: a trusted proxy's `header`, or else the client's network.
+    pub(crate) fn location(self, client: IpAddr, headers: &HeaderMap, header: Option<&HeaderName>) -> String {
+        let value = header.filter(|_| self.is_trusted).and_then(|name| headers.get_all(name).iter().next_back());
+        let mut named =
+            String::from_utf8_lossy(value.map_or(&[][..], |value| value.as_bytes())).replace(char::is_control, " ");
+        named.truncate(named.floor_char_boundary(LABEL_BYTES_MAX));
+        match named.trim() {
+            "" => IpNet::new_assert(client, if client.is_ipv4() { 24 } else { 48 }).trunc().to_string(),
+            named => named.to_owned(),
+        }
+    }
+}
+
+/// Works on bytes, so that a client cannot hide the proxy's entry by sending one that is not text.
+fn entries_from_right<'a>(headers: &'a HeaderMap, name: &'static str) -> impl Iterator<Item = &'a [u8]> {
+    let lines = headers.get_all(name).into_iter().rev();
+    lines.flat_map(|line| line.as_bytes().rsplit(|byte| *byte == b',')).map(<[u8]>::trim_ascii)
+}
+
+/// Some proxies add the client's port or brackets.
+fn parse_address(entry: &[u8]) -> Option<IpAddr> {
+    let text = std::str::from_utf8(entry).ok()?;
+    let with_port = text.parse::<SocketAddr>().ok().map(|address| address.ip());
+    with_port.or_else(|| text.trim_start_matches('[').trim_end_matches(']').parse().ok())
+}
+
+/// Parses a network in CIDR notation, or a single address.
+pub fn parse_network(text: &str) -> Result<IpNet, String> {
+    let text = text.trim();
+    let network =
+        text.parse().ok().or_else(|| text.parse::<IpAddr>().ok().map(|address| address.to_canonical().into()));
+    network
+        .ok_or_else(|| format!("`{text}` is not an IP address or network; examples: 127.0.0.1, 10.0.0.0/8, fd00::/8"))
+}
+
+#[cfg(test)]
+mod tests {
+    use http::HeaderValue;
+    use kindred_test_support::fuzz;
+
+    use super::*;
+
+    fn headers(name: &'static str, lines: &[&[u8]]) -> HeaderMap {
+        lines.iter().map(|line| (HeaderName::from_static(name), HeaderValue::from_bytes(line).unwrap())).collect()
+    }
+
+    fn client(peer: &str, lines: &[&[u8]]) -> String {
+        let proxies = ["10.0.0.0/8", "::1"].map(|text| parse_network(text).unwrap());
+        Peer::new(peer.parse().unwrap(), &proxies)
+            .client_address(&headers("x-forwarded-for", lines), &proxies)
+            .to_string()
+    }
+
+    #[test]
+    fn the_client_is_the_rightmost_untrusted_entry() {
+        assert_eq!(client("192.0.2.1", &[b"198.51.100.1"]), "192.0.2.1");
+        assert_eq!(client("::ffff:10.0.0.1", &[b"198.51.100.1, 192.0.2.1,10.0.0.2"]), "192.0.2.1");
+        assert_eq!(client("::1", &[b"198.51.100.1", b"192.0.2.1:4711", b"10.0.0.2"]), "192.0.2.1");
+        assert_eq!(client("10.0.0.1", &[b"[2001:db8::1]:443"]), "2001:db8::1");
+        assert_eq!(client("10.0.0.1", &[b"198.51.100.1, unknown, 10.0.0.2"]), "10.0.0.2");
+        assert_eq!(client("10.0.0.1", &[]), "10.0.0.1");
+    }
+
+    #[test]
+    fn nothing_that_a_client_sends_changes_its_address() {
+        fuzz::run(1, vec![b"10.0.0.2, [::1]:80, 198.51.100.1".to_vec()], 2_000, |sent| {
+            let sent: Vec<_> = sent.iter().copied().filter(|byte| !byte.is_ascii_control()).collect();
+            assert_eq!(client("10.0.0.1", &[&[&sent[..], b", 192.0.2.1"].concat()]), "192.0.2.1");
+            assert_eq!(client("192.0.2.1", &[&sent]), "192.0.2.1");
+        });
+    }
+
+    #[test]
+    fn the_location_is_a_trusted_header_or_the_network() {
+        let name = HeaderName::from_static("x-city");
+        let location = |is_trusted, client: &str, value: &str| {
+            let address = client.parse().unwrap();
+            Peer { address, is_trusted }.location(address, &headers("x-city", &[value.as_bytes()]), Some(&name))
+        };
+        assert_eq!(location(false, "192.0.2.77", "Paris"), "192.0.2.0/24");
+        assert_eq!(location(true, "2001:db8:1:2::3", ""), "2001:db8:1::/48");
+        assert_eq!(location(true, "192.0.2.77", "São\tPaulo"), "São Paulo");
+        assert_eq!(location(true, "192.0.2.77", &"東".repeat(30)), "東".repeat(21));
+    }
+}

@@ -1,0 +1,176 @@
+//! What every HTTP request goes through: the origin rule, the quotas, the allow list and the body limit, in that order.
+
+pub(crate) mod client;
+pub(crate) mod origin;
+mod rejection;
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::response::Response;
+use http::header::{ACCEPT, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::request::Parts;
+use http::{HeaderName, HeaderValue, Method, Request, Version};
+use http_body::Body as _;
+use http_body_util::{BodyExt as _, LengthLimitError, Limited};
+use tokio::time::{Instant, timeout};
+use tokio_util::sync::CancellationToken;
+use tower::{Layer as _, ServiceExt as _};
+use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
+
+use self::client::Peer;
+use self::origin::PublicUrl;
+use self::rejection::Rejection;
+use crate::rpc::{self, methods};
+use crate::{Limits, State};
+
+const EXPOSED_HEADERS: [&str; 6] = [
+    "date",
+    kindred_client::dpop::NONCE_HEADER,
+    kindred_wire::nonce::METADATA,
+    "grpc-status",
+    "grpc-message",
+    "grpc-status-details-bin",
+];
+/// The longest that Chromium caches a preflight response.
+const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(2 * 60 * 60);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Protocol {
+    Grpc,
+    GrpcWeb,
+    GrpcWebText,
+}
+
+impl Protocol {
+    fn of(request: &Parts) -> Option<Self> {
+        let content_type = request.headers.get(CONTENT_TYPE).filter(|_| request.method == Method::POST)?;
+        let media_type = content_type.to_str().ok()?.split(';').next()?.trim().to_ascii_lowercase();
+        match media_type.strip_suffix("+proto").unwrap_or(&media_type) {
+            "application/grpc" if request.version == Version::HTTP_2 => Some(Self::Grpc),
+            "application/grpc-web" => Some(Self::GrpcWeb),
+            "application/grpc-web-text" => Some(Self::GrpcWebText),
+            _ => None,
+        }
+    }
+
+    fn content_type(self) -> HeaderValue {
+        HeaderValue::from_static(match self {
+            Self::Grpc => "application/grpc",
+            Self::GrpcWeb => "application/grpc-web+proto",
+            Self::GrpcWebText => "application/grpc-web-text+proto",
+        })
+    }
+}
+
+/// What is known about a request besides the request itself.
+#[derive(Clone)]
+struct Context {
+    state: Arc<State>,
+    routes: axum::Router,
+    peer: Peer,
+    protocol: Option<Protocol>,
+    /// `None` if none is configured and the request has no valid `Host`.
+    url: Option<PublicUrl>,
+    closing: CancellationToken,
+}
+
+pub(crate) async fn respond(
+    state: Arc<State>,
+    routes: axum::Router,
+    request: Request<Body>,
+    peer: Peer,
+    closing: CancellationToken,
+) -> Response {
+    let (parts, body) = request.into_parts();
+    let (protocol, version) = (Protocol::of(&parts), parts.version);
+    let is_https = state.tls.is_some() || peer.forwards_https(&parts.headers);
+    let url = state.config.public_url.clone().or_else(|| PublicUrl::of_request(&parts, is_https));
+    if !origin::is_allowed(&parts, url.as_ref(), &state.config.origins) {
+        return Rejection::Origin.into_response(protocol, version);
+    }
+    let context = Context { state, routes, peer, protocol, url, closing };
+    let service = tower::service_fn(move |request| {
+        let admitted = context.clone().admit(request);
+        async move { Ok::<_, Infallible>(admitted.await.unwrap_or_else(|why| why.into_response(protocol, version))) }
+    });
+    let Ok(mut response) = cors().layer(service).oneshot(Request::from_parts(parts, body)).await;
+    response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
+}
+
+/// CORS for a request whose origin is allowed. Credentials stay off: the gateway uses no cookies.
+fn cors() -> CorsLayer {
+    CorsLayer::new()
+        .allow_origin(AllowOrigin::mirror_request())
+        .allow_headers(AllowHeaders::mirror_request())
+        .allow_methods([Method::GET, Method::POST, Method::PUT])
+        .expose_headers(EXPOSED_HEADERS.map(HeaderName::from_static))
+        .max_age(PREFLIGHT_MAX_AGE)
+}
+
+impl Context {
+    async fn admit(self, request: Request<Body>) -> Result<Response, Rejection> {
+        let (mut parts, body) = request.into_parts();
+        let State { config, quotas, .. } = &*self.state;
+        let client = self.peer.client_address(&parts.headers, &config.trusted_proxies);
+        quotas.request_rate.take(client, Instant::now()).map_err(Rejection::Rate)?;
+        let permit = quotas.requests.acquire(Some(client)).map_err(Rejection::Concurrency)?;
+        let response = match (self.protocol, methods::find(parts.uri.path(), &config.methods)) {
+            (Some(_), None) => return Err(Rejection::Method),
+            (None, Some(_)) => return Err(Rejection::ContentType),
+            (None, None) => {
+                let body = read_body(body, &config.limits).await?;
+                let Ok(response) = self.routes.oneshot(Request::from_parts(parts, body)).await;
+                response
+            }
+            (Some(protocol), Some(method)) => {
+                if method.access.is_anonymous_write() {
+                    quotas.anonymous_write_rate.take(client, Instant::now()).map_err(Rejection::Rate)?;
+                }
+                let body = read_body(body, &config.limits).await?;
+                // tonic-web knows only the exact media types, and replies in binary unless `Accept` asks for text.
+                parts.headers.insert(CONTENT_TYPE, protocol.content_type());
+                if protocol == Protocol::GrpcWebText {
+                    parts.headers.insert(ACCEPT, protocol.content_type());
+                }
+                let call = rpc::Call {
+                    method,
+                    client,
+                    location: self.peer.location(client, &parts.headers, config.location_header.as_ref()),
+                    url: self.url.map(|url| url.join(method.path)).unwrap_or_default(),
+                    headers: parts.headers.clone(),
+                    closing: self.closing,
+                    state: self.state.clone(),
+                };
+                call.serve(Request::from_parts(parts, body)).await
+            }
+        };
+        Ok(hold_until_sent(response, permit))
+    }
+}
+
+/// Reads the whole body, so that a slow or oversized one never reaches a node. No allowed method streams its request.
+async fn read_body(body: Body, limits: &Limits) -> Result<Body, Rejection> {
+    let too_large = Rejection::BodySize(limits.body_bytes_max);
+    if body.size_hint().lower() > limits.body_bytes_max as u64 {
+        return Err(too_large);
+    }
+    match timeout(limits.read_timeout, Limited::new(body, limits.body_bytes_max).collect()).await {
+        Ok(Ok(collected)) => Ok(collected.to_bytes().into()),
+        Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_large),
+        _ => Err(Rejection::BodyIncomplete),
+    }
+}
+
+/// Keeps `guard` until the response body has been sent or abandoned.
+pub(crate) fn hold_until_sent(response: Response, guard: impl Send + 'static) -> Response {
+    response.map(|body| {
+        Body::new(body.map_err(move |error| {
+            let _held = &guard;
+            error
+        }))
+    })
+}

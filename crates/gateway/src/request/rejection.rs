@@ -1,0 +1,91 @@
+//! Responses to requests that are rejected before they become a call.
+
+use std::time::Duration;
+
+use axum::response::{IntoResponse as _, Response};
+use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER};
+use http::{HeaderValue, StatusCode, Version};
+use kindred_wire::convert::Invalid;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{Failure, WHY};
+
+use super::Protocol;
+use crate::metrics;
+use crate::quota::Exceeded;
+
+#[derive(Debug)]
+pub(super) enum Rejection {
+    Origin,
+    Concurrency(Exceeded),
+    /// With the time until the next request is allowed.
+    Rate(Duration),
+    Method,
+    ContentType,
+    /// With the limit.
+    BodySize(usize),
+    BodyIncomplete,
+}
+
+impl Rejection {
+    fn describe(&self) -> (&'static str, StatusCode, Failure) {
+        let failure = |reason, why: &str| Failure::new(reason).with(WHY, why);
+        match self {
+            Self::Origin => {
+                let why = "this origin may not call the gateway; its operator can add it with --allow-origin";
+                ("origin", StatusCode::FORBIDDEN, failure(Reason::CallerNotAllowed, why))
+            }
+            Self::Concurrency(Exceeded::Total) => {
+                ("requests", StatusCode::SERVICE_UNAVAILABLE, Failure::new(Reason::Overloaded).after(1_000))
+            }
+            Self::Concurrency(Exceeded::Address) => {
+                let why = "this address has too many requests in progress; close some streams or try again later";
+                ("requests", StatusCode::TOO_MANY_REQUESTS, failure(Reason::RateLimited, why).after(1_000))
+            }
+            Self::Rate(wait) => {
+                let wait_ms = u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX);
+                ("rate", StatusCode::TOO_MANY_REQUESTS, Failure::new(Reason::RateLimited).after(wait_ms))
+            }
+            Self::Method => {
+                let why = "this method is not on the gateway's allow list";
+                ("method", StatusCode::NOT_FOUND, failure(Reason::CallerNotAllowed, why))
+            }
+            Self::ContentType => {
+                let why = "send a POST with the content type application/grpc-web+proto or application/grpc-web-text, \
+                    or application/grpc over HTTP/2";
+                ("content_type", StatusCode::UNSUPPORTED_MEDIA_TYPE, failure(Reason::InvalidRequest, why))
+            }
+            Self::BodySize(max) => {
+                let failure =
+                    Failure::from(Invalid("size")).expecting(format!("a request body of at most {max} bytes"));
+                ("body_size", StatusCode::PAYLOAD_TOO_LARGE, failure)
+            }
+            Self::BodyIncomplete => {
+                let why = "the request body did not arrive in time; the request had no effect; try again";
+                ("body_incomplete", StatusCode::REQUEST_TIMEOUT, failure(Reason::Overloaded, why))
+            }
+        }
+    }
+
+    /// A gRPC client gets an ordinary Kindred error, which needs the HTTP status 200. Others get the status and text.
+    pub(super) fn into_response(self, protocol: Option<Protocol>, version: Version) -> Response {
+        let (cause, code, failure) = self.describe();
+        metrics::record_rejection(cause);
+        let mut response = (code, format!("{}\n", failure.message())).into_response();
+        if let Some(wait_ms) = failure.retry_after_ms {
+            response.headers_mut().insert(RETRY_AFTER, wait_ms.div_ceil(1_000).into());
+        }
+        if let Some(protocol) = protocol {
+            response = tonic::Status::from(failure).into_http();
+            response.headers_mut().insert(CONTENT_TYPE, protocol.content_type());
+        }
+        // The page cannot read this response, but its developer sees the status in the browser's network log.
+        if matches!(self, Self::Origin) {
+            *response.status_mut() = code;
+        }
+        // hyper closes a connection whose request body was not read, but would not announce that.
+        if version < Version::HTTP_2 {
+            response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+        }
+        response
+    }
+}

@@ -1,0 +1,156 @@
+//! Serves one call to an allowed method: applies the method's access rule, forwards it and relays the replies.
+//!
+//! **Invariant:** no metadata from the client reaches a node.
+
+pub(crate) mod codec;
+pub(crate) mod methods;
+mod reads;
+mod redact;
+mod watch;
+mod writes;
+
+use std::convert::Infallible;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use axum::body::Body;
+use bytes::Bytes;
+use futures::{StreamExt as _, TryStreamExt as _};
+use http::header::CACHE_CONTROL;
+use http::{HeaderMap, HeaderValue};
+use kindred_wire::calls::REQUEST_BYTES_MAX;
+use kindred_wire::codec::DecodedSize;
+use kindred_wire::convert::Invalid;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{self, Failure, WHY};
+use prost::Message;
+use tokio_util::sync::CancellationToken;
+use tonic::codec::CompressionEncoding;
+use tonic::metadata::MetadataMap;
+use tonic::{Code, Response, Status};
+use tower::{Layer as _, ServiceExt as _};
+
+use self::codec::BytesCodec;
+use self::methods::{Access, Kind, Method};
+use self::redact::Redact;
+use crate::State;
+use crate::cluster::{Replies, unavailable};
+
+type CallResult = Result<Response<Replies>, Status>;
+
+pub(crate) struct Call {
+    pub(crate) state: Arc<State>,
+    pub(crate) method: &'static Method,
+    pub(crate) headers: HeaderMap,
+    pub(crate) client: IpAddr,
+    pub(crate) location: String,
+    /// The method's public URL, which a DPoP proof must name.
+    pub(crate) url: String,
+    /// Cancelled when the client's connection is about to close.
+    pub(crate) closing: CancellationToken,
+}
+
+impl Call {
+    /// Answers a gRPC or gRPC-Web request.
+    pub(crate) async fn serve(self, request: http::Request<Body>) -> http::Response<Body> {
+        let call = Arc::new(self);
+        let service = tower::service_fn(move |request| call.clone().serve_grpc(request));
+        let Ok(response) = tonic_web::GrpcWebLayer::new().layer(service).oneshot(request).await;
+        response.map(Body::new)
+    }
+
+    async fn serve_grpc(
+        self: Arc<Self>,
+        request: http::Request<tonic::body::Body>,
+    ) -> Result<http::Response<tonic::body::Body>, Infallible> {
+        let call = self.clone();
+        let handler = tower::service_fn(move |request: tonic::Request<Bytes>| call.clone().relay(request.into_inner()));
+        let mut grpc = tonic::server::Grpc::new(BytesCodec::single())
+            .accept_compressed(CompressionEncoding::Gzip)
+            .max_decoding_message_size(REQUEST_BYTES_MAX);
+        // On the wire, a unary reply is a stream of one message.
+        let mut response = grpc.server_streaming(handler, request).await;
+        let mut outcome = "OK";
+        if let Some(mut error) = Status::from_header_map(response.headers()) {
+            if Reason::of(&error).is_none() {
+                error = framing_error(&error);
+                let _ = error.add_header(response.headers_mut());
+            }
+            outcome = Reason::of(&error).map_or(outcome, Reason::name);
+        }
+        metrics::counter!(crate::metrics::CALLS, "method" => self.method.name(), "outcome" => outcome).increment(1);
+        tracing::debug!(method = self.method.name(), client = %self.client, outcome, "call");
+        let headers = response.headers_mut();
+        headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+        // NGINX would otherwise hold back a stream's events.
+        headers.insert("x-accel-buffering", HeaderValue::from_static("no"));
+        if let Some(Ok(nonce)) = self.state.dpop.nonce().map(HeaderValue::try_from) {
+            headers.insert(kindred_client::dpop::NONCE_HEADER, nonce);
+        }
+        Ok(response)
+    }
+
+    async fn relay(self: Arc<Self>, message: Bytes) -> CallResult {
+        let result = match self.method.access {
+            Access::Unchecked => self.forward(message).await,
+            Access::Proof => self.signed(message).await,
+            Access::OpenTicket => self.open_ticket(message).await,
+            Access::Register => self.register(message).await,
+            Access::StartRecovery => self.start_recovery(message).await,
+            Access::Unlink => self.unlink(message).await,
+            Access::Session(query) => self.read(query, message).await,
+        };
+        Ok(result.map_err(redact::error)?.map(|replies| replies.map_err(redact::error).boxed()))
+    }
+
+    async fn forward(&self, message: Bytes) -> CallResult {
+        let response = self.state.cluster.call(self.method, message, MetadataMap::new()).await?;
+        Ok(match self.method.kind {
+            Kind::Watch => response.map(|events| watch::buffered(events, self.closing.clone())),
+            Kind::Read | Kind::Write => response,
+        })
+    }
+}
+
+/// Gives a reason to an error from tonic, which could not extract a message from the request body.
+fn framing_error(error: &Status) -> Status {
+    match error.code() {
+        Code::OutOfRange | Code::ResourceExhausted => {
+            Failure::from(Invalid("size")).expecting(format!("a message of at most {REQUEST_BYTES_MAX} bytes")).into()
+        }
+        // An unsupported compression. The gRPC specification prescribes this code.
+        Code::Unimplemented => status::with_reason(error, Code::Unimplemented, Reason::InvalidRequest),
+        _ => status::with_reason(error, Code::InvalidArgument, Reason::InvalidRequest),
+    }
+}
+
+/// Decodes a request as the node will. The error of a malformed one gets its reason in [`framing_error`].
+fn decode<M: Message + Default + DecodedSize>(message: &Bytes) -> Result<M, Status> {
+    kindred_wire::codec::read(message.clone())
+}
+
+fn encode(message: &impl Message) -> Bytes {
+    message.encode_to_vec().into()
+}
+
+pub(crate) fn decode_reply<M: Message + Default>(reply: Bytes) -> Result<M, Status> {
+    M::decode(reply).map_err(|_| unavailable("the gateway cannot decode the node's reply"))
+}
+
+/// Rewrites each reply with `change`.
+fn map_replies<M: Message + Default + 'static>(response: Response<Replies>, change: fn(&mut M)) -> Response<Replies> {
+    let rewrite = move |reply: Result<Bytes, Status>| {
+        let mut reply = decode_reply(reply?)?;
+        change(&mut reply);
+        Ok(encode(&reply))
+    };
+    response.map(|replies| replies.map(rewrite).boxed())
+}
+
+fn redacted<M: Message + Default + Redact + 'static>(response: Response<Replies>) -> Response<Replies> {
+    map_replies(response, M::redact)
+}
+
+pub(crate) fn not_allowed(why: &str) -> Status {
+    Failure::new(Reason::CallerNotAllowed).with(WHY, why).into()
+}

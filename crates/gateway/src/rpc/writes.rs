@@ -1,0 +1,66 @@
+//! Access rules for the calls that carry a device proof.
+
+use bytes::Bytes;
+use kindred_wire::caller::LOCATION_METADATA;
+use kindred_wire::pb::account::v1::{RegisterRequest, StartRecoveryRequest};
+use kindred_wire::pb::session::v1::{DeviceProof, UnlinkReply, UnlinkRequest};
+use prost::Message as _;
+use tonic::Status;
+use tonic::metadata::{MetadataMap, MetadataValue};
+
+use super::{Call, CallResult, decode, encode, not_allowed, redacted};
+use crate::auth::owner::Purpose;
+use crate::auth::{Credential, session};
+
+/// The part that all signed requests share.
+#[derive(Clone, PartialEq, prost::Message)]
+struct SignedRequest {
+    #[prost(message, optional, tag = "1")]
+    proof: Option<DeviceProof>,
+}
+
+/// Returns the request's proof. Without one, a node that takes the gateway for an operator would act on any account.
+fn require_proof(message: &Bytes) -> Result<DeviceProof, Status> {
+    let request = SignedRequest::decode(message.clone()).map_err(|error| Status::internal(error.to_string()))?;
+    request.proof.ok_or_else(|| not_allowed("the request has no device proof; sign it with the device's key"))
+}
+
+impl Call {
+    pub(super) async fn signed(&self, message: Bytes) -> CallResult {
+        require_proof(&message)?;
+        self.forward(message).await
+    }
+
+    pub(super) async fn open_ticket(&self, message: Bytes) -> CallResult {
+        require_proof(&message)?;
+        // The proof covers the location field, so the node takes the replacement from the metadata.
+        let mut metadata = MetadataMap::new();
+        metadata.insert_bin(LOCATION_METADATA, MetadataValue::from_bytes(self.location.as_bytes()));
+        self.state.cluster.call(self.method, message, metadata).await
+    }
+
+    pub(super) async fn register(&self, message: Bytes) -> CallResult {
+        let owner = self.state.owners.authenticate(&self.headers, Purpose::Register, &self.state.env).await?;
+        let request: RegisterRequest = decode(&message)?;
+        owner.require(&request.account)?;
+        owner.require(&require_proof(&message)?.account)?;
+        self.forward(encode(&RegisterRequest { home_region: self.state.config.home_region.clone(), ..request })).await
+    }
+
+    pub(super) async fn start_recovery(&self, message: Bytes) -> CallResult {
+        let owner = self.state.owners.authenticate(&self.headers, Purpose::Recover, &self.state.env).await?;
+        owner.require(&require_proof(&message)?.account)?;
+        self.forward(encode(&decode::<StartRecoveryRequest>(&message)?)).await
+    }
+
+    pub(super) async fn unlink(&self, message: Bytes) -> CallResult {
+        let request: UnlinkRequest = decode(&message)?;
+        if request.token.is_empty() {
+            require_proof(&message)?;
+        } else if self.state.dpop.is_required() && session::authenticate(self).await?.token != request.token {
+            // The node would end the session for whoever holds the token.
+            return Err(Credential::Dpop.invalid("the DPoP proof must be for the token that is to be revoked"));
+        }
+        self.forward(message).await.map(redacted::<UnlinkReply>)
+    }
+}

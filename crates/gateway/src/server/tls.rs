@@ -1,0 +1,67 @@
+//! TLS for the public listener. Unlike TLS inside the cluster, it takes any certificate and asks clients for none.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use kindred_wire::tls::{Error, read_key_pair};
+use rustls::ServerConfig;
+use rustls::pki_types::CertificateDer;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use crate::TlsFiles;
+
+const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
+
+pub(crate) struct ServerTls {
+    files: TlsFiles,
+    current: ArcSwap<Loaded>,
+}
+
+struct Loaded {
+    chain: Vec<CertificateDer<'static>>,
+    config: Arc<ServerConfig>,
+}
+
+impl ServerTls {
+    pub(crate) fn load(files: TlsFiles) -> Result<Self, Error> {
+        Ok(Self { current: ArcSwap::from_pointee(read(&files)?), files })
+    }
+
+    pub(super) fn acceptor(&self) -> TlsAcceptor {
+        self.current.load().config.clone().into()
+    }
+
+    /// Reads the files every few seconds and on `trigger`, until dropped. A repeated error is logged once.
+    pub(crate) async fn reload_loop(&self, trigger: &Notify) {
+        let mut last_error = None;
+        loop {
+            let _ = timeout(RELOAD_INTERVAL, trigger.notified()).await;
+            let error = match read(&self.files) {
+                Ok(loaded) if loaded.chain == self.current.load().chain => None,
+                Ok(loaded) => {
+                    self.current.store(Arc::new(loaded));
+                    tracing::info!("reloaded the public listener's certificate and key");
+                    None
+                }
+                Err(error) => Some(error.to_string()),
+            };
+            if let Some(error) = error.as_ref().filter(|_| error != last_error) {
+                tracing::error!(%error, "rejected the public listener's new TLS files; the previous ones stay in use");
+            }
+            last_error = error;
+        }
+    }
+}
+
+fn read(files: &TlsFiles) -> Result<Loaded, Error> {
+    let (chain, key) = read_key_pair(&files.certificate, &files.key)?;
+    let mut config = ServerConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain.clone(), key))
+        .map_err(|why| Error::Pair { certificate: files.certificate.clone(), key: files.key.clone(), why })?;
+    config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    Ok(Loaded { chain, config: Arc::new(config) })
+}

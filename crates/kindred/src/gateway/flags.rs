@@ -1,0 +1,199 @@
+//! The flags that become the gateway's [`Config`].
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use anyhow::{Context as _, bail};
+use clap::builder::{BoolishValueParser, RangedU64ValueParser};
+use ipnet::IpNet;
+use kindred_cli::duration::seconds_in;
+use kindred_cli::text_file;
+use kindred_client::dpop::{self, Freshness, NonceKey};
+use kindred_gateway::{
+    AllowedOrigin, Config, IdentityProvider, JwksSource, Limits, MethodPattern, Ownership, PublicUrl, TlsFiles,
+    parse_network,
+};
+
+#[derive(Debug, clap::Args)]
+pub(super) struct ConfigFlags {
+    #[command(flatten)]
+    ownership: OwnershipFlags,
+    #[command(flatten)]
+    access: AccessFlags,
+    #[command(flatten)]
+    network: NetworkFlags,
+    #[command(flatten)]
+    limits: LimitFlags,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Account ownership")]
+struct OwnershipFlags {
+    /// The identity provider's issuer. It must equal the `iss` of its JWTs exactly.
+    #[arg(long, value_name = "ISSUER", env = "KINDRED_GATEWAY_JWT_ISSUER")]
+    jwt_issuer: Option<String>,
+    /// The value that a JWT's `aud` must contain.
+    #[arg(long, value_name = "AUDIENCE", env = "KINDRED_GATEWAY_JWT_AUDIENCE")]
+    jwt_audience: Option<String>,
+    /// The identity provider's public keys: an https URL, an http URL on loopback, or a file.
+    #[arg(long, value_name = "URL|FILE", env = "KINDRED_GATEWAY_JWKS",
+          value_parser = |text: &str| JwksSource::parse(text, text_file::read))]
+    jwks: Option<JwksSource>,
+    /// The claim whose value is the account id.
+    #[arg(long, value_name = "NAME", env = "KINDRED_GATEWAY_ACCOUNT_CLAIM", default_value = "sub")]
+    account_claim: String,
+    /// How long after its `iat` a JWT can start an account recovery.
+    #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_RECOVERY_JWT_MAX_AGE", default_value = "5m",
+          value_parser = seconds_in::<u64>(1..=86_400))]
+    recovery_jwt_max_age: u64,
+    /// Let anyone register any unused account id, without an identity provider. Account recovery is then refused.
+    #[arg(long, env = "KINDRED_GATEWAY_OPEN_REGISTRATION", value_parser = BoolishValueParser::new())]
+    open_registration: bool,
+    /// Home region of new accounts [default: the region of the node that answers].
+    #[arg(long, value_name = "REGION", env = "KINDRED_GATEWAY_HOME_REGION")]
+    home_region: Option<String>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Access")]
+struct AccessFlags {
+    /// Origins whose pages may call the gateway, comma-separated: https://app.example.com, http://localhost:*.
+    #[arg(long, value_name = "ORIGIN", env = "KINDRED_GATEWAY_ALLOW_ORIGIN", value_delimiter = ',')]
+    allow_origin: Vec<AllowedOrigin>,
+    /// Serve only these services and methods, comma-separated: Pairing, Session/RenewToken [default: all for devices].
+    #[arg(long, value_name = "METHOD", env = "KINDRED_GATEWAY_ALLOW_METHOD", value_delimiter = ',')]
+    allow_method: Vec<MethodPattern>,
+    /// Refuse session tokens that come without a DPoP proof, so that a copied token is useless.
+    #[arg(long, env = "KINDRED_GATEWAY_REQUIRE_DPOP", value_parser = BoolishValueParser::new())]
+    require_dpop: bool,
+    /// A random secret of at least 32 characters. Replicas with the same secret accept each other's DPoP nonces.
+    #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_DPOP_NONCE_KEY")]
+    dpop_nonce_key: Option<PathBuf>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "TLS and proxies")]
+struct NetworkFlags {
+    /// Serve HTTPS with this PEM certificate chain. It is reloaded when it changes.
+    #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_PUBLIC_CERTIFICATE", requires = "public_key")]
+    public_certificate: Option<PathBuf>,
+    /// The PEM private key of --public-certificate.
+    #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_PUBLIC_KEY", requires = "public_certificate")]
+    public_key: Option<PathBuf>,
+    /// The URL that devices call, which DPoP proofs must name [default: taken from each request's Host].
+    #[arg(long, value_name = "URL", env = "KINDRED_GATEWAY_PUBLIC_URL")]
+    public_url: Option<PublicUrl>,
+    /// Addresses or networks of proxies whose X-Forwarded-For and X-Forwarded-Proto are believed, comma-separated.
+    #[arg(long, value_name = "CIDR", env = "KINDRED_GATEWAY_TRUSTED_PROXY", value_delimiter = ',',
+          value_parser = parse_network)]
+    trusted_proxy: Vec<IpNet>,
+    /// The header in which a trusted proxy names the client's location [default: show the client's network].
+    #[arg(long, value_name = "NAME", env = "KINDRED_GATEWAY_LOCATION_HEADER", requires = "trusted_proxy")]
+    location_header: Option<http::HeaderName>,
+}
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Limits")]
+struct LimitFlags {
+    /// Size of a request body.
+    #[arg(long, value_name = "BYTES", env = "KINDRED_GATEWAY_MAX_BODY_BYTES",
+          default_value_t = Limits::DEFAULT.body_bytes_max, value_parser = up_to::<usize>(1 << 20))]
+    max_body_bytes: usize,
+    /// Open connections.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS",
+          default_value_t = Limits::DEFAULT.connections_max, value_parser = up_to::<usize>(1_000_000))]
+    max_connections: usize,
+    /// Open connections from one address that is not a trusted proxy.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS_PER_ADDRESS",
+          default_value_t = Limits::DEFAULT.connections_per_address_max, value_parser = up_to::<usize>(1_000_000))]
+    max_connections_per_address: usize,
+    /// Requests in progress, including open streams.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS",
+          default_value_t = Limits::DEFAULT.requests_max, value_parser = up_to::<usize>(1_000_000))]
+    max_requests: usize,
+    /// Requests in progress from one client address.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS_PER_ADDRESS",
+          default_value_t = Limits::DEFAULT.requests_per_address_max, value_parser = up_to::<usize>(1_000_000))]
+    max_requests_per_address: usize,
+    /// Requests per minute from one client address.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_REQUESTS_PER_MINUTE",
+          default_value_t = Limits::DEFAULT.requests_per_minute, value_parser = up_to::<u32>(1_000_000_000))]
+    requests_per_minute: u32,
+    /// OpenTicket, Register and StartRecovery calls per minute from one client address.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_ANONYMOUS_WRITES_PER_MINUTE",
+          default_value_t = Limits::DEFAULT.anonymous_writes_per_minute, value_parser = up_to::<u32>(1_000_000_000))]
+    anonymous_writes_per_minute: u32,
+    /// Time for each of the TLS handshake, a request's headers and its body, such as 10s, or a number of seconds.
+    #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_READ_TIMEOUT",
+          default_value_t = Limits::DEFAULT.read_timeout.as_secs(), value_parser = seconds_in::<u64>(1..=300))]
+    read_timeout: u64,
+}
+
+fn up_to<T: TryFrom<u64>>(max: u64) -> RangedU64ValueParser<T> {
+    RangedU64ValueParser::new().range(1..=max)
+}
+
+impl ConfigFlags {
+    pub(super) fn into_config(self) -> anyhow::Result<Config> {
+        let Self { ownership, access, network, limits } = self;
+        let freshness = access.dpop_nonce_key.as_deref().map(read_nonce_key).transpose()?;
+        Ok(Config {
+            home_region: ownership.home_region.clone().unwrap_or_default(),
+            ownership: ownership.into_ownership()?,
+            methods: access.allow_method,
+            origins: access.allow_origin,
+            public_url: network.public_url,
+            trusted_proxies: network.trusted_proxy,
+            location_header: network.location_header,
+            dpop: dpop::Options {
+                required: access.require_dpop,
+                freshness: freshness.map_or(Freshness::Nonce, Freshness::SharedNonce),
+                ..Default::default()
+            },
+            tls: network
+                .public_certificate
+                .zip(network.public_key)
+                .map(|(certificate, key)| TlsFiles { certificate, key }),
+            limits: Limits {
+                body_bytes_max: limits.max_body_bytes,
+                connections_max: limits.max_connections,
+                connections_per_address_max: limits.max_connections_per_address,
+                requests_max: limits.max_requests,
+                requests_per_address_max: limits.max_requests_per_address,
+                requests_per_minute: limits.requests_per_minute,
+                anonymous_writes_per_minute: limits.anonymous_writes_per_minute,
+                read_timeout: Duration::from_secs(limits.read_timeout),
+            },
+        })
+    }
+}
+
+impl OwnershipFlags {
+    fn into_ownership(self) -> anyhow::Result<Ownership> {
+        let [issuer, audience] = [self.jwt_issuer, self.jwt_audience].map(|text| text.filter(|text| !text.is_empty()));
+        match (self.open_registration, issuer, audience, self.jwks) {
+            (true, None, None, None) => Ok(Ownership::OpenRegistration),
+            (true, ..) => bail!("--open-registration contradicts --jwt-issuer, --jwt-audience and --jwks; remove it"),
+            (false, Some(issuer), Some(audience), Some(jwks)) => Ok(Ownership::Verified(IdentityProvider {
+                issuer,
+                audience,
+                jwks,
+                account_claim: self.account_claim,
+                recovery_max_age: Duration::from_secs(self.recovery_jwt_max_age),
+            })),
+            (false, ..) => bail!(
+                "the gateway must know who owns an account; pass all of --jwt-issuer, --jwt-audience and --jwks for \
+                 your identity provider, or --open-registration to let anyone take any unused account id"
+            ),
+        }
+    }
+}
+
+fn read_nonce_key(path: &Path) -> anyhow::Result<NonceKey> {
+    let read = || {
+        let (secret, min) = (text_file::read(path)?, NonceKey::SECRET_BYTES_MIN);
+        NonceKey::from_secret(secret.trim().as_bytes())
+            .with_context(|| format!("it has fewer than {min} characters; create it with `openssl rand -hex 32`"))
+    };
+    read().map_err(|error: anyhow::Error| anyhow::anyhow!("--dpop-nonce-key {}: {error}", path.display()))
+}

@@ -1,0 +1,113 @@
+//! `kindred gateway`: the public gateway for browsers and phones (docs/reference/public-gateway.md).
+
+mod flags;
+
+use std::sync::Arc;
+
+use kindred_cli::connect::{ClusterArgs, RELOAD_INTERVAL};
+use kindred_cli::output::Exit;
+use kindred_cli::process::signals::{self, Hangup};
+use kindred_cli::process::{self, open_files};
+use kindred_gateway::{Config, Ownership, PublicGateway};
+use kindred_wire::net::{Net, Tcp};
+use kindred_wire::tasks::CriticalTasks;
+use tokio::net::TcpListener;
+use tokio::sync::Notify;
+
+use self::flags::ConfigFlags;
+use crate::{probes, telemetry};
+
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    nodes: ClusterArgs,
+    /// Address for browsers and phones: gRPC-Web and gRPC.
+    #[arg(long, value_name = "HOST:PORT", env = "KINDRED_GATEWAY_LISTEN", default_value = "127.0.0.1:7480")]
+    listen: String,
+    /// Address for /livez, /readyz and /metrics, over plain HTTP. Do not expose it.
+    #[arg(long, value_name = "HOST:PORT", env = "KINDRED_GATEWAY_LISTEN_OPERATIONS")]
+    listen_operations: Option<String>,
+    /// Log filter.
+    #[arg(long, env = "KINDRED_GATEWAY_LOG", default_value = "info", value_parser = kindred_cli::log_filter::flag)]
+    log: String,
+    /// Exit when standard input closes, so that the process does not outlive its parent.
+    #[arg(long, hide = true)]
+    lifeline: bool,
+    #[command(flatten)]
+    config: ConfigFlags,
+}
+
+/// Serves until SIGTERM or SIGINT.
+pub async fn run(args: Args) -> anyhow::Result<()> {
+    let hangup = Arc::new(Notify::new());
+    signals::install(Hangup::Notifies(hangup.clone()))?;
+    let mut config = args.config.into_config().map_err(Exit::usage)?;
+    telemetry::init(&kindred_cli::config::Telemetry { log: args.log, ..Default::default() })
+        .map_err(|error| Exit::usage(format!("--log: {error:#}")))?;
+    if args.lifeline {
+        process::watch_parent();
+    }
+    fit_open_files(&mut config, args.nodes.addresses().len())?;
+    let (tasks, env) = (CriticalTasks::default(), kindred_client::env::real());
+    let render = args.listen_operations.as_ref().map(|_| telemetry::metrics(&tasks)).transpose()?;
+    let reload_cluster_tls = Arc::new(Notify::new());
+    let net: Arc<dyn Net> = match args.nodes.gateway_tls()?.map(Arc::new) {
+        Some(tls) => {
+            tasks.spawn("certificate reload", tls.clone().reload_loop(RELOAD_INTERVAL, reload_cluster_tls.clone()));
+            tls
+        }
+        None => Arc::new(Tcp),
+    };
+    let gateway = PublicGateway::new(config.clone(), net, args.nodes.addresses(), &env).map_err(Exit::usage)?;
+    let listener = TcpListener::bind(&args.listen).await.map_err(|error| cannot_listen(&args.listen, &error))?;
+    let unready_reasons = {
+        let gateway = gateway.clone();
+        move || gateway.unready_reasons()
+    };
+    if let Some((address, render)) = args.listen_operations.zip(render) {
+        kindred_gateway::metrics::describe();
+        let listener = Tcp.listen(address.clone()).await.map_err(|error| cannot_listen(&address, &error))?;
+        tasks.spawn("operations listener", probes::serve(listener, unready_reasons.clone(), render, env));
+    }
+    log_start(&config, listener.local_addr()?);
+    tasks.spawn("readiness log", probes::log_changes(unready_reasons));
+    let mut serving =
+        tasks.spawn("public listener", gateway.clone().serve(listener, axum::Router::new(), signals::interrupted()));
+    loop {
+        tokio::select! {
+            biased;
+            task = tasks.panicked() => return Err(process::task_panicked(task)),
+            result = &mut serving => return Ok(result?),
+            () = hangup.notified() => {
+                reload_cluster_tls.notify_one();
+                gateway.reload();
+            }
+        }
+    }
+}
+
+fn cannot_listen(address: &str, error: &std::io::Error) -> anyhow::Error {
+    Exit::usage(format!("cannot listen on {address}: {error}"))
+}
+
+/// Lowers the connection limit if the limit on open files requires it.
+fn fit_open_files(config: &mut Config, nodes: usize) -> anyhow::Result<()> {
+    let reserved = kindred_node::operations::CONNECTIONS_MAX + nodes * config.limits.connections_per_node();
+    let fitted = open_files::fit(reserved, &mut [("--max-connections", &mut config.limits.connections_max)]);
+    if let Some(warning) = fitted.map_err(Exit::usage)? {
+        tracing::warn!("{warning}");
+    }
+    Ok(())
+}
+
+fn log_start(config: &Config, listen: std::net::SocketAddr) {
+    if !matches!(config.ownership, Ownership::Verified(_)) {
+        tracing::warn!("open registration: anyone can take any unused account id, and account recovery is off");
+    }
+    if config.tls.is_none() && config.trusted_proxies.is_empty() && !listen.ip().is_loopback() {
+        tracing::warn!(
+            "tokens are sent unencrypted; pass --public-certificate, or --trusted-proxy for a proxy with TLS"
+        );
+    }
+    tracing::info!(%listen, tls = config.tls.is_some(), require_dpop = config.dpop.required, "serving devices");
+}
