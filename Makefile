@@ -10,7 +10,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/kindred/target
 
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-SETUP := $(if $(filter test check region-loss upgrade-test,$(MAKECMDGOALS)),tests)
+SETUP := $(if $(filter test test-web check check-web web region-loss upgrade-test,$(MAKECMDGOALS)),tests)
 ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
 $(error scripts/setup failed)
 endif
@@ -24,12 +24,16 @@ endif
 endif
 endif
 
+# buf and, if the machine's own is missing or too old, Node.js, from scripts/setup.
+export PATH := $(HOME)/.cache/kindred/node/bin:$(HOME)/.cache/kindred/buf/bin:$(PATH)
+
 DEBUG_DIR := $(CARGO_TARGET_DIR)/debug
 RELEASE_DIR := $(CARGO_TARGET_DIR)/release
 KINDRED := $(DEBUG_DIR)/kindred
 SIM := $(DEBUG_DIR)/sim
 LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixtures \
 	scripts/dist scripts/package scripts/release scripts/rocksdb
+NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json
 # Release 0.1.0, with which every later commit stays compatible.
 FIRST_RELEASE := f484e6e
 RUNS ?= 20
@@ -41,8 +45,8 @@ SEEDS ?= 1..10000
 NETWORK ?= messages
 SCENARIO ?= default
 
-.PHONY: help setup env demo kindred programs build release dist package test test-crate check tidy fix fuzz demo-soak \
-	kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare
+.PHONY: help setup env demo kindred programs build release dist package test test-crate test-web check check-web web \
+	tidy fix fuzz demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 22
@@ -78,17 +82,33 @@ dist: release ## write an archive of the release programs to dist/
 package: ## package kindred-client and its dependencies, and build its examples from the packages
 	@scripts/package
 
-test: sim-smoke check ## run the simulation smoke test, the lints and all tests
+test: sim-smoke check test-web ## run the simulation smoke test, the lints and all tests
 	@cargo test --workspace
 
 test-crate: ## run the tests of one crate: CRATE=core [FILTER=name]
 	@cargo test --package $(if $(filter kindred,$(CRATE)),kindred,kindred-$(or $(CRATE),$(error set CRATE, as in CRATE=core))) $(FILTER)
 
-check: tidy ## run rustfmt, clippy, shellcheck, buf breaking and the repository lints without changing files
+test-web: export KINDRED_BIN := $(KINDRED)
+test-web: kindred $(NPM_PACKAGES) ## test the SDK in Node, and the demo app in Chromium
+	@npm --prefix sdk test
+	@npm --prefix web test
+
+check: tidy check-web ## run all formatters and linters, and buf breaking, without changing files
 	@cargo fmt --all --check
 	@cargo clippy --workspace --all-targets -- -D warnings
 	@shellcheck $(LINTED_SCRIPTS)
 	@scripts/check-protos
+
+check-web: $(NPM_PACKAGES) ## run ESLint and tsc, and check that the generated code and the app's bundle are current
+	@npm --prefix sdk run check
+	@npm --prefix web run check
+
+web: $(NPM_PACKAGES) ## regenerate the SDK's protobuf code and the demo app's bundle
+	@npm --prefix sdk run generate
+	@npm --prefix web run build
+
+%/node_modules/.package-lock.json: %/package-lock.json
+	@npm --prefix $* ci --no-audit --no-fund
 
 tidy: ## run the repository lints
 	@cargo test --quiet --workspace --test tidy
