@@ -87,6 +87,8 @@ pub struct Options {
     pub is_plaintext: bool,
     pub worker_threads: usize,
     pub topology: Topology,
+    /// Overrides the setting `account_recovery.wait`.
+    pub account_recovery_wait: Option<String>,
 }
 
 /// What an earlier start left in a cluster's root directory.
@@ -171,7 +173,7 @@ impl Cluster {
                     None => config::Tls::plaintext(Role::Operator),
                 }),
                 tokens: config::Tokens::default(),
-                account_recovery: config::AccountRecovery::default(),
+                account_recovery: options.account_recovery_wait.clone().map(|wait| config::AccountRecovery { wait }).unwrap_or_default(),
                 limits: config::Limits::default(),
                 raft: raft_config(&options),
                 placement: config::Placement::default(),
@@ -329,5 +331,9 @@ fn toml_text(config: &config::Config) -> String {
         quote(&config.telemetry.log),
         config.testing.points
     );
+    // Omitted by default, because the upgrade test gives this file to a release that has no such section.
+    if config.account_recovery.wait != config::AccountRecovery::default().wait {
+        text += &format!("\n[account_recovery]\nwait = {}\n", quote(&config.account_recovery.wait));
+    }
     text
 }

@@ -1,5 +1,6 @@
-//! `kindred dev`: a local cluster of three processes in three regions.
+//! `kindred dev`: a local cluster of three processes in three regions, with a public gateway and the demo app.
 
+mod gateway;
 mod ports;
 
 use std::io::Write as _;
@@ -13,6 +14,7 @@ use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::records::json_list;
 use serde_json::json;
 
+use self::gateway::GatewayArgs;
 use self::ports::{PortArgs, Ports};
 
 #[derive(Debug, clap::Args)]
@@ -29,9 +31,14 @@ pub struct Args {
     /// Disable TLS. Anyone who can reach a port can use it.
     #[arg(long)]
     plaintext: bool,
+    /// How long devices can object before a lost phone is replaced.
+    #[arg(long, value_name = "DURATION", default_value = "1m")]
+    recovery_wait: String,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
+    #[command(flatten)]
+    gateway: GatewayArgs,
     #[command(flatten)]
     ports: PortArgs,
 }
@@ -41,10 +48,11 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let is_persistent = args.data.is_some();
     let stored = args.data.as_deref().map(StoredLayout::read).transpose()?.flatten();
     let shards_per_region = shards_per_region(args.shards, stored.as_ref())?;
-    let ports = Ports::reserve(&args.ports, stored.as_ref())?;
+    let mut ports = Ports::reserve(&args.ports, stored.as_ref())?;
+    let listener = args.gateway.listen(&mut ports, &args.ports, args.data.as_deref()).await?;
     let options = Options {
         binary: std::env::current_exe()?,
-        data: args.data,
+        data: args.data.clone(),
         failpoints: false,
         log: args.log,
         shards_per_region,
@@ -52,17 +60,19 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         is_plaintext: args.plaintext,
         worker_threads: 1,
         topology: Topology::Addresses(ports.addresses.clone()),
+        account_recovery_wait: Some(args.recovery_wait),
     };
     let env = kindred_client::env::real();
     let Some(started) = signals::unless_interrupted(Cluster::start(options, &env)).await else { return Ok(()) };
     let mut cluster = started?;
+    let (url, serving) = args.gateway.start(listener, &cluster, args.data.as_deref(), &env)?;
     let text = match args.output {
-        Output::Json => cluster_json(&cluster).to_string(),
-        Output::Table => instructions(&cluster, is_persistent),
+        Output::Json => cluster_json(&cluster, &url).to_string(),
+        Output::Table => instructions(&cluster, &url, is_persistent),
     };
     // The cluster runs, and can be stopped, whether or not anyone reads this.
     std::thread::spawn(move || std::io::stdout().write_all(format!("{text}\n").as_bytes()));
-    signals::interrupted().await;
+    signals::unless_interrupted(serving).await;
     if is_persistent {
         cluster.stop(Duration::from_secs(15)).await;
     }
@@ -70,17 +80,17 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn cluster_json(cluster: &Cluster) -> serde_json::Value {
+fn cluster_json(cluster: &Cluster, url: &str) -> serde_json::Value {
     let node = |n: &NodeProcess| {
         json!({
             "name": n.name, "region": n.region, "gateway": n.gateway, "operations": n.operations,
             "web": n.web, "pid": n.pid(), "dir": n.dir,
         })
     };
-    json!({ "nodes": json_list(&cluster.nodes, node), "tls": cluster.tls })
+    json!({ "nodes": json_list(&cluster.nodes, node), "tls": cluster.tls, "url": url, "open_registration": true })
 }
 
-fn instructions(cluster: &Cluster, is_persistent: bool) -> String {
+fn instructions(cluster: &Cluster, url: &str, is_persistent: bool) -> String {
     let mut rows = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);
     for n in &cluster.nodes {
         let pid = n.pid().map_or_else(String::new, |p| p.to_string());
@@ -101,7 +111,12 @@ fn instructions(cluster: &Cluster, is_persistent: bool) -> String {
         ]);
     }
     let data = if is_persistent { "; restart it with the same --data to continue" } else { " and removes its data" };
-    format!("{rows}\nTry this in another terminal:\n  {}\nCtrl-C stops the cluster{data}.", commands.join("\n  "))
+    format!(
+        "{rows}\nFrom another terminal:\n  {}\n\nTo link a browser, open {url}\n\
+         Registration is open: anyone on this machine can register or recover any account.\n\
+         Ctrl-C stops the cluster{data}.",
+        commands.join("\n  ")
+    )
 }
 
 fn shards_per_region(requested: Option<u32>, stored: Option<&StoredLayout>) -> anyhow::Result<u32> {

@@ -15,6 +15,8 @@ const DEFAULT_PORT: u16 = 7400;
 const NODE_STRIDE: u16 = 10;
 /// The web port's distance from the gateway port. It skips 7403 and 7404, where `kindred edge` usually listens.
 const WEB_OFFSET: u16 = 5;
+/// The default port of `kindred gateway`.
+const DEFAULT_PUBLIC_PORT: u16 = 7480;
 
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Ports of the first node (the others add 10 and 20; 0 picks free ports)")]
@@ -66,6 +68,16 @@ impl Ports {
             ports.addresses.push(listen);
         }
         Ok(ports)
+    }
+
+    /// Chooses the public gateway's port. It has no fixed distance from `--port`, which therefore never needs it free.
+    pub(super) fn public(&mut self, flag: Option<u16>, args: &PortArgs, stored: Option<&str>) -> anyhow::Result<u16> {
+        match (flag, args.port, stored) {
+            (Some(port), ..) => self.requested("--public-port", port, 0),
+            (None, Some(0), _) => self.any(),
+            (None, None, Some(address)) => self.remembered(address),
+            (None, ..) => self.preferred(DEFAULT_PUBLIC_PORT),
+        }
     }
 
     fn requested(&mut self, flag: &str, first: u16, offset: u16) -> anyhow::Result<u16> {

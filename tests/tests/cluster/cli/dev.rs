@@ -49,13 +49,14 @@ async fn data_directory_keeps_accounts_ports_and_shards() {
 
         let dev = DevCluster::start(&[&flags[..], &["--port", "0", "--shards", "2"]].concat()).await.unwrap();
         let (session, before) = (phone(&dev, &["register", "alice"])["session"].to_string(), ports(&dev));
+        let url = dev.info["url"].to_string();
         let first_port = before[0][0].rsplit(':').next().unwrap();
         assert_refused(&data, &[], &format!("the cluster in --data uses port {first_port}"));
         dev.stop().await.unwrap();
         assert_refused(&data, &["--shards", "3"], "was created with 2");
 
         let dev = DevCluster::start(&flags).await.unwrap();
-        assert_eq!(ports(&dev), before);
+        assert_eq!((ports(&dev), dev.info["url"].to_string()), (before, url));
         assert!(phone(&dev, &["list"]).to_string().contains(&session));
         dev.stop().await.unwrap();
     })
@@ -86,6 +87,9 @@ fn unusable_flags_are_refused_before_any_node_starts() {
         (&["--port", &taken][..], format!("--port {taken} needs port {taken}")),
         (&["--port", "0", "--web-port", &taken], format!("--web-port {taken} needs port {taken}")),
         (&["--port", "0", "--node-port", &free, "--web-port", &free], "another listener of this cluster".into()),
+        (&["--port", "0", "--public-port", &taken], format!("--public-port {taken} needs port {taken}")),
+        (&["--port", "0", "--demo-assets", "missing"], "it has no index.html".into()),
+        (&["--port", "0", "--recovery-wait", "60"], "needs a unit".into()),
         (&["--port", "65535"], "needs ports above 65535".into()),
         (&["--port", "0", "--shards", "0"], "shards_per_region must be between 1 and".into()),
     ] {

@@ -1,0 +1,69 @@
+//! The public gateway of `kindred dev`, which also serves the demo app.
+
+use std::net::Ipv4Addr;
+use std::path::{Path, PathBuf};
+
+use anyhow::Context as _;
+use kindred_cli::cluster::Cluster;
+use kindred_cli::output::Exit;
+use kindred_core::env::Env;
+use kindred_gateway::{AllowedOrigin, Config, Ownership, PublicGateway, demo};
+use tokio::net::TcpListener;
+
+use super::ports::{PortArgs, Ports};
+
+/// Keeps the gateway's address in `--data`. A browser stores its device key per origin, which includes the port.
+const ADDRESS_FILE: &str = "public-address";
+
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Public gateway")]
+pub(super) struct GatewayArgs {
+    /// Port for the demo app and the SDK; 0 picks a free one [default: 7480 if it is free].
+    #[arg(long, value_name = "PORT")]
+    public_port: Option<u16>,
+    /// Other origins whose pages may call the gateway, comma-separated.
+    #[arg(long, value_name = "ORIGIN", value_delimiter = ',', default_value = "http://localhost:*,http://127.0.0.1:*")]
+    allow_origin: Vec<AllowedOrigin>,
+    /// Refuse session tokens that come without a DPoP proof.
+    #[arg(long)]
+    require_dpop: bool,
+    /// Serve the demo app's bundle from this directory instead of the embedded one.
+    #[arg(long, value_name = "DIR")]
+    demo_assets: Option<PathBuf>,
+}
+
+impl GatewayArgs {
+    /// Checks the flags and binds the port, so that a mistake is reported before any node starts.
+    pub(super) async fn listen(
+        &self,
+        ports: &mut Ports,
+        port_args: &PortArgs,
+        data: Option<&Path>,
+    ) -> anyhow::Result<TcpListener> {
+        if let Some(dir) = self.demo_assets.as_ref().filter(|dir| !dir.join("index.html").is_file()) {
+            return Err(Exit::usage(format!("--demo-assets {}: it has no index.html; run `make web`", dir.display())));
+        }
+        let stored = data.and_then(|data| std::fs::read_to_string(data.join(ADDRESS_FILE)).ok());
+        let port = ports.public(self.public_port, port_args, stored.as_deref().map(str::trim))?;
+        TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.with_context(|| format!("listen on port {port}"))
+    }
+
+    /// Returns the gateway's URL and the future that serves it.
+    pub(super) fn start(
+        self,
+        listener: TcpListener,
+        cluster: &Cluster,
+        data: Option<&Path>,
+        env: &Env,
+    ) -> anyhow::Result<(String, impl Future<Output = ()> + use<>)> {
+        let address = listener.local_addr()?;
+        if let Some(file) = data.map(|data| data.join(ADDRESS_FILE)) {
+            std::fs::write(&file, address.to_string()).with_context(|| format!("write {}", file.display()))?;
+        }
+        let mut config = Config { origins: self.allow_origin, ..Config::new(Ownership::Development) };
+        config.dpop.required = self.require_dpop;
+        let gateway = PublicGateway::new(config, cluster.net.clone(), &cluster.gateways(), env)?;
+        let routes = demo::router(env, self.demo_assets.as_deref());
+        Ok((format!("http://localhost:{}", address.port()), gateway.serve(listener, routes, std::future::pending())))
+    }
+}
