@@ -173,7 +173,11 @@ impl Cluster {
                     None => config::Tls::plaintext(Role::Operator),
                 }),
                 tokens: config::Tokens::default(),
-                account_recovery: options.account_recovery_wait.clone().map(|wait| config::AccountRecovery { wait }).unwrap_or_default(),
+                account_recovery: options
+                    .account_recovery_wait
+                    .clone()
+                    .map(|wait| config::AccountRecovery { wait })
+                    .unwrap_or_default(),
                 limits: config::Limits::default(),
                 raft: raft_config(&options),
                 placement: config::Placement::default(),

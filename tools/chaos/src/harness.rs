@@ -88,7 +88,7 @@ impl<'a> Run<'a> {
             is_plaintext: self.args.plaintext,
             worker_threads: 1,
             topology,
-account_recovery_wait: None,
+            account_recovery_wait: None,
         };
         let cluster = Cluster::start(options, &env).await?;
         let failpoints =

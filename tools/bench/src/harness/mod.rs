@@ -108,7 +108,7 @@ impl<'a> Harness<'a> {
             is_plaintext: local.plaintext,
             worker_threads: local.threads as usize,
             topology: Topology::Loopback,
-account_recovery_wait: None,
+            account_recovery_wait: None,
         };
         let cluster = Cluster::start(options, env).await?;
         let net = cluster.net.clone();
