@@ -21,12 +21,26 @@ pub struct Args {
     /// Issue a 5-minute token, for gateways that verify the JWT but do not check revocations.
     #[arg(long)]
     jwt_only: bool,
+    /// Also sign a DPoP proof for one request to this URL, and print the two request headers, for `curl -H @-`.
+    #[arg(long, value_name = "URL", value_parser = absolute_url)]
+    dpop_url: Option<String>,
+    /// The method of that request.
+    #[arg(long, value_name = "METHOD", default_value = "GET", requires = "dpop_url")]
+    dpop_method: http::Method,
+    /// The server's latest DPoP-Nonce header.
+    #[arg(long, value_name = "NONCE", requires = "dpop_url", allow_hyphen_values = true)]
+    dpop_nonce: Option<String>,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
 }
 
-/// Prints only the token to standard output, and its lifetime to standard error.
+fn absolute_url(text: &str) -> Result<String, &'static str> {
+    let uri = text.trim().parse::<http::Uri>().ok().filter(|uri| matches!(uri.scheme_str(), Some("http" | "https")));
+    uri.map(|uri| uri.to_string()).ok_or("expected the request's full URL, such as https://chat.example/inbox")
+}
+
+/// Prints only the token, or the headers that carry it, to standard output, and its lifetime to standard error.
 pub async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client()?;
     let mut file = KeyFile::open(&args.keys).map_err(Exit::usage)?;
@@ -39,18 +53,27 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let renewed = client.renew_token(&member, audience, || env.clock.wall_ms(), request).await;
     let reply = renewed.rpc_context("renew the token")?;
     let token = reply.token.unwrap_or_default();
+    let (method, nonce) = (args.dpop_method.as_str().to_ascii_uppercase(), args.dpop_nonce.as_deref().map(str::trim));
+    let proof = args.dpop_url.map(|url| member.device.sign_dpop(&env, &method, &url, &token.jwt, nonce));
     if args.output == Output::Json {
         let part = |index: usize| {
             let part = token.jwt.split('.').nth(index).and_then(|part| URL_SAFE_NO_PAD.decode(part).ok());
             part.and_then(|json| serde_json::from_slice::<serde_json::Value>(&json).ok())
         };
-        return output::json(&json!({
+        let mut report = json!({
             "account": member.account.to_string(),
             "token": token.jwt, "header": part(0), "claims": part(1), "renew_after_ms": token.renew_after_ms,
             "expires_after_ms": token.expires_after_ms, "clock_ahead_ms": reply.clock_ahead_ms,
-        }));
+        });
+        if let Some(proof) = proof {
+            report["dpop"] = proof.into();
+        }
+        return output::json(&report);
     }
-    println!("{}", token.jwt);
+    match proof {
+        Some(proof) => println!("Authorization: DPoP {}\nDPoP: {proof}", token.jwt),
+        None => println!("{}", token.jwt),
+    }
     let ahead_ms = reply.clock_ahead_ms.unwrap_or_default();
     eprintln!(
         "session {}: renew in {} s, expires in {} s; the local clock is {} ms {} the node's",

@@ -1,7 +1,7 @@
 //! The `Checks` service (proto/check.proto), for gRPC gateways that do not use Envoy.
 
 use kindred_client::Verdict;
-use kindred_client::gateway::Gateway;
+use kindred_client::dpop::{self, Scheme};
 use kindred_core::id::PublicKey;
 use kindred_wire::convert::raw;
 use kindred_wire::reason::Reason;
@@ -12,42 +12,63 @@ use tonic::{Code, Request, Response, Status};
 
 pub(super) use self::pb::checks_server::SERVICE_NAME;
 use self::pb::checks_server::{Checks, ChecksServer};
+use super::dpop::Checker;
 use super::metrics;
-use super::response::VerdictText;
+use super::response::{Outcome, VerdictText};
 
 #[allow(clippy::all)]
 mod pb {
     tonic::include_proto!("kindred.sidecar.v1");
 }
 
-/// Maximum request size: room for a token, a device key and future fields.
-const REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
+/// Maximum request size: room for a token, a DPoP proof, a URL and future fields.
+const REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX + 2 * dpop::PROOF_BYTES_MAX;
 
-pub(super) struct ChecksService(Gateway);
+pub(super) struct ChecksService(Checker);
 
-pub(super) fn service(gateway: Gateway) -> ChecksServer<ChecksService> {
-    ChecksServer::new(ChecksService(gateway)).accept_compressed(Gzip).max_decoding_message_size(REQUEST_BYTES_MAX)
+pub(super) fn service(checker: Checker) -> ChecksServer<ChecksService> {
+    ChecksServer::new(ChecksService(checker)).accept_compressed(Gzip).max_decoding_message_size(REQUEST_BYTES_MAX)
 }
 
 #[tonic::async_trait]
 impl Checks for ChecksService {
     async fn check(&self, request: Request<pb::CheckRequest>) -> Result<Response<pb::CheckReply>, Status> {
         let pb::CheckRequest { token, holder } = request.into_inner();
-        let verdict = if holder.is_empty() {
-            self.0.check(&token)
+        let outcome = if holder.is_empty() {
+            let bearer =
+                dpop::Request { method: "", url: "", scheme: Scheme::Bearer, token: &token, proofs: Vec::new() };
+            Outcome::of(&self.0, Some(&bearer))
         } else {
             let invalid = || {
-                let status = Status::invalid_argument("holder must be 32 bytes or empty");
+                let status = Status::invalid_argument("holder must be an Ed25519 or P-256 public key, or empty");
                 with_reason(&status, Code::InvalidArgument, Reason::InvalidRequest)
             };
-            self.0.check_with_key(&token, &PublicKey::from_slice(&holder).ok_or_else(invalid)?)
+            let holder = PublicKey::from_slice(&holder).ok_or_else(invalid)?;
+            Outcome::Checked(self.0.gateway.check_with_key(&token, &holder))
         };
-        Ok(Response::new(to_reply(&verdict)))
+        Ok(Response::new(to_reply(&outcome, Scheme::Bearer)))
+    }
+
+    async fn check_http(&self, request: Request<pb::CheckHttpRequest>) -> Result<Response<pb::CheckHttpReply>, Status> {
+        let pb::CheckHttpRequest { method, url, authorization, dpop: proofs } = request.get_ref();
+        let request = dpop::parse_authorization(authorization).map(|(scheme, token)| dpop::Request {
+            method,
+            url,
+            scheme,
+            token,
+            proofs: proofs.iter().map(String::as_str).collect(),
+        });
+        let (outcome, scheme) = (Outcome::of(&self.0, request.as_ref()), self.0.scheme(request.as_ref()));
+        Ok(Response::new(pb::CheckHttpReply {
+            result: Some(to_reply(&outcome, scheme)),
+            www_authenticate: outcome.challenge(scheme).unwrap_or_default(),
+            dpop_nonce: self.0.nonce(request.as_ref()).unwrap_or_default(),
+        }))
     }
 }
 
-fn to_reply(verdict: &Verdict) -> pb::CheckReply {
-    let VerdictText { verdict: name, reason, advice } = VerdictText::from_verdict(verdict);
+fn to_reply(outcome: &Outcome, scheme: Scheme) -> pb::CheckReply {
+    let VerdictText { verdict: name, reason, advice } = outcome.text(scheme);
     metrics::record_check(name);
     let reply = pb::CheckReply {
         verdict: pb::Verdict::from_str_name(name).unwrap_or_default().into(),
@@ -55,6 +76,7 @@ fn to_reply(verdict: &Verdict) -> pb::CheckReply {
         advice: advice.into_owned(),
         ..pb::CheckReply::default()
     };
+    let Outcome::Checked(verdict) = outcome else { return reply };
     match verdict {
         Verdict::Valid(session) => {
             let (account, session) = (raw(session.account.as_bytes()), raw(session.id.as_bytes()));
@@ -74,6 +96,7 @@ mod tests {
 
     #[test]
     fn verdicts_map_to_proto_with_retry_delay() {
+        let to_reply = |verdict: &Verdict| to_reply(&Outcome::Checked(verdict.clone()), Scheme::Bearer);
         let undetermined = Verdict::Undetermined { retry_after_ms: 7 };
         let verdicts = [
             Verdict::Stale(TokenError::Key),

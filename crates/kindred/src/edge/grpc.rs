@@ -9,6 +9,7 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic_health::ServingStatus;
 use tonic_health::server::{HealthReporter, health_reporter};
 
+use super::dpop::Checker;
 use super::operations::Readiness;
 use super::{check, envoy};
 
@@ -16,14 +17,20 @@ const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/served_desc
 const HEALTH_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const HEALTH_REQUEST_BYTES_MAX: usize = 1_024;
 
-pub(super) async fn serve(listener: Box<dyn Listener>, readiness: Readiness, connections_max: usize, env: Env) {
+pub(super) async fn serve(
+    listener: Box<dyn Listener>,
+    readiness: Readiness,
+    checker: Checker,
+    connections_max: usize,
+    env: Env,
+) {
     let (reporter, health) = health_reporter();
     // A new reporter says SERVING.
     set_health(&reporter, false).await;
     let routes = plaintext::reflection_routes(DESCRIPTORS)
         .add_service(health.accept_compressed(Gzip).max_decoding_message_size(HEALTH_REQUEST_BYTES_MAX))
-        .add_service(envoy::service(readiness.gateway.clone()))
-        .add_service(check::service(readiness.gateway.clone()));
+        .add_service(envoy::service(checker.clone()))
+        .add_service(check::service(checker));
     tokio::select! {
         () = report_health(&readiness, &reporter) => {}
         () = plaintext::serve_grpc(listener, routes, connections_max, &env) => {}

@@ -1,14 +1,17 @@
 //! Names and help texts of the sidecar's metrics.
 
+use kindred_client::dpop::{self, Scheme};
 use kindred_client::gateway::Status;
 use kindred_node::metrics::CONNECTIONS;
 use metrics::{Unit, counter, describe_counter, describe_gauge, gauge};
 
 pub const CHECKS: &str = "kindred_edge_checks_total";
+pub const DPOP: &str = "kindred_edge_dpop_checks_total";
 pub const READY: &str = "kindred_edge_ready";
 pub const AGE: &str = "kindred_edge_age_seconds";
 pub const REVOKED: &str = "kindred_edge_revoked_sessions";
 pub const TOKENS: &str = "kindred_edge_remembered_tokens";
+pub const PROOFS: &str = "kindred_edge_remembered_proofs";
 pub const CLOCK_AHEAD: &str = "kindred_edge_clock_ahead_seconds";
 
 /// Every metric of the sidecar: name, type, labels, help.
@@ -16,13 +19,20 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (
         CHECKS,
         "counter",
-        "verdict: VALID, SIGNED_OUT, STALE, MALFORMED, UNDETERMINED, SUSPENDED, NO_TOKEN",
+        "verdict: VALID, SIGNED_OUT, STALE, MALFORMED, UNDETERMINED, SUSPENDED, NO_TOKEN, PROOF_INVALID",
         "Token checks, by verdict",
+    ),
+    (
+        DPOP,
+        "counter",
+        "outcome: VERIFIED, BEARER, or the DPOP_ reason of a refusal",
+        "Requests with a token, by the outcome of the DPoP check; BEARER if none was needed",
     ),
     (READY, "gauge", "", "1 if the sidecar has loaded the signing keys and revocations"),
     (AGE, "gauge", "", "Time for which revocations may have been missed"),
     (REVOKED, "gauge", "", "Revoked sessions known to the sidecar"),
     (TOKENS, "gauge", "", "Verified tokens in the cache"),
+    (PROOFS, "gauge", "", "DPoP proofs in the replay cache"),
     (CLOCK_AHEAD, "gauge", "", "Offset of the sidecar's clock from the nodes' clock, to the second; positive if ahead"),
 ];
 
@@ -42,11 +52,21 @@ pub(super) fn record_check(verdict: &'static str) {
     counter!(CHECKS, "verdict" => verdict).increment(1);
 }
 
+pub(super) fn record_dpop(checked: Result<Scheme, dpop::Error>) {
+    let outcome = match checked {
+        Ok(Scheme::Dpop) => "VERIFIED",
+        Ok(Scheme::Bearer) => "BEARER",
+        Err(error) => error.name(),
+    };
+    counter!(DPOP, "outcome" => outcome).increment(1);
+}
+
 /// Updates the gauges; called on each scrape.
-pub(super) fn sample(status: &Status) {
+pub(super) fn sample(status: &Status, proofs: usize) {
     gauge!(READY).set(f64::from(u8::from(status.is_ready)));
     gauge!(AGE).set(status.age_ms.map_or(f64::NAN, |age_ms| age_ms as f64 / 1_000.0));
     gauge!(REVOKED).set(status.revoked as f64);
     gauge!(TOKENS).set(status.tokens as f64);
+    gauge!(PROOFS).set(proofs as f64);
     gauge!(CLOCK_AHEAD).set(status.clock_ahead_ms as f64 / 1_000.0);
 }

@@ -7,6 +7,7 @@
 //! ```
 
 mod check;
+mod dpop;
 mod envoy;
 mod grpc;
 mod http;
@@ -29,6 +30,7 @@ use kindred_wire::net::{Listener, Net, Tcp};
 use kindred_wire::tasks::CriticalTasks;
 use tokio::sync::Notify;
 
+use self::dpop::{Checker, DpopArgs};
 use self::operations::Readiness;
 use crate::telemetry;
 
@@ -43,8 +45,8 @@ pub struct Args {
     nodes: ClusterArgs,
     /// Address for HTTP token checks.
     ///
-    /// Every request is answered according to its Authorization header. Callers are not authenticated, so keep this
-    /// address on loopback.
+    /// Every request is answered according to its Authorization and DPoP headers. Callers are not authenticated, so
+    /// keep this address on loopback.
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7403")]
     listen: String,
     /// Address for gRPC token checks: Envoy ext_authz and kindred.sidecar.v1.Checks.
@@ -67,6 +69,13 @@ pub struct Args {
     #[arg(long, value_name = "COUNT", default_value_t = 1_000_000,
           value_parser = clap::value_parser!(u64).range(1_000..=100_000_000))]
     tokens: u64,
+    #[command(flatten)]
+    dpop: DpopArgs,
+    /// Add `cnf.jkt` to introspection responses, for callers that verify DPoP proofs themselves (RFC 9449 §6.2).
+    ///
+    /// Introspection then needs no proof, even with --require-dpop.
+    #[arg(long, requires = "listen_oauth")]
+    introspect_cnf: bool,
     /// Log filter.
     #[arg(long, default_value = "info", value_parser = kindred_cli::log_filter::flag)]
     log: String,
@@ -86,6 +95,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     }
     let [http_max, grpc_max, oauth_max] = connection_limits(&args)?;
     let (tasks, env) = (CriticalTasks::default(), kindred_client::env::real());
+    let verifier = Arc::new(args.dpop.verifier(&env)?);
     let render = args.listen_operations.as_ref().map(|_| telemetry::metrics(&tasks)).transpose()?;
     let net: Arc<dyn Net> = match args.nodes.gateway_tls()?.map(Arc::new) {
         Some(tls) => {
@@ -103,20 +113,23 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let nodes = args.nodes.client_over(net.clone())?;
     let gateway = Gateway::start(&nodes, &env, options).context("--file")?;
     let readiness = Readiness { gateway: gateway.clone(), net };
+    let checker = Checker { gateway: gateway.clone(), verifier: verifier.clone() };
     let checks = listen_unauthenticated(&args.listen).await?;
     tracing::info!(listen = %checks.local_addr()?, "serving token checks");
-    tasks.spawn("HTTP listener", http::serve_checks(checks, gateway.clone(), http_max, env.clone()));
+    tasks.spawn("HTTP listener", http::serve_checks(checks, checker.clone(), http_max, env.clone()));
     if let Some(address) = &args.listen_grpc {
         let listener = listen_unauthenticated(address).await?;
-        tasks.spawn("gRPC listener", grpc::serve(listener, readiness.clone(), grpc_max, env.clone()));
+        tasks.spawn("gRPC listener", grpc::serve(listener, readiness.clone(), checker.clone(), grpc_max, env.clone()));
     }
     if let Some(address) = &args.listen_oauth {
         let listener = listen_unauthenticated(address).await?;
-        tasks.spawn("OAuth listener", oauth::serve(listener, gateway.clone(), nodes, oauth_max, env.clone()));
+        let state = oauth::OauthState { checker, nodes, has_cnf: args.introspect_cnf };
+        tasks.spawn("OAuth listener", oauth::serve(listener, state, oauth_max, env.clone()));
     }
     if let Some((address, render)) = args.listen_operations.zip(render) {
         metrics::describe();
-        tasks.spawn("operations listener", operations::serve(listen(&address).await?, readiness.clone(), render, env));
+        let listener = listen(&address).await?;
+        tasks.spawn("operations listener", operations::serve(listener, readiness.clone(), verifier, render, env));
     }
     tasks.spawn("readiness log", readiness.log_changes());
     // After a panic the state may be inconsistent, so it is not saved.

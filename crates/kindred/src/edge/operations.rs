@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kindred_client::dpop::Verifier;
 use kindred_client::gateway::{Gateway, Status};
 use kindred_core::env::Env;
 use kindred_node::operations::Render;
@@ -30,10 +31,17 @@ impl Readiness {
     }
 }
 
-pub(super) async fn serve(listener: Box<dyn Listener>, readiness: Readiness, render: Render, env: Env) {
+pub(super) async fn serve(
+    listener: Box<dyn Listener>,
+    readiness: Readiness,
+    verifier: Arc<Verifier>,
+    render: Render,
+    env: Env,
+) {
     let sampled = readiness.clone();
     let sample_and_render = Arc::new(move || {
-        metrics::sample(&Status { is_ready: sampled.unready_reasons().is_empty(), ..sampled.gateway.status() });
+        let status = Status { is_ready: sampled.unready_reasons().is_empty(), ..sampled.gateway.status() };
+        metrics::sample(&status, verifier.remembered());
         render()
     });
     probes::serve(listener, move || readiness.unready_reasons(), sample_and_render, env).await;

@@ -6,14 +6,17 @@ use std::borrow::Cow;
 
 use http::StatusCode;
 use kindred_client::Verdict;
-use kindred_client::gateway::Gateway;
+use kindred_client::dpop::{self, ALGORITHMS, NONCE_HEADER, Request, Scheme};
 use kindred_wire::token::{TokenError, subject};
 use serde_json::json;
 
+use super::dpop::Checker;
 use super::metrics;
 
 /// Bearer token challenge (RFC 6750 §3).
-const CHALLENGE: &str = "Bearer realm=\"kindred\"";
+const BEARER_CHALLENGE: &str = "Bearer realm=\"kindred\"";
+/// The verdict that stands in for a proof that cannot be checked because the replay cache is full.
+const OVERLOADED: Verdict = Verdict::Undetermined { retry_after_ms: 1_000 };
 
 pub(super) struct AuthResponse {
     pub(super) code: StatusCode,
@@ -23,17 +26,62 @@ pub(super) struct AuthResponse {
     pub(super) body: String,
 }
 
-pub(super) fn authorize(gateway: &Gateway, authorization: Option<&str>) -> AuthResponse {
-    let Some(token) = authorization.and_then(bearer) else {
-        metrics::record_check(NO_TOKEN.verdict);
-        return deny(StatusCode::UNAUTHORIZED, &NO_TOKEN).with_header("www-authenticate", CHALLENGE.to_owned());
-    };
-    from_verdict(&gateway.check(token))
+/// The result of a check in any protocol.
+pub(super) enum Outcome {
+    NoToken,
+    Refused(dpop::Error),
+    Checked(Verdict),
 }
 
-fn bearer(authorization: &str) -> Option<&str> {
-    let (scheme, token) = authorization.split_once(' ')?;
-    scheme.eq_ignore_ascii_case("bearer").then(|| token.trim()).filter(|token| !token.is_empty())
+impl Outcome {
+    /// Checks a request, which is `None` if it has no token.
+    pub(super) fn of(checker: &Checker, request: Option<&Request<'_>>) -> Self {
+        match request.map(|request| checker.check(request)) {
+            None => Self::NoToken,
+            Some(Ok(verdict)) => Self::Checked(verdict),
+            Some(Err(dpop::Error::Overloaded)) => Self::Checked(OVERLOADED),
+            Some(Err(error)) => Self::Refused(error),
+        }
+    }
+
+    /// `scheme` is the one that the client should use.
+    pub(super) fn text(&self, scheme: Scheme) -> VerdictText {
+        match (self, scheme) {
+            (Self::Checked(verdict), _) => VerdictText::from_verdict(verdict),
+            (Self::Refused(error), _) => {
+                VerdictText { verdict: "PROOF_INVALID", reason: error.name(), advice: Cow::Owned(error.to_string()) }
+            }
+            (Self::NoToken, Scheme::Bearer) => no_token("send a token: Authorization: Bearer TOKEN"),
+            (Self::NoToken, Scheme::Dpop) => {
+                no_token("send a token and a proof: Authorization: DPoP TOKEN, DPoP: PROOF")
+            }
+        }
+    }
+
+    /// The `WWW-Authenticate` header, if the outcome is a 401.
+    pub(super) fn challenge(&self, scheme: Scheme) -> Option<String> {
+        let start = || match scheme {
+            Scheme::Bearer => BEARER_CHALLENGE.to_owned(),
+            Scheme::Dpop => format!("DPoP algs=\"{ALGORITHMS}\""),
+        };
+        match self {
+            Self::NoToken => Some(start()),
+            Self::Refused(error) => Some(error.challenge()),
+            Self::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_)) => Some(format!(
+                "{}, error=\"invalid_token\", error_description=\"{}\"",
+                start(),
+                self.text(scheme).advice
+            )),
+            Self::Checked(Verdict::Valid(_) | Verdict::Suspended { .. } | Verdict::Undetermined { .. }) => None,
+        }
+    }
+}
+
+/// Checks an HTTP request, which is `None` if it has no token.
+pub(super) fn authorize(checker: &Checker, request: Option<&Request<'_>>) -> AuthResponse {
+    let mut response = from_outcome(&Outcome::of(checker, request), checker.scheme(request));
+    response.headers.extend(checker.nonce(request).map(|nonce| (NONCE_HEADER, nonce)));
+    response
 }
 
 /// The strings that describe a verdict in all protocols.
@@ -45,11 +93,12 @@ pub(super) struct VerdictText {
     pub(super) advice: Cow<'static, str>,
 }
 
-const NO_TOKEN: VerdictText =
-    VerdictText { verdict: "NO_TOKEN", reason: "", advice: Cow::Borrowed("send a token: Authorization: Bearer TOKEN") };
+fn no_token(advice: &'static str) -> VerdictText {
+    VerdictText { verdict: "NO_TOKEN", reason: "", advice: Cow::Borrowed(advice) }
+}
 
 impl VerdictText {
-    pub(super) fn from_verdict(verdict: &Verdict) -> Self {
+    fn from_verdict(verdict: &Verdict) -> Self {
         let text = |verdict, reason, advice| Self { verdict, reason, advice: Cow::Borrowed(advice) };
         let token = |verdict, problem: &TokenError| Self {
             verdict,
@@ -72,11 +121,11 @@ impl VerdictText {
     }
 }
 
-fn from_verdict(verdict: &Verdict) -> AuthResponse {
-    let text = VerdictText::from_verdict(verdict);
+fn from_outcome(outcome: &Outcome, scheme: Scheme) -> AuthResponse {
+    let text = outcome.text(scheme);
     metrics::record_check(text.verdict);
-    match verdict {
-        Verdict::Valid(session) => AuthResponse {
+    let mut response = match outcome {
+        Outcome::Checked(Verdict::Valid(session)) => AuthResponse {
             code: StatusCode::OK,
             headers: vec![
                 ("x-kindred-verdict", text.verdict.to_owned()),
@@ -85,16 +134,17 @@ fn from_verdict(verdict: &Verdict) -> AuthResponse {
             ],
             body: String::new(),
         },
-        Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_) => {
-            let challenge = format!("{CHALLENGE}, error=\"invalid_token\", error_description=\"{}\"", text.advice);
-            deny(StatusCode::UNAUTHORIZED, &text).with_header("www-authenticate", challenge)
-        }
-        Verdict::Suspended { .. } => deny(StatusCode::FORBIDDEN, &text),
-        Verdict::Undetermined { retry_after_ms } => {
+        Outcome::Checked(Verdict::Suspended { .. }) => deny(StatusCode::FORBIDDEN, &text),
+        Outcome::Checked(Verdict::Undetermined { retry_after_ms }) => {
             let response = deny(StatusCode::SERVICE_UNAVAILABLE, &text);
             response.with_header("retry-after", retry_after_ms.div_ceil(1_000).to_string())
         }
-    }
+        Outcome::Checked(Verdict::SignedOut(_) | Verdict::Stale(_) | Verdict::Malformed(_))
+        | Outcome::NoToken
+        | Outcome::Refused(_) => deny(StatusCode::UNAUTHORIZED, &text),
+    };
+    response.headers.extend(outcome.challenge(scheme).map(|challenge| ("www-authenticate", challenge)));
+    response
 }
 
 fn deny(code: StatusCode, VerdictText { verdict, reason, advice }: &VerdictText) -> AuthResponse {
@@ -127,6 +177,10 @@ mod tests {
 
     use super::*;
 
+    fn from_verdict(verdict: &Verdict) -> AuthResponse {
+        from_outcome(&Outcome::Checked(verdict.clone()), Scheme::Bearer)
+    }
+
     #[test]
     fn only_signed_out_discards_credentials() {
         let (session, reason) = (SessionId([1; 16]), EndReason::SelfLogout);
@@ -139,18 +193,12 @@ mod tests {
         assert!(undetermined.headers.contains(&("retry-after", "2".to_owned())));
         let responses = |p: &TokenError| [from_verdict(&Verdict::Stale(*p)), from_verdict(&Verdict::Malformed(*p))];
         let problems = TokenError::ALL.iter().flat_map(responses);
+        let unchecked = [Outcome::NoToken, Outcome::Refused(dpop::Error::Replayed)];
+        let problems = problems.chain(unchecked.iter().map(|outcome| from_outcome(outcome, Scheme::Dpop)));
         for other in problems.chain([undetermined, from_verdict(&Verdict::Suspended { since_ms: 1 })]) {
             assert!(other.body.contains("KEEP") && !other.body.contains("SIGNED_OUT"), "{}", other.body);
             let (_, advice) = other.headers.iter().find(|(name, _)| *name == "x-kindred-advice").unwrap();
             assert!(advice.bytes().all(|byte| matches!(byte, b' '..=b'~') && !b"\"\\".contains(&byte)), "{advice}");
         }
-    }
-
-    #[test]
-    fn bearer_token_is_parsed() {
-        assert_eq!(
-            ["Bearer a.b.c", "bearer  x ", "Basic x", "Bearer ", "x"].map(bearer),
-            [Some("a.b.c"), Some("x"), None, None, None]
-        );
     }
 }

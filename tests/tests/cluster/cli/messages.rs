@@ -2,6 +2,7 @@
 
 use std::process::{Command, Output};
 
+use kindred_client::dpop::{self, Request, Scheme, Verifier};
 use kindred_core::id::hex;
 use kindred_tests::{Cluster, REGIONS, kindred, run_test};
 use serde_json::{Value, json};
@@ -82,6 +83,7 @@ async fn commands_accept_what_they_print_and_explain_refusals() {
         let shell = Shell { dir: temp_dir(), cluster: Some(start().await) };
         let checks = move || {
             printed_ids_name_their_own_account(&shell);
+            printed_dpop_proof_verifies(&shell);
             ambiguous_key_file_of_an_earlier_release_is_repaired(&shell);
             invalid_request_gives_the_valid_values(&shell);
             shell.fails(&["phone", "--keys", "0.json", "deny", "07"], USAGE, "32 hex digits");
@@ -114,6 +116,17 @@ fn printed_ids_name_their_own_account(shell: &Shell) {
             assert_eq!(why["active"]["session"], session);
         }
     }
+}
+
+fn printed_dpop_proof_verifies(shell: &Shell) {
+    let (verifier, url) =
+        (Verifier::new(&kindred_client::env::real(), dpop::Options::default()), "https://chat.example/a?b");
+    let nonce = verifier.nonce().unwrap();
+    let flags = ["--dpop-url", url, "--dpop-method", "put", "--dpop-nonce", nonce.as_str()];
+    let issued = shell.ok(&[&["token", "--keys", "1.json"][..], &flags[..]].concat());
+    let [token, proof] = ["token", "dpop"].map(|key| issued[key].as_str().unwrap());
+    let request = Request { method: "PUT", url, scheme: Scheme::Dpop, token, proofs: vec![proof] };
+    assert_eq!(verifier.verify(&request).err(), None);
 }
 
 fn ambiguous_key_file_of_an_earlier_release_is_repaired(shell: &Shell) {

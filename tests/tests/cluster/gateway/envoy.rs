@@ -51,6 +51,8 @@ async fn pooled_connections_stay_open_and_rejections_are_json() {
             assert!(head.lines().any(|line| line == format!("{name}: {value}")), "{name} differs over HTTP: {head}");
             assert!(reaches_client(&name), "the documented Envoy configuration drops {name}");
         }
+        let (head, _) = send_request(&sidecar.checks, "GET /", "authorization: DPoP a.b.c\r\n").await.unwrap();
+        assert!(head.contains("\r\ndpop-nonce: ") && reaches_client("dpop-nonce"), "{head}");
     })
     .await;
 }

@@ -1,3 +1,4 @@
+mod dpop;
 mod envoy;
 mod nginx;
 mod revocations;

@@ -12,6 +12,7 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
+use super::dpop::{Holder, header};
 use super::sidecar::{Sidecar, token};
 use crate::support::{KillOnDrop, ctl, start_with_users, wait_for};
 
@@ -73,6 +74,22 @@ impl Nginx {
         assert_eq!(proxied, direct);
         assert_eq!(proxied.1["verdict"], verdict);
         proxied.1
+    }
+
+    /// Asserts that the sidecar learns the original method and URL, and that its nonces reach the client.
+    async fn assert_checks_proofs(&self, holder: &Holder) {
+        let url = format!("http://{}/a%20b", self.address);
+        let send = async |request: &str, headers: &str| send_request(&self.address, request, headers).await.unwrap().0;
+        let head = send("DELETE /a%20b", &holder.headers("DELETE", &url, None)).await;
+        assert!(head.starts_with("HTTP/1.1 401 ") && head.contains("DPoP error=\"use_dpop_nonce\""), "{head}");
+        let signed = holder.headers("DELETE", &url, header(&head, "dpop-nonce"));
+        let claimed = format!("{signed}x-forwarded-method: DELETE\r\nx-forwarded-uri: /a%20b\r\n");
+        for (request, reason) in [("GET /a%20b", "DPOP_METHOD"), ("DELETE /other", "DPOP_URL")] {
+            assert_eq!(header(&send(request, &claimed).await, "x-kindred-reason"), Some(reason));
+        }
+        let head = send("DELETE /a%20b?query", &signed).await;
+        assert!(head.starts_with("HTTP/1.1 200 ") && header(&head, "dpop-nonce").is_some(), "{head}");
+        assert_eq!(header(&send("DELETE /a%20b", &signed).await, "x-kindred-reason"), Some("DPOP_REPLAYED"));
     }
 }
 
@@ -152,6 +169,8 @@ async fn documented_nginx_config_passes_uploads_and_every_verdict() {
         assert!(echoed.contains(&laptop.session.to_string()), "{echoed}");
         nginx.assert_rejects(&sidecar, "", "NO_TOKEN").await;
         nginx.assert_rejects(&sidecar, &authorization(&format!("{laptop_token}x")), "MALFORMED").await;
+
+        nginx.assert_checks_proofs(&Holder { device: laptop.device.clone(), token: laptop_token.clone() }).await;
 
         // Once the sidecar acknowledges the revocation, the very next request must be refused.
         let ended = client.unlink(&phone, &laptop.session, users.request_id()).await.unwrap();

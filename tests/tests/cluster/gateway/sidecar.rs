@@ -30,7 +30,7 @@ use plain::checks_client::ChecksClient;
 use crate::support::{KillOnDrop, addresses, restart_all, start_with_users, wait_ready};
 
 #[allow(clippy::all)]
-mod envoy {
+pub mod envoy {
     tonic::include_proto!("envoy.service.auth.v3");
 }
 #[allow(clippy::all)]
@@ -49,8 +49,13 @@ pub struct Sidecar {
 
 impl Sidecar {
     pub fn start(cluster: &Cluster, file: &Path) -> Self {
+        Self::start_with(cluster, file, &[])
+    }
+
+    pub fn start_with(cluster: &Cluster, file: &Path, flags: &[&str]) -> Self {
         let (nodes, tls) = (addresses(cluster), cluster.tls_dir());
-        Self::spawn(&["--address", &nodes, "--tls", tls.to_str().unwrap(), "--file", file.to_str().unwrap()])
+        let args = ["--address", nodes.as_str(), "--tls", tls.to_str().unwrap(), "--file", file.to_str().unwrap()];
+        Self::spawn(&[&args[..], flags].concat())
     }
 
     pub fn spawn(args: &[&str]) -> Self {
@@ -67,15 +72,20 @@ impl Sidecar {
         channel(Arc::new(Tcp), &self.grpc).unwrap()
     }
 
-    /// Sends an Envoy `ext_authz` check. Returns the HTTP status that Envoy's client would get, and the headers.
+    /// Sends an Envoy `ext_authz` check of a bearer token.
     pub async fn check_envoy(&self, token: &str) -> Result<(u32, BTreeMap<String, String>), Status> {
         let headers = BTreeMap::from([("authorization".to_owned(), format!("Bearer {token}"))]);
-        let request = Some(Attributes { http: Some(HttpRequest { headers, header_map: None }) });
+        self.check_envoy_request(HttpRequest { headers, ..HttpRequest::default() }).await
+    }
+
+    /// Returns the HTTP status that Envoy's client would get, and the headers for the client and for the upstream.
+    pub async fn check_envoy_request(&self, http: HttpRequest) -> Result<(u32, BTreeMap<String, String>), Status> {
+        let request = Some(Attributes { http: Some(http) });
         let request = envoy::CheckRequest { attributes: Some(envoy::AttributeContext { request }) };
         let reply = AuthorizationClient::new(self.channel()).check(request).await?.into_inner();
         let is_accepted = reply.status.unwrap().code == Code::Ok as i32;
         let (code, headers) = match reply.http_response.unwrap() {
-            HttpResponse::OkResponse(accepted) => (200, accepted.headers),
+            HttpResponse::OkResponse(accepted) => (200, [accepted.headers, accepted.response_headers_to_add].concat()),
             HttpResponse::DeniedResponse(denied) => (denied.status.unwrap().code, denied.headers),
         };
         assert_eq!(is_accepted, code == 200, "the gRPC status must match the HTTP response");
@@ -224,6 +234,8 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
         let refused = gateway.connect(&phone_token, here.number()).await.err().unwrap();
         assert_eq!(refused.reason(), Some(Reason::ConnectionReplaced));
         assert!(matches!(gateway.check(&phone_token), Verdict::Valid(_)), "the session is still valid");
+
+        super::dpop::assert_copied_tokens_are_useless(&cluster, &client, &users, &sidecar).await;
 
         // RFC 7009: a token revokes only its own session. An invalid token revokes nothing and is not an error.
         let tablet = users.link(&mut phone, &client, &client).await.unwrap().companion;
