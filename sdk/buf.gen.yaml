@@ -1,0 +1,15 @@
+version: v2
+clean: true
+inputs:
+  - directory: ../proto
+    paths:
+      - ../proto/kindred/account
+      - ../proto/kindred/error
+      - ../proto/kindred/handoff
+      - ../proto/kindred/pairing
+      - ../proto/kindred/session
+  - directory: proto
+plugins:
+  - local: protoc-gen-es
+    out: src/gen
+    opt: [target=ts, import_extension=js]

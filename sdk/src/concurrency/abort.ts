@@ -1,0 +1,84 @@
+import { KindredError } from '../errors.js';
+import { TIMER_MS_MAX } from '../limits.js';
+
+const listeners = new WeakMap<AbortSignal, Set<() => void>>();
+
+/** Returns a function that removes the listener. Node warns about more than ten on a signal, so they share one. */
+export function onAbort(signal: AbortSignal, listener: () => void): () => void {
+  if (signal.aborted) {
+    listener();
+    return () => {};
+  }
+  const all = listeners.get(signal) ?? new Set();
+  if (!listeners.has(signal)) {
+    listeners.set(signal, all);
+    signal.addEventListener('abort', () => all.forEach((each) => each()), { once: true });
+  }
+  all.add(listener);
+  return () => all.delete(listener);
+}
+
+/** A signal that follows its parents and a deadline. Unlike `AbortSignal.any`, it leaves nothing behind once ended. */
+export class Scope {
+  readonly #controller = new AbortController();
+  readonly signal = this.#controller.signal;
+  #timer?: ReturnType<typeof setTimeout>;
+
+  constructor(parents: (AbortSignal | undefined)[], timeoutMs = Infinity) {
+    this.setDeadline(timeoutMs);
+    onAbort(this.signal, () => clearTimeout(this.#timer));
+    for (const parent of parents) {
+      if (!parent) continue;
+      const unfollow = onAbort(parent, () => this.end(parent.reason));
+      onAbort(this.signal, unfollow);
+    }
+  }
+
+  /** Replaces the deadline. When it passes, the signal's reason is TIMED_OUT. */
+  setDeadline(timeoutMs: number): void {
+    clearTimeout(this.#timer);
+    if (timeoutMs > TIMER_MS_MAX || this.signal.aborted) return;
+    const advice = `no result within ${timeoutMs} ms; the call may still take effect`;
+    this.#timer = setTimeout(() => this.end(new KindredError('TIMED_OUT', advice, { retryable: true })), timeoutMs);
+  }
+
+  end(reason?: unknown): void {
+    this.#controller.abort(reason);
+  }
+
+  /** Runs `work`, then ends the scope, which stops whatever `work` left running. */
+  async run<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    try {
+      this.signal.throwIfAborted();
+      return await work(this.signal);
+    } finally {
+      this.end();
+    }
+  }
+}
+
+/** Waits until `start` resolves or the signal aborts. `start` returns its clean-up and must not resolve at once. */
+export async function waitFor<T>(signal: AbortSignal, start: (resolve: (value: T) => void) => () => void): Promise<T> {
+  signal.throwIfAborted();
+  const cleanUps: (() => void)[] = [];
+  try {
+    return await new Promise<T>((resolve, reject) => {
+      cleanUps.push(start(resolve));
+      cleanUps.push(onAbort(signal, () => reject(signal.reason as Error)));
+    });
+  } finally {
+    cleanUps.forEach((cleanUp) => cleanUp());
+  }
+}
+
+export function sleep(ms: number, signal: AbortSignal): Promise<void> {
+  return waitFor(signal, (resolve) => {
+    const timer = setTimeout(resolve, Math.min(ms, TIMER_MS_MAX));
+    return () => clearTimeout(timer);
+  });
+}
+
+/** Runs the tasks until one of them ends, and returns its result. The others are aborted. */
+export function firstOf<T>(signal: AbortSignal, tasks: ((signal: AbortSignal) => Promise<T>)[]): Promise<T> {
+  return new Scope([signal]).run((scoped) => Promise.race(tasks.map((task) => task(scoped))));
+}

@@ -1,0 +1,106 @@
+import { Scope } from './concurrency/abort.js';
+import { Observable } from './concurrency/observable.js';
+import { type DeviceKey, generateKey, PARAMETERS } from './crypto/keys.js';
+import { hex, parseId } from './encoding/bytes.js';
+import { invalid, KindredError } from './errors.js';
+import { CALL_TIMEOUT_MS } from './limits.js';
+import { Gateway } from './rpc/gateway.js';
+import { Nonces } from './rpc/nonces.js';
+import { clusterMismatch, Proofs } from './rpc/proofs.js';
+import { indexedDbStorage } from './storage/indexed-db.js';
+import { Store } from './storage/store.js';
+import type { CallOptions, Connection, Failure, KindredOptions, LinkRequest, Pairing } from './types.js';
+
+/** What the leading tab knows from its streams. It is sent to the other tabs and never stored. */
+export interface LiveState {
+  /** The pairing, recovery or session that it describes. */
+  phaseId?: string;
+  connection: Connection;
+  failure?: Failure;
+  pairing?: Pairing;
+  linkRequest?: LinkRequest;
+}
+
+export type Publish = (change: Partial<LiveState>) => void;
+
+/** What all parts of one client share. */
+export class Context {
+  readonly live = new Observable<LiveState>({ connection: 'online' });
+  /** By origin. */
+  readonly dpopNonces = new Nonces<string>();
+  readonly proofs: Proofs;
+
+  private constructor(
+    readonly options: KindredOptions,
+    readonly gateway: Gateway,
+    readonly store: Store,
+    readonly lifetime: Scope,
+    cluster?: string,
+  ) {
+    this.proofs = new Proofs(gateway, store, cluster);
+  }
+
+  static async open(options: KindredOptions): Promise<Context> {
+    const gateway = new Gateway(parseUrl(options.url, 'url'));
+    const cluster = options.clusterId === undefined ? undefined : hex(parseId(options.clusterId, 'clusterId'));
+    if (!Object.hasOwn(PARAMETERS, options.algorithm ?? 'P-256')) throw invalid('algorithm', "'P-256' or 'Ed25519'");
+    checkTimeout(options.timeoutMs);
+    if (!globalThis.crypto?.subtle) {
+      throw new KindredError('UNSUPPORTED', 'WebCrypto is missing; serve the page over HTTPS or from localhost');
+    }
+    const lifetime = new Scope([]);
+    const store = await Store.open(options.storage ?? indexedDbStorage(), lifetime.signal);
+    const pinned = store.record.value.cluster;
+    if (cluster && pinned && cluster !== pinned) {
+      await store.close();
+      throw clusterMismatch(pinned, cluster);
+    }
+    return new Context(options, gateway, store, lifetime, cluster);
+  }
+
+  get timeoutMs(): number {
+    return this.options.timeoutMs ?? CALL_TIMEOUT_MS;
+  }
+
+  /** Ends with the caller's signal, the deadline or the client. */
+  scope({ signal, timeoutMs }: CallOptions = {}, defaultTimeoutMs = this.timeoutMs): Scope {
+    checkTimeout(timeoutMs);
+    return new Scope([this.lifetime.signal, signal], timeoutMs ?? defaultTimeoutMs);
+  }
+
+  /** Runs a public call that has the default deadline. */
+  async run<T>(options: CallOptions | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    return this.scope(options).run(work);
+  }
+
+  /** Runs a public call that waits for a person or another device, and so has no default deadline. */
+  async wait<T>(options: CallOptions | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    return this.scope(options, Infinity).run(work);
+  }
+
+  generateKey(algorithm = this.options.algorithm ?? 'P-256'): Promise<DeviceKey> {
+    return generateKey(algorithm, this.store.storage.jsonOnly);
+  }
+
+  get key(): DeviceKey {
+    const { key } = this.store.record.value;
+    if (!key) throw new KindredError('NOT_LINKED', 'this device has no key yet; call link, register or recover first');
+    return key;
+  }
+}
+
+function checkTimeout(timeoutMs: number | undefined): void {
+  if (timeoutMs !== undefined && !(timeoutMs > 0)) throw invalid('timeoutMs', 'a positive number');
+}
+
+/** In a browser, the URL may be relative to the page. */
+export function parseUrl(url: string | URL, field: string): URL {
+  const base = (globalThis.location as Location | undefined)?.href;
+  try {
+    const parsed = new URL(url, base);
+    if (url !== undefined && ['http:', 'https:'].includes(parsed.protocol)) return parsed;
+  } catch {
+    // Reported below.
+  }
+  throw invalid(field, 'an http or https URL, such as http://localhost:7480');
+}

@@ -1,0 +1,66 @@
+import { base64url, type Bytes, concat, EMPTY, fromBase64url, fromHex, hex, sha256, utf8 } from '../encoding/bytes.js';
+import { KindredError } from '../errors.js';
+import type { Algorithm } from '../types.js';
+
+/** WebCrypto's parameters for generating, importing, signing and verifying. */
+export const PARAMETERS = {
+  'P-256': { name: 'ECDSA', namedCurve: 'P-256', hash: 'SHA-256' },
+  Ed25519: { name: 'Ed25519' },
+} as const;
+
+/** A device key in the form in which it is stored. */
+export interface DeviceKey {
+  algorithm: Algorithm;
+  /** Hexadecimal: 32 bytes for Ed25519, a compressed point for P-256. */
+  publicKey: string;
+  /** The public key's required members, in the order of RFC 7638. */
+  jwk: { crv?: string; kty?: string; x?: string; y?: string };
+  /** Non-extractable, or PKCS #8 in base64url if the storage cannot hold a CryptoKey. */
+  privateKey: CryptoKey | string;
+}
+
+export async function generateKey(algorithm: Algorithm, asText: boolean): Promise<DeviceKey> {
+  const generated = crypto.subtle.generateKey(PARAMETERS[algorithm], asText, ['sign', 'verify']);
+  const pair = await generated.catch((cause: unknown) => {
+    const advice = `this platform cannot generate ${algorithm} keys; use another algorithm`;
+    throw new KindredError('UNSUPPORTED', advice, { cause });
+  });
+  return toDeviceKey(algorithm, pair as CryptoKeyPair);
+}
+
+export async function toDeviceKey(algorithm: Algorithm, pair: CryptoKeyPair): Promise<DeviceKey> {
+  const raw = new Uint8Array(await crypto.subtle.exportKey('raw', pair.publicKey));
+  const { crv, kty, x, y } = await crypto.subtle.exportKey('jwk', pair.publicKey);
+  const privateKey = pair.privateKey.extractable
+    ? base64url(new Uint8Array(await crypto.subtle.exportKey('pkcs8', pair.privateKey)))
+    : pair.privateKey;
+  return {
+    algorithm,
+    publicKey: hex(algorithm === 'P-256' ? compress(raw) : raw),
+    jwk: { crv, kty, x, y },
+    privateKey,
+  };
+}
+
+function compress(point: Uint8Array): Bytes {
+  return concat([Uint8Array.of(2 + ((point.at(-1) ?? 0) & 1)), point.subarray(1, 33)]);
+}
+
+export function publicKeyOf(key: DeviceKey): Bytes {
+  return fromHex(key.publicKey);
+}
+
+/** Returns 64 bytes for both algorithms. */
+export async function sign({ algorithm, privateKey }: DeviceKey, bytes: Bytes): Promise<Bytes> {
+  const parameters = PARAMETERS[algorithm];
+  const key =
+    typeof privateKey === 'string'
+      ? await crypto.subtle.importKey('pkcs8', fromBase64url(privateKey) ?? EMPTY, parameters, false, ['sign'])
+      : privateKey;
+  return new Uint8Array(await crypto.subtle.sign(parameters, key, bytes));
+}
+
+/** The RFC 7638 thumbprint, which tokens carry as `cnf.jkt`. */
+export function thumbprint(key: DeviceKey): Promise<Bytes> {
+  return sha256(utf8(JSON.stringify(key.jwk)));
+}

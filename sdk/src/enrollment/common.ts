@@ -1,0 +1,63 @@
+// What linking, registration and recovery have in common.
+import type { Context } from '../context.js';
+import { utf8 } from '../encoding/bytes.js';
+import { fromFailure, invalid, KindredError, toFailure } from '../errors.js';
+import { ACCOUNT_BYTES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX } from '../limits.js';
+import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
+import type { RecoveringPhase } from '../storage/record.js';
+import type { DeviceDescription } from '../types.js';
+
+export function checkAccount(account: string): void {
+  if (typeof account !== 'string' || !account || utf8(account).length > ACCOUNT_BYTES_MAX) {
+    throw invalid('account', `text of 1 to ${ACCOUNT_BYTES_MAX} bytes`);
+  }
+}
+
+export function describeDevice(ctx: Context, override?: Partial<DeviceDescription>): DeviceDescription {
+  const field = (name: keyof DeviceDescription, fallback: string, bytesMax: number) => {
+    const text = override?.[name] ?? ctx.options.device?.[name] ?? fallback;
+    if (typeof text === 'string' && utf8(text).length <= bytesMax) return text;
+    throw invalid(`device.${name}`, `text of at most ${bytesMax} bytes`);
+  };
+  return {
+    name: field('name', '', NAME_BYTES_MAX),
+    platform: field('platform', typeof location === 'undefined' ? 'node' : 'web', LABEL_BYTES_MAX),
+    appVersion: field('appVersion', '', LABEL_BYTES_MAX),
+  };
+}
+
+export function ownerHeaders(ownerToken?: string): HeadersInit | undefined {
+  if (!ownerToken) return undefined;
+  const jwt = ownerToken.trim();
+  if (!/^[\x21-\x7e]+$/.test(jwt)) throw invalid('ownerToken', 'a JWT in compact form');
+  return { Authorization: `Bearer ${jwt}` };
+}
+
+/** Runs a step that starts or ends an enrollment. Only one runs at a time, in all tabs. */
+export function enroll<T>(ctx: Context, signal: AbortSignal, step: (record: DeviceRecord) => Promise<T>): Promise<T> {
+  return ctx.store.exclusive('enrollment', signal, async () => step(await ctx.store.reload()));
+}
+
+export async function withKey(ctx: Context, record: DeviceRecord): Promise<DeviceRecord> {
+  return record.key ? record : { ...record, key: await ctx.generateKey() };
+}
+
+export function alreadyLinked(): KindredError {
+  return new KindredError('ALREADY_LINKED', 'this device has another session; sign out, or use another storage');
+}
+
+export function linked(session: Omit<LinkedPhase, 'kind' | 'devices'>): LinkedPhase {
+  return { kind: 'linked', devices: [], ...session };
+}
+
+/** Ends a pairing or recovery without a session. The key is kept. */
+export async function fail(ctx: Context, phase: PairingPhase | RecoveringPhase, error: KindredError): Promise<void> {
+  await ctx.store.updatePhase(phase, () => ({ kind: 'unlinked', failure: toFailure(error) }));
+}
+
+/** Waits until the leading tab has finished a pairing or recovery. Throws `superseded` if another replaced it. */
+export async function outcomeOf(ctx: Context, id: string, superseded: KindredError, signal: AbortSignal) {
+  const { phase } = await ctx.store.record.until((record) => phaseId(record) !== id, signal);
+  if (phase.kind === 'linked') return phase;
+  throw phase.kind === 'unlinked' && phase.failure ? fromFailure(phase.failure) : superseded;
+}

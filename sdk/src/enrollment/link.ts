@@ -1,0 +1,80 @@
+// Starts, joins and cancels a pairing, from any tab.
+import { notify } from '../concurrency/observable.js';
+import type { Context, LiveState } from '../context.js';
+import { argumentsOf } from '../encoding/arguments.js';
+import { fromHex, hex, randomId, utf8 } from '../encoding/bytes.js';
+import { hasReason, KindredError } from '../errors.js';
+import { Pairing as PairingService } from '../gen/kindred/pairing/v1/pairing_pb.js';
+import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
+import type { LinkOptions, Pairing } from '../types.js';
+import { alreadyLinked, checkAccount, describeDevice, enroll, fail, outcomeOf, withKey } from './common.js';
+import { companionCall } from './pairing.js';
+
+function cancelled(): KindredError {
+  return new KindredError('TICKET_CANCELLED', 'the pairing was cancelled on this device; link again');
+}
+
+export async function link(ctx: Context, options: LinkOptions, signal: AbortSignal): Promise<LinkedPhase> {
+  const { account } = options;
+  if (account !== undefined) checkAccount(account);
+  const id = hex(randomId());
+  const device = describeDevice(ctx, options.device);
+  const fresh: PairingPhase = { kind: 'pairing', id, requestId: id, device, account };
+  for (;;) {
+    const phase = await enroll(ctx, signal, (record) => startOrJoin(ctx, record, fresh, signal));
+    if (phase.kind === 'linked') {
+      if (account !== undefined && phase.account !== hex(utf8(account))) throw alreadyLinked();
+      return phase;
+    }
+    let shown: Pairing | undefined;
+    const show = ({ phaseId, pairing }: LiveState) => {
+      if (phaseId !== phase.id || !pairing) return;
+      if (pairing.qr && pairing.qr !== shown?.qr) notify(options.onQr, pairing.qr, pairing);
+      if (pairing.code && pairing.code !== shown?.code) notify(options.onCode, pairing.code, pairing);
+      if (pairing.number && pairing.number !== shown?.number) notify(options.onNumber, pairing.number, pairing);
+      shown = pairing;
+    };
+    const unsubscribe = ctx.live.subscribe(show);
+    try {
+      show(ctx.live.value);
+      return await outcomeOf(ctx, phase.id, cancelled(), signal);
+    } catch (error) {
+      // A pairing left over from an earlier run may have expired long ago. The caller wants one to display.
+      if (phase.id === id || shown || !hasReason(error, 'TICKET_EXPIRED')) throw error;
+    } finally {
+      unsubscribe();
+    }
+  }
+}
+
+async function startOrJoin(ctx: Context, record: DeviceRecord, fresh: PairingPhase, signal: AbortSignal) {
+  if (record.phase.kind === 'pairing' && record.phase.account === fresh.account) return record.phase;
+  const { phase } = await cancelPairing(ctx, record, signal);
+  if (phase.kind === 'linked') return phase;
+  await ctx.store.update(async (record) => ({ ...(await withKey(ctx, record)), phase: fresh }));
+  return fresh;
+}
+
+/** Ends the pairing, if there is one. If the approval wins the race, the device is linked. Call it within `enroll`. */
+export async function cancelPairing(ctx: Context, { phase }: DeviceRecord, signal: AbortSignal) {
+  if (phase.kind !== 'pairing') return ctx.store.record.value;
+  if (phase.ticket && (await isLinkedDespiteCancel(ctx, fromHex(phase.ticket), signal))) {
+    // Only the watch receives the envelope.
+    return ctx.store.record.until((record) => phaseId(record) !== phase.id, signal);
+  }
+  await fail(ctx, phase, cancelled());
+  return ctx.store.record.value;
+}
+
+async function isLinkedDespiteCancel(ctx: Context, ticket: Uint8Array, signal: AbortSignal): Promise<boolean> {
+  const call = companionCall(ctx, PairingService.method.cancelTicket, {
+    args: argumentsOf.ticket(ticket),
+    message: (proof) => ({ proof, ticket }),
+  });
+  try {
+    return (await ctx.gateway.unary(call, signal)).outcome.case === 'linked';
+  } catch (error) {
+    if (hasReason(error, 'TICKET_NOT_FOUND', 'NEW_TICKET')) return false;
+    throw error;
+  }
+}

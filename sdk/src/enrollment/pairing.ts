@@ -1,0 +1,110 @@
+// The leading tab's work for a pairing: it opens the ticket and watches it to its outcome.
+import type { DescMethod } from '@bufbuild/protobuf';
+import type { Context, Publish } from '../context.js';
+import { publicKeyOf } from '../crypto/keys.js';
+import { argumentsOf } from '../encoding/arguments.js';
+import { base64url, fromHex, hex, randomId, utf8 } from '../encoding/bytes.js';
+import { matchNumber } from '../encoding/canonical.js';
+import { hasReason, KindredError } from '../errors.js';
+import * as pb from '../gen/kindred/pairing/v1/pairing_pb.js';
+import type { CallObserver } from '../rpc/gateway.js';
+import type { SignedRequest } from '../rpc/proofs.js';
+import { fromRefusal } from '../rpc/status.js';
+import { fromDescription, fromNow } from '../session/convert.js';
+import type { PairingPhase } from '../storage/record.js';
+import type { Pairing } from '../types.js';
+import { fail, linked } from './common.js';
+
+/** Signs a call as a device without a session. All its tickets are in one shard, so they share a nonce. */
+export function companionCall<M extends DescMethod>(
+  ctx: Context,
+  method: M,
+  request: Pick<SignedRequest<M>, 'args' | 'message'>,
+  requestId = randomId(),
+) {
+  const { key } = ctx;
+  return ctx.proofs.call(method, { ...request, topic: 'own-ticket', signer: () => ({ key, requestId }) });
+}
+
+export function openingPairing({ account }: PairingPhase): Pairing {
+  return { method: account === undefined ? 'qr' : 'code', step: 'opening', account, contested: false };
+}
+
+/** Returns once the outcome is stored, or a new ticket is due. */
+export async function runPairing(
+  ctx: Context,
+  phase: PairingPhase,
+  publish: Publish,
+  observer: CallObserver,
+  signal: AbortSignal,
+): Promise<void> {
+  try {
+    const ticket = phase.ticket ?? (await openTicket(ctx, phase, observer, signal));
+    const { account, session, envelope } = await watchTicket(ctx, { ...phase, ticket }, publish, observer, signal);
+    const kept = envelope.length > 0 ? base64url(envelope) : undefined;
+    await ctx.store.updatePhase(phase, () =>
+      linked({ id: hex(session), account: hex(account), role: 'companion', ticket, envelope: kept }),
+    );
+  } catch (error) {
+    if (signal.aborted || !(error instanceof KindredError) || hasReason(error, 'STORAGE_FAILED')) throw error;
+    const { account, session } = error.metadata;
+    if (error.reason === 'DEVICE_KEY_ALREADY_LINKED' && account && session) {
+      // An earlier ticket linked this key, and the device missed its outcome.
+      await ctx.store.updatePhase(phase, () => linked({ id: session, account, role: 'companion' }));
+    } else if (hasReason(error, 'NEW_TICKET', 'TICKET_NOT_FOUND')) {
+      publish({ pairing: undefined });
+      await ctx.store.updatePhase(phase, () => ({ ...phase, requestId: hex(randomId()), ticket: undefined }));
+    } else {
+      await fail(ctx, phase, error);
+    }
+  }
+}
+
+async function openTicket(ctx: Context, phase: PairingPhase, observer: CallObserver, signal: AbortSignal) {
+  const deviceKey = publicKeyOf(ctx.key);
+  const account = phase.account === undefined ? undefined : utf8(phase.account);
+  const fields = { deviceKey, account, requester: { device: fromDescription(phase.device) } };
+  const method = account ? pb.Method.CODE : pb.Method.QR;
+  // The gateway fills in the location.
+  const args = argumentsOf.openTicket(deviceKey, phase.device, '', account);
+  const call = companionCall(
+    ctx,
+    pb.Pairing.method.openTicket,
+    { args, message: (proof) => ({ proof, method, ...fields }) },
+    fromHex(phase.requestId),
+  );
+  const ticket = hex((await ctx.gateway.unary(call, signal, observer)).ticket);
+  await ctx.store.updatePhase(phase, () => ({ ...phase, ticket }));
+  return ticket;
+}
+
+async function watchTicket(
+  ctx: Context,
+  phase: PairingPhase & { ticket: string },
+  publish: Publish,
+  observer: CallObserver,
+  signal: AbortSignal,
+): Promise<pb.Linked> {
+  const ticket = fromHex(phase.ticket);
+  const number = phase.account === undefined ? undefined : await matchNumber(publicKeyOf(ctx.key), ticket);
+  const call = companionCall(ctx, pb.Pairing.method.watchTicket, {
+    args: argumentsOf.ticket(ticket),
+    message: (proof) => ({ ticket, access: { case: 'proof' as const, value: proof } }),
+  });
+  let pairing: Pairing = { ...openingPairing(phase), ticket: phase.ticket };
+  for await (const { event, ticketTtlMs } of ctx.gateway.watch(call, signal, observer)) {
+    if (event.case === 'linked') return event.value;
+    if (event.case === 'refused') throw fromRefusal(event.value);
+    if (event.case === 'contested') {
+      pairing = { ...pairing, contested: true };
+    } else if (event.case === 'offered') {
+      const { qrPayload, code, referenceTtlMs } = event.value;
+      const offer = { qr: qrPayload || undefined, code: code || undefined, refreshAt: fromNow(referenceTtlMs) };
+      pairing = { ...pairing, step: 'offered', ...offer };
+    } else if (event.case) {
+      pairing = { ...pairing, step: event.case, number, qr: undefined, code: undefined, refreshAt: undefined };
+    }
+    publish({ pairing: { ...pairing, expiresAt: fromNow(ticketTtlMs) } });
+  }
+  throw new Error('a watch ends only by throwing');
+}

@@ -1,0 +1,109 @@
+// The approver's side of a pairing.
+import { firstOf, sleep } from '../concurrency/abort.js';
+import { type DeviceKey, sign } from '../crypto/keys.js';
+import { argumentsOf } from '../encoding/arguments.js';
+import { EMPTY, hex, parseId, randomId, sha256 } from '../encoding/bytes.js';
+import { approvalBytes, type ApprovalFields, matchNumber } from '../encoding/canonical.js';
+import { parseScanInput } from '../encoding/scan-input.js';
+import { invalid, KindredError } from '../errors.js';
+import { Pairing, type ScanTicketReply } from '../gen/kindred/pairing/v1/pairing_pb.js';
+import { ENVELOPE_BYTES_MAX } from '../limits.js';
+import { required } from '../rpc/status.js';
+import { callAs } from '../session/calls.js';
+import { fromNow, toDescription } from '../session/convert.js';
+import type { Identity } from '../session/identity.js';
+import type { ApproveOptions, ScannedRequest } from '../types.js';
+
+/** A code works only once its request has reached the account, which may be just after the companion shows it. */
+const LINK_REQUEST_WAIT_MS = 2_000;
+
+export async function scan(me: Identity, text: string, signal: AbortSignal): Promise<ScannedRequest> {
+  const input = parseScanInput(text);
+  const { ctx, homeRegion } = me;
+  const isCode = typeof input === 'string';
+  if (isCode) {
+    await firstOf<unknown>(signal, [
+      (signal) => ctx.live.until((live) => live.linkRequest !== undefined, signal),
+      (signal) => sleep(LINK_REQUEST_WAIT_MS, signal),
+    ]);
+  }
+  const topic = isCode ? 'code' : input.ticket;
+  const reply = await callAs(me, Pairing.method.scanTicket, signal, {
+    topic,
+    args: isCode ? argumentsOf.scanCode(input) : argumentsOf.scanReference(input.reference),
+    message: (proof) => ({ proof, homeRegion, ...(isCode ? { code: input } : { reference: input.reference }) }),
+  });
+  // The QR code's key did not pass through the cluster, so approving it binds the link to the device in view.
+  const deviceKey = isCode ? reply.deviceKey : input.deviceKey;
+  const number = reply.numberMatch ? await matchNumber(deviceKey, reply.ticket) : undefined;
+  const decision = new Decision(me, topic, reply, await sha256(deviceKey), number);
+  return {
+    ticket: hex(reply.ticket),
+    deviceKey: new Uint8Array(deviceKey),
+    device: toDescription(reply.requester?.device),
+    location: reply.requester?.location ?? '',
+    number,
+    expiresAt: fromNow(reply.ticketTtlMs),
+    companions: reply.companions,
+    companionLimit: reply.companionLimit,
+    approve: (options = {}) => ctx.run(options, (signal) => decision.approve(options, signal)),
+    deny: (options) => ctx.run(options, (signal) => decision.deny(signal)),
+  };
+}
+
+/** The owner's answer to one scan. It is signed with the key and epoch of that scan. */
+class Decision {
+  readonly #key: DeviceKey;
+  readonly #denialId = randomId();
+  /** The last approval that was not refused. Approving again repeats that request, and gets its receipt. */
+  #sent?: { signed: string; requestId: Uint8Array; signature: Promise<Uint8Array> };
+
+  constructor(
+    private readonly me: Identity,
+    private readonly topic: string,
+    private readonly scanned: ScanTicketReply,
+    private readonly deviceKeyHash: Uint8Array,
+    private readonly number?: string,
+  ) {
+    this.#key = me.key;
+  }
+
+  async approve({ envelope = EMPTY, replaces }: ApproveOptions, signal: AbortSignal): Promise<{ id: string }> {
+    if (!ArrayBuffer.isView(envelope) || !(envelope.length <= ENVELOPE_BYTES_MAX)) {
+      throw invalid('envelope', `a Uint8Array of at most ${ENVELOPE_BYTES_MAX} bytes`);
+    }
+    const { me, topic, number, deviceKeyHash } = this;
+    const { ticket, authEpoch, ticketTtlMs } = this.scanned;
+    const fields: ApprovalFields = {
+      ...{ account: me.account, authEpoch, ticket, deviceKeyHash, approver: me.session, lifetimeMs: ticketTtlMs },
+      replaces: replaces === undefined ? undefined : parseId(replaces, 'replaces'),
+      envelopeHash: await sha256(envelope),
+    };
+    const bytes = approvalBytes(await me.ctx.proofs.cluster(signal), fields);
+    if (this.#sent?.signed !== hex(bytes)) {
+      this.#sent = { signed: hex(bytes), requestId: randomId(), signature: sign(this.#key, bytes) };
+    }
+    const { requestId, signature } = this.#sent;
+    const approval = { ...fields, signature: await signature };
+    try {
+      const reply = await callAs(me, Pairing.method.approveTicket, signal, {
+        ...{ topic, requestId, authEpoch, key: this.#key },
+        args: argumentsOf.approveTicket(approval, this.#key.algorithm, number),
+        message: (proof) => ({ proof, approval, envelope, number }),
+      });
+      return { id: hex(required(reply.receipt, 'receipt').session) };
+    } catch (error) {
+      if (error instanceof KindredError && !error.retryable) this.#sent = undefined;
+      throw error;
+    }
+  }
+
+  async deny(signal: AbortSignal): Promise<void> {
+    const { ticket, authEpoch } = this.scanned;
+    await callAs(this.me, Pairing.method.denyTicket, signal, {
+      ...{ topic: this.topic, requestId: this.#denialId, authEpoch, key: this.#key },
+      args: argumentsOf.ticket(ticket),
+      message: (proof) => ({ proof, ticket }),
+    });
+  }
+}

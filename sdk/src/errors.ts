@@ -1,0 +1,74 @@
+import type { Reason } from './gen/kindred/error/v1/error_pb.js';
+import type { Tombstone } from './gen/kindred/session/v1/model_pb.js';
+import type { Failure } from './types.js';
+
+/** Reasons that the SDK itself reports. */
+export type LocalReason =
+  | 'UNREACHABLE'
+  | 'TIMED_OUT'
+  | 'CLOSED'
+  | 'NOT_LINKED'
+  | 'ALREADY_LINKED'
+  | 'CLUSTER_MISMATCH'
+  | 'STORAGE_FAILED'
+  | 'UNSUPPORTED'
+  | 'RECOVERY_OBJECTED'
+  | 'RECOVERY_ENDED';
+
+/** A newer server may send other values. */
+export type ErrorReason = keyof typeof Reason | LocalReason;
+
+interface Details {
+  metadata?: Record<string, string>;
+  retryable?: boolean;
+  retryAfterMs?: number;
+  tombstone?: Tombstone;
+  cause?: unknown;
+}
+
+export class KindredError extends Error {
+  override readonly name = 'KindredError';
+  readonly reason: ErrorReason;
+  /** What happened and what to do, in one line of English. Its wording may change. */
+  readonly advice: string;
+  readonly metadata: Record<string, string>;
+  /** Whether the same call may succeed later. */
+  readonly retryable: boolean;
+  /** The server's minimum delay before a retry. */
+  readonly retryAfterMs?: number;
+  /** With SIGNED_OUT from the server. */
+  readonly tombstone?: Tombstone;
+
+  constructor(reason: ErrorReason, advice: string, details: Details = {}) {
+    super(`${reason}: ${advice}`, details.cause === undefined ? undefined : { cause: details.cause });
+    this.reason = reason;
+    this.advice = advice;
+    this.metadata = details.metadata ?? {};
+    this.retryable = details.retryable ?? false;
+    this.retryAfterMs = details.retryAfterMs;
+    this.tombstone = details.tombstone;
+  }
+}
+
+export function hasReason(error: unknown, ...reasons: ErrorReason[]): boolean {
+  return error instanceof KindredError && reasons.includes(error.reason);
+}
+
+/** Reports a bad argument as the server would. */
+export function invalid(field: string, expected: string): KindredError {
+  const metadata = { field, expected };
+  return new KindredError('INVALID_REQUEST', `invalid ${field}: expected ${expected}`, { metadata });
+}
+
+export function messageOf(error: unknown): string {
+  return error instanceof Error ? error.message : String(error);
+}
+
+/** The part of an error that can be stored and sent to other tabs. */
+export function toFailure({ reason, advice, metadata }: KindredError): Failure {
+  return { reason, advice, metadata };
+}
+
+export function fromFailure({ reason, advice, metadata }: Failure): KindredError {
+  return new KindredError(reason, advice, { metadata });
+}

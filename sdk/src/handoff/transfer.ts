@@ -1,0 +1,105 @@
+// What both sides of a handoff do: follow its status, move chunks and report progress.
+import { firstOf, sleep } from '../concurrency/abort.js';
+import { notify, Observable } from '../concurrency/observable.js';
+import { argumentsOf } from '../encoding/arguments.js';
+import { fromHex } from '../encoding/bytes.js';
+import { Handoff } from '../gen/kindred/handoff/v1/handoff_pb.js';
+import { callAs } from '../session/calls.js';
+import type { Identity } from '../session/identity.js';
+import { isSame } from '../state.js';
+import type { CallOptions } from '../types.js';
+import { type HandoffStatus, hasEnded, merge, type Stall, toStatus, unknownStatus } from './status.js';
+import { followHandoff } from './watch.js';
+
+/** Progress within this time shares one report. */
+const REPORT_GAP_MS = 100;
+
+export interface TransferOptions extends CallOptions {
+  /** Called with the first status and each change. */
+  onProgress?: (status: HandoffStatus) => void;
+  /** Called when a stall begins or its owner changes, and with undefined when it ends. */
+  onStall?: (stall: Stall | undefined) => void;
+}
+
+/** Moves one chunk. The signal aborts when the attempt ends. */
+export type ChunkCallback = (index: number, status: HandoffStatus, signal: AbortSignal) => unknown;
+
+export class Transfer {
+  readonly status: Observable<HandoffStatus>;
+
+  constructor(
+    private readonly me: Identity,
+    private readonly companion: string,
+    private readonly options: TransferOptions = {},
+  ) {
+    this.status = new Observable(unknownStatus(companion));
+  }
+
+  update(report: HandoffStatus): void {
+    const before = this.status.value;
+    const after = merge(before, report);
+    if (isSame(before, after)) return;
+    this.status.set(after);
+    notify(this.options.onProgress, after);
+    if (before.stall?.owner !== after.stall?.owner) notify(this.options.onStall, after.stall);
+  }
+
+  follow(signal: AbortSignal): Promise<never> {
+    return followHandoff(this.me, this.companion, (status) => this.update(status), signal);
+  }
+
+  /** Does this device's part of the current attempt. Returns when that has ended or been replaced. */
+  runAttempt(moveChunk: ChunkCallback, signal: AbortSignal): Promise<HandoffStatus> {
+    const { attempt, chunksAcked, manifest } = this.status.value;
+    const isSource = this.companion !== this.me.id;
+    const moved = new Observable(chunksAcked);
+    const isOver = (status: HandoffStatus) => status.attempt !== attempt || hasEnded(status);
+    const move = async (signal: AbortSignal) => {
+      for (let index = moved.value; index < manifest.chunks; index++) {
+        const status = await this.status.until(
+          (status) => isOver(status) || isSource || status.chunksSent > index,
+          signal,
+        );
+        if (isOver(status)) break;
+        await moveChunk(index, status, signal);
+        moved.set(index + 1);
+      }
+      return this.status.until(isOver, signal);
+    };
+    const report = async (signal: AbortSignal) => {
+      for (;;) {
+        const count = moved.value;
+        const reply = await this.#report(isSource, attempt, count, signal);
+        // A later attempt has to come from the watch, which has its references. So do stalls, or two nodes could make
+        // them flicker.
+        if (reply.attempt === attempt && this.status.value.attempt === attempt) {
+          this.update(hasEnded(reply) ? reply : { ...reply, stall: this.status.value.stall });
+        }
+        await sleep(REPORT_GAP_MS, signal);
+        await firstOf<unknown>(signal, [
+          (signal) => moved.until((now) => now > count, signal),
+          (signal) => sleep(this.status.value.heartbeatEveryMs - REPORT_GAP_MS, signal),
+        ]);
+      }
+    };
+    return firstOf(signal, [(signal) => this.status.until(isOver, signal), report, move]);
+  }
+
+  async #report(isSource: boolean, attemptNumber: number, count: number, signal: AbortSignal): Promise<HandoffStatus> {
+    const { me } = this;
+    const companion = fromHex(this.companion);
+    const fields = { attempt: BigInt(attemptNumber), homeRegion: me.homeRegion };
+    const args = argumentsOf.handoffProgress(me.account, companion, attemptNumber, count);
+    const reply =
+      isSource || count === 0
+        ? await callAs(me, Handoff.method.heartbeat, signal, {
+            args,
+            message: (proof) => ({ proof, ...fields, companion, chunksSent: count }),
+          })
+        : await callAs(me, Handoff.method.ackChunks, signal, {
+            args,
+            message: (proof) => ({ proof, ...fields, chunksAcked: count }),
+          });
+    return toStatus(reply.status);
+  }
+}

@@ -1,0 +1,12 @@
+// The Kindred SDK. Start reading at kindred.ts, the public calls, and leader.ts, the background work.
+export { verify } from './crypto/app-signature.js';
+export { parseCode, parseQr, type Qr } from './encoding/scan-input.js';
+export { type ErrorReason, KindredError, type LocalReason } from './errors.js';
+export type { Handoffs, HandoffTimeouts, ReceiveOptions, SendOptions } from './handoff/handoffs.js';
+export type { HandoffParty, HandoffState, HandoffStatus, Manifest, Stall } from './handoff/status.js';
+export type { ChunkCallback, TransferOptions } from './handoff/transfer.js';
+export { Kindred } from './kindred.js';
+export type { AuthorizationHeaders } from './session/authorization.js';
+export { indexedDbStorage } from './storage/indexed-db.js';
+export { type KindredStorage, memoryStorage, type StorageKey } from './storage/storage.js';
+export type * from './types.js';

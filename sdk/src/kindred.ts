@@ -1,0 +1,225 @@
+import { Observable } from './concurrency/observable.js';
+import { Context, parseUrl } from './context.js';
+import { appBytes } from './crypto/app-signature.js';
+import { publicKeyOf, sign } from './crypto/keys.js';
+import { hex } from './encoding/bytes.js';
+import { enroll } from './enrollment/common.js';
+import { cancelPairing, link } from './enrollment/link.js';
+import { abandonRecovery, recover } from './enrollment/recovery.js';
+import { register } from './enrollment/register.js';
+import { scan } from './enrollment/scan.js';
+import { invalid, KindredError } from './errors.js';
+import { Handoffs } from './handoff/handoffs.js';
+import { leadOrFollow } from './leader.js';
+import { listSessions } from './session/account-watch.js';
+import { type AuthorizationHeaders, authorize, authorizedFetch } from './session/authorization.js';
+import { toDevice, toStoredDevice } from './session/convert.js';
+import { Identity } from './session/identity.js';
+import * as manage from './session/manage.js';
+import { rotateKey } from './session/rotation.js';
+import { discardToken } from './session/sign-out.js';
+import { Tokens } from './session/tokens.js';
+import { isSame, toSession, toState } from './state.js';
+import { NEW_RECORD } from './storage/record.js';
+import type { Algorithm, CallOptions, Device, Events, KindredOptions, LinkOptions } from './types.js';
+import type { RecoverOptions, RegisterOptions, ScannedRequest, Session, State } from './types.js';
+
+/** Picks each event's value from the state. An event fires when its value changes to a defined one. */
+const EVENTS: { [E in keyof Events]: (state: State) => Events[E] | undefined } = {
+  change: (state) => state,
+  connection: (state) => state.connection,
+  'signed-out': (state) => state.signedOut,
+};
+
+/** One device of an account. Clients that share a storage, such as the tabs of a browser, are the same device. */
+export class Kindred {
+  readonly handoff: Handoffs;
+  readonly #ctx: Context;
+  readonly #tokens = new Tokens();
+  readonly #state: Observable<State>;
+  readonly #background: Promise<void>;
+  #closing?: Promise<void>;
+
+  private constructor(ctx: Context) {
+    this.#ctx = ctx;
+    this.handoff = new Handoffs(ctx);
+    const derive = () => toState(ctx.store.record.value, ctx.live.value);
+    this.#state = new Observable(derive());
+    const refresh = () => {
+      const state = derive();
+      if (!isSame(state, this.state)) this.#state.set(state);
+    };
+    ctx.store.record.subscribe(refresh);
+    ctx.live.subscribe(refresh);
+    this.#background = leadOrFollow(ctx, this.#tokens);
+  }
+
+  /** Loads the device, and continues its pairing, recovery or session in the background. */
+  static async open(options: KindredOptions): Promise<Kindred> {
+    return new Kindred(await Context.open(options));
+  }
+
+  /** Stops this client and keeps the credentials. Calls in progress reject with CLOSED. */
+  close(): Promise<void> {
+    this.#ctx.lifetime.end(new KindredError('CLOSED', 'the client was closed; open another'));
+    return (this.#closing ??= this.#background.finally(() => this.#ctx.store.close()));
+  }
+
+  /** A snapshot, which is replaced and never modified. */
+  get state(): State {
+    return this.#state.value;
+  }
+
+  /** This device's public key, from the start of a pairing, registration or recovery until it is signed out. */
+  get deviceKey(): Uint8Array | undefined {
+    const { key } = this.#ctx.store.record.value;
+    return key && publicKeyOf(key);
+  }
+
+  /** Returns a function that removes the listener. */
+  on<E extends keyof Events>(event: E, listener: (value: Events[E]) => void): () => void {
+    if (!Object.hasOwn(EVENTS, event)) throw invalid('event', Object.keys(EVENTS).join(', '));
+    let last = EVENTS[event](this.state);
+    return this.#state.subscribe((state) => {
+      const [before, value] = [last, EVENTS[event](state)];
+      last = value;
+      if (value !== undefined && (event === 'change' || !isSame(before, value))) listener(value);
+    });
+  }
+
+  /** Links this device as a companion, or joins the pairing in progress. Has no default deadline. */
+  link(options: LinkOptions = {}): Promise<Session> {
+    return this.#ctx.wait(options, (signal) => link(this.#ctx, options, signal)).then(toSession);
+  }
+
+  /** Cancels the pairing in all tabs. Returns the session if the approval came first. */
+  async cancelLink(options?: CallOptions): Promise<Session | undefined> {
+    const ctx = this.#ctx;
+    await ctx.run(options, (signal) => enroll(ctx, signal, (record) => cancelPairing(ctx, record, signal)));
+    return this.state.session;
+  }
+
+  /** Creates an account with this device as its primary. Safe to repeat after a timeout or crash. */
+  register(options: RegisterOptions): Promise<Session> {
+    return this.#ctx.run(options, (signal) => register(this.#ctx, options, signal)).then(toSession);
+  }
+
+  /** Makes this device the primary in place of a lost one. Returns after the waiting period. */
+  recover(options: RecoverOptions): Promise<Session> {
+    return this.#ctx.wait(options, (signal) => recover(this.#ctx, options, signal)).then(toSession);
+  }
+
+  /** Stops waiting for this device's recovery. The account's devices see it until they object or it expires. */
+  abandonRecovery(options?: CallOptions): Promise<void> {
+    return this.#ctx.run(options, (signal) => abandonRecovery(this.#ctx, signal));
+  }
+
+  /** Ends the account's pending recovery. Returns false if none is pending any more. */
+  objectToRecovery(options?: CallOptions): Promise<boolean> {
+    return this.#asSession(options, async (me, signal) => {
+      const known = me.phase.recovery?.id;
+      if (known && (await manage.cancelRecovery(me, known, signal))) return true;
+      // The watch may not have reported the recovery yet, or the one that replaced it.
+      const { recovery } = await listSessions(me, this.#tokens, signal);
+      return recovery !== undefined && manage.cancelRecovery(me, hex(recovery.id), signal);
+    });
+  }
+
+  /** Scans a QR payload or a typed code. Show the result to the owner, then approve or deny it. */
+  scan(text: string, options?: CallOptions): Promise<ScannedRequest> {
+    return this.#asSession(options, (me, signal) => scan(me, text, signal));
+  }
+
+  /** Removes the approver's envelope from the storage. */
+  forgetEnvelope(): Promise<void> {
+    return this.#asSession(undefined, (me) => me.update({ envelope: undefined }));
+  }
+
+  /** Reads the live sessions. Linearizable, unlike `state.devices`. */
+  listDevices(options?: CallOptions): Promise<Device[]> {
+    return this.#asSession(options, async (me, signal) => {
+      const { sessions } = await listSessions(me, this.#tokens, signal);
+      return sessions.map((session) => toDevice(toStoredDevice(session), me.id, this.state.clockAheadMs));
+    });
+  }
+
+  /** Ends a session. It is only `suspended` while the account's home region is unreachable. */
+  unlink(id: string, options?: CallOptions): Promise<'ended' | 'suspended'> {
+    return this.#asSession(options, (me, signal) => manage.unlink(me, id, signal));
+  }
+
+  /** Ends all companions except this one. */
+  unlinkOthers(options?: CallOptions): Promise<void> {
+    return this.#asSession(options, manage.unlinkOthers);
+  }
+
+  /** Ends this session. If the call fails, the device stays signed in. */
+  async signOut(options?: CallOptions): Promise<void> {
+    if (this.state.status === 'signed-out') return;
+    await this.#asSession(options, (me, signal) => manage.unlink(me, me.id, signal));
+  }
+
+  /** As the primary, protects a companion from being unlinked by its siblings. */
+  pin(id: string, pinned = true, options?: CallOptions): Promise<void> {
+    return this.#asSession(options, (me, signal) => manage.pin(me, id, pinned, signal));
+  }
+
+  /** As the primary, sets the maximum number of companions. Ends no session. */
+  setLimit(limit: number, options?: CallOptions): Promise<void> {
+    return this.#asSession(options, (me, signal) => manage.setLimit(me, limit, signal));
+  }
+
+  /** As the primary, ends all sessions and erases the account. Its id cannot be registered again. */
+  deleteAccount(options?: CallOptions): Promise<void> {
+    return this.#asSession(options, manage.deleteAccount);
+  }
+
+  /** Replaces the device key. An interrupted rotation is finished in the background. */
+  rotateKey(options: CallOptions & { algorithm?: Algorithm } = {}): Promise<void> {
+    return this.#asSession(options, (me, signal) => rotateKey(me, options.algorithm, signal));
+  }
+
+  /**
+   * Erases the key, the session and the pinned cluster id without telling the cluster. For a cluster that no longer
+   * exists, and only at the user's request: a session stays live until another device unlinks it.
+   */
+  async reset(options?: CallOptions): Promise<void> {
+    const ctx = this.#ctx;
+    await ctx.run(options, (signal) => enroll(ctx, signal, () => ctx.store.update(() => ({ ...NEW_RECORD }))));
+    await discardToken(ctx);
+  }
+
+  /** Returns the session's token. It is bound to the device key; prefer `fetch` or `authorize`. */
+  token(options?: CallOptions): Promise<string> {
+    return this.#asSession(options, async (me, signal) => (await this.#tokens.get(me, signal)).jwt);
+  }
+
+  /** Returns the headers for one request. After a `use_dpop_nonce` error, call it again with the server's nonce. */
+  authorize(
+    method: string,
+    url: string | URL,
+    options: CallOptions & { nonce?: string | null } = {},
+  ): Promise<AuthorizationHeaders> {
+    return this.#asSession(options, async (me, signal) => {
+      const target = parseUrl(url, 'url');
+      this.#ctx.dpopNonces.set(target.origin, options.nonce);
+      return authorize(me, await this.#tokens.get(me, signal), method.toUpperCase(), target);
+    });
+  }
+
+  /** Like the global `fetch`, with the session's token and a DPoP proof. It may be passed around unbound. */
+  readonly fetch = async (input: string | URL | Request, init?: RequestInit): Promise<Response> => {
+    const request = new Request(input, init);
+    const me = new Identity(this.#ctx);
+    return authorizedFetch(me, this.#tokens, request, (work) => this.#ctx.run({ signal: request.signal }, work));
+  };
+
+  /** Signs the app's own bytes with the device key. `verify` needs the same purpose. */
+  async sign(purpose: string, bytes: Uint8Array): Promise<Uint8Array> {
+    return sign(this.#ctx.key, appBytes(purpose, bytes));
+  }
+
+  #asSession<T>(options: CallOptions | undefined, work: (me: Identity, signal: AbortSignal) => Promise<T>) {
+    return this.#ctx.run(options, (signal) => work(new Identity(this.#ctx), signal));
+  }
+}

@@ -1,0 +1,25 @@
+// The cluster's limits that the SDK checks before it stores or signs a value.
+export const ACCOUNT_BYTES_MAX = 64;
+export const LABEL_BYTES_MAX = 64;
+export const NAME_BYTES_MAX = 128;
+export const ENVELOPE_BYTES_MAX = 64 * 1024;
+export const PASTED_CODE_BYTES_MAX = 256;
+export const CHUNKS_MAX = 65_536;
+export const COMPANION_LIMIT_MAX = 64;
+
+/** Longest text that is searched for a QR payload. */
+export const PASTED_QR_CHARS_MAX = 64 * 1024;
+/** Entries in each cache of nonces. A miss costs one round trip. */
+export const NONCES_MAX = 64;
+
+export const CALL_TIMEOUT_MS = 30_000;
+/** Deadline of one attempt of a call, and for a stream to start. */
+export const ATTEMPT_TIMEOUT_MS = 10_000;
+export const BACKOFF_MIN_MS = 100;
+export const BACKOFF_MAX_MS = 8_000;
+/** Consecutive repeats without a delay, each with a new nonce, token, key or epoch. */
+export const REPAIRS_MAX = 5;
+/** Silence after which a stream is reopened. An account's watch has a heartbeat every 30 s. */
+export const STREAM_IDLE_MS = 40_000;
+/** `setTimeout` fires at once for longer delays. */
+export const TIMER_MS_MAX = 2 ** 31 - 1;

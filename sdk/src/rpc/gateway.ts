@@ -1,0 +1,152 @@
+import type { DescMessage, DescMethod, DescMethodStreaming, DescMethodUnary } from '@bufbuild/protobuf';
+import type { MessageInitShape, MessageShape } from '@bufbuild/protobuf';
+import { ConnectError, type Transport } from '@connectrpc/connect';
+import { createAsyncIterable } from '@connectrpc/connect/protocol';
+import { createGrpcWebTransport } from '@connectrpc/connect-web';
+import { Scope } from '../concurrency/abort.js';
+import { hasReason, KindredError } from '../errors.js';
+import { ATTEMPT_TIMEOUT_MS, REPAIRS_MAX, STREAM_IDLE_MS } from '../limits.js';
+import { Backoff } from './backoff.js';
+import { fromStatus, unreachable } from './status.js';
+
+/** One logical call, which may take several attempts. */
+export interface Call<M extends DescMethod> {
+  method: M;
+  /** Builds the next attempt. */
+  prepare(signal: AbortSignal): Promise<{ message: MessageInitShape<M['input']>; headers?: HeadersInit }>;
+  onHeaders?(headers: Headers): void;
+  /** Reacts to a refusal. Returns true if the next attempt will differ and should follow at once. */
+  repair?(error: KindredError, signal: AbortSignal): Promise<boolean>;
+}
+
+export interface CallObserver {
+  /** A stream has started. */
+  onOpen?(): void;
+  /** An attempt failed and will be repeated. */
+  onRetry?(error: KindredError): void;
+}
+
+export function methodName(method: DescMethod): string {
+  return `${method.parent.typeName}/${method.name}`;
+}
+
+/** Sends calls over gRPC-Web and retries them until their signal aborts. */
+export class Gateway {
+  readonly url: string;
+  readonly #transport: Transport;
+
+  constructor(url: URL) {
+    this.url = url.origin + url.pathname.replace(/\/$/, '');
+    this.#transport = createGrpcWebTransport({ baseUrl: this.url });
+  }
+
+  async unary<I extends DescMessage, O extends DescMessage>(
+    call: Call<DescMethodUnary<I, O>>,
+    signal: AbortSignal,
+    observer?: CallObserver,
+  ): Promise<MessageShape<O>> {
+    const retries = new Retries(this.url, call, signal, observer);
+    for (;;) {
+      const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
+      try {
+        const { message, headers } = await call.prepare(attempt.signal);
+        const reply = await this.#transport.unary(call.method, attempt.signal, undefined, headers, message);
+        call.onHeaders?.(reply.header);
+        return reply.message;
+      } catch (error) {
+        await retries.afterFailure(error, attempt.signal);
+      } finally {
+        attempt.end();
+      }
+    }
+  }
+
+  /** Yields a stream's messages, and reopens it when it ends, breaks or falls silent. Throws only a final refusal. */
+  async *watch<I extends DescMessage, O extends DescMessage>(
+    call: Call<DescMethodStreaming<I, O>>,
+    signal: AbortSignal,
+    observer: CallObserver = {},
+  ): AsyncGenerator<MessageShape<O>, never> {
+    const retries = new Retries(this.url, call, signal, observer);
+    for (;;) {
+      const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
+      let openedMs: number | undefined;
+      // A stream that breaks right after it opens must not be reopened at full speed.
+      const resetIfStable = () => performance.now() - (openedMs ?? Infinity) > ATTEMPT_TIMEOUT_MS && retries.reset();
+      try {
+        const { message, headers } = await call.prepare(attempt.signal);
+        const input = createAsyncIterable([message]);
+        const stream = await this.#transport.stream(call.method, attempt.signal, undefined, headers, input);
+        openedMs = performance.now();
+        call.onHeaders?.(stream.header);
+        observer.onOpen?.();
+        attempt.setDeadline(STREAM_IDLE_MS);
+        for await (const reply of stream.message) {
+          attempt.setDeadline(STREAM_IDLE_MS);
+          yield reply;
+        }
+        resetIfStable();
+        await retries.backoff.wait(signal);
+      } catch (error) {
+        resetIfStable();
+        // Silence is not a failure yet: only an account's watch has heartbeats. The next attempt tells.
+        const isIdle = openedMs !== undefined && attempt.signal.aborted && !signal.aborted;
+        if (!isIdle) await retries.afterFailure(error, attempt.signal);
+      } finally {
+        attempt.end();
+      }
+    }
+  }
+}
+
+/** The retry state of one call. */
+class Retries {
+  readonly backoff = new Backoff();
+  #repairs = 0;
+  #last?: KindredError;
+  #mayHaveApplied = false;
+
+  constructor(
+    private readonly url: string,
+    private readonly call: Pick<Call<DescMethod>, 'repair'>,
+    private readonly signal: AbortSignal,
+    private readonly observer: CallObserver = {},
+  ) {}
+
+  reset(): void {
+    this.backoff.reset();
+    this.#repairs = 0;
+  }
+
+  /** Returns when the next attempt is due, or throws the call's error. */
+  async afterFailure(thrown: unknown, attempt: AbortSignal): Promise<void> {
+    const error = this.#decode(thrown, attempt);
+    this.#mayHaveApplied ||= hasReason(error, 'UNREACHABLE', 'OUTCOME_UNKNOWN');
+    if (this.signal.aborted) throw this.#abortReason(error);
+    if (!(error instanceof KindredError)) throw error;
+    if ((await this.call.repair?.(error, this.signal)) && ++this.#repairs <= REPAIRS_MAX) return;
+    if (!error.retryable) throw error;
+    this.#repairs = 0;
+    this.#last = error;
+    this.observer.onRetry?.(error);
+    await this.backoff.wait(this.signal, error.retryAfterMs).catch(() => {
+      throw this.#abortReason(error);
+    });
+  }
+
+  #decode(thrown: unknown, attempt: AbortSignal): unknown {
+    if (attempt.aborted && (thrown instanceof ConnectError || thrown === attempt.reason)) {
+      return unreachable(this.url, 'timed out');
+    }
+    return thrown instanceof ConnectError ? fromStatus(thrown, this.url) : thrown;
+  }
+
+  /** At the deadline, the last failure says more than TIMED_OUT. It must not claim that nothing happened, though. */
+  #abortReason(error: unknown): unknown {
+    const last = this.#last ?? error;
+    if (!hasReason(this.signal.reason, 'TIMED_OUT') || !(last instanceof KindredError)) return this.signal.reason;
+    if (!this.#mayHaveApplied || hasReason(last, 'UNREACHABLE', 'OUTCOME_UNKNOWN')) return last;
+    const advice = `the call may have taken effect, and a later attempt got ${last.reason}; try again`;
+    return new KindredError('OUTCOME_UNKNOWN', advice, { retryable: true, cause: last });
+  }
+}

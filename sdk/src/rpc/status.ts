@@ -1,0 +1,45 @@
+import { durationMs } from '@bufbuild/protobuf/wkt';
+import { ConnectError } from '@connectrpc/connect';
+import { type ErrorReason, KindredError } from '../errors.js';
+import { ErrorInfoSchema, RetryInfoSchema } from '../gen/google/rpc/error_details_pb.js';
+import { Reason, type Refusal } from '../gen/kindred/error/v1/error_pb.js';
+import { TombstoneSchema } from '../gen/kindred/session/v1/model_pb.js';
+
+const TRANSIENT: ErrorReason[] = [
+  'OUTCOME_UNKNOWN',
+  'SHARD_UNAVAILABLE',
+  'OVERLOADED',
+  'DISK_FULL',
+  'ACCOUNT_MOVING',
+  'NONCE_STALE',
+];
+
+export function unreachable(url: string, detail: string, cause?: unknown): KindredError {
+  const advice = `no answer from the gateway at ${url} (${detail}); check the network, the URL and its allowed origins`;
+  return new KindredError('UNREACHABLE', advice, { retryable: true, cause });
+}
+
+/** Decodes a gRPC status. One without Kindred's details came from a proxy or a broken connection. */
+export function fromStatus(status: ConnectError, url: string): KindredError {
+  const info = status.findDetails(ErrorInfoSchema).find(({ domain }) => domain === 'kindred');
+  if (!info) return unreachable(url, status.rawMessage, status);
+  const reason = info.reason as ErrorReason;
+  const [retry] = status.findDetails(RetryInfoSchema);
+  return new KindredError(reason, status.rawMessage, {
+    metadata: { ...info.metadata },
+    retryable: retry !== undefined || TRANSIENT.includes(reason),
+    retryAfterMs: retry?.retryDelay && durationMs(retry.retryDelay),
+    tombstone: status.findDetails(TombstoneSchema)[0],
+  });
+}
+
+export function fromRefusal({ reason, advice, metadata }: Refusal): KindredError {
+  const name = (Reason[reason] ?? 'REASON_UNSPECIFIED') as ErrorReason;
+  return new KindredError(name, advice, { metadata: { ...metadata } });
+}
+
+/** Returns a field that a reply must have. */
+export function required<T>(value: T | undefined, field: string): T {
+  if (value !== undefined) return value;
+  throw new KindredError('OUTCOME_UNKNOWN', `the reply has no ${field}; try again`, { retryable: true });
+}

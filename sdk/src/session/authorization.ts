@@ -1,0 +1,95 @@
+// Requests that carry the session's token and a DPoP proof: reads through the gateway, and the app's own API.
+import type { DescMethod, MessageInitShape } from '@bufbuild/protobuf';
+import { dpopProof } from '../crypto/dpop.js';
+import { KindredError } from '../errors.js';
+import { type Call, methodName } from '../rpc/gateway.js';
+import type { Identity } from './identity.js';
+import { applyTombstone } from './sign-out.js';
+import type { Token, Tokens } from './tokens.js';
+
+const UNAUTHORIZED = 401;
+/** One for each of: the first nonce, a renewed token, and a nonce that changed meanwhile. */
+const FETCH_RETRIES_MAX = 3;
+
+export type AuthorizationHeaders = { Authorization: string; DPoP: string };
+
+export async function authorize({ ctx }: Identity, token: Token, method: string, url: URL) {
+  const nonce = ctx.dpopNonces.get(url.origin);
+  const nowMs = Date.now() - ctx.store.record.value.clockAheadMs;
+  const proof = await dpopProof(token.key, { method, url, token: token.jwt, nonce, nowMs });
+  return { Authorization: `DPoP ${token.jwt}`, DPoP: proof } satisfies AuthorizationHeaders;
+}
+
+/** A gateway call that has no device proof. */
+export function readCall<M extends DescMethod>(
+  me: Identity,
+  tokens: Tokens,
+  method: M,
+  message: () => MessageInitShape<M['input']>,
+): Call<M> {
+  const { dpopNonces, gateway } = me.ctx;
+  const url = new URL(`${gateway.url}/${methodName(method)}`);
+  let token: Token | undefined;
+  return {
+    method,
+    async prepare(signal) {
+      token = undefined;
+      token = await tokens.get(me, signal);
+      return { message: message(), headers: await authorize(me, token, 'POST', url) };
+    },
+    onHeaders: (headers) => dpopNonces.set(url.origin, headers.get('dpop-nonce')),
+    async repair({ reason, metadata, tombstone }, signal) {
+      if (reason === 'SIGNED_OUT') await applyTombstone(me.ctx, tombstone);
+      if (reason === 'NONCE_STALE') return dpopNonces.set(url.origin, metadata.dpop_nonce);
+      if (reason !== 'PROOF_INVALID' || !token) return false;
+      // Renewal also corrects the clock and picks up a rotated key.
+      await tokens.renew(me, token.jwt, signal);
+      return true;
+    },
+  };
+}
+
+/**
+ * Sends a request with the token and a proof. After a 401, repeats it with the server's nonce or a renewed token.
+ * `limited` applies the call's deadline to obtaining a token; the request itself follows only its own signal.
+ */
+export async function authorizedFetch(
+  me: Identity,
+  tokens: Tokens,
+  request: Request,
+  limited: (work: (signal: AbortSignal) => Promise<Token>) => Promise<Token>,
+): Promise<Response> {
+  const url = new URL(request.url);
+  const { dpopNonces } = me.ctx;
+  let token = await limited((signal) => tokens.get(me, signal));
+  let isRenewed = false;
+  for (let retries = 0; ; retries++) {
+    const attempt = request.clone();
+    const sentNonce = dpopNonces.get(url.origin);
+    const headers = await authorize(me, token, request.method, url);
+    for (const [name, value] of Object.entries(headers)) attempt.headers.set(name, value);
+    const response = await fetch(attempt, { signal: request.signal });
+    const nonce = response.headers.get('dpop-nonce');
+    // After a redirect, the nonce and the refusal may be another server's.
+    if (response.url && new URL(response.url).origin !== url.origin) return response;
+    dpopNonces.set(url.origin, nonce);
+    if (response.status !== UNAUTHORIZED || retries === FETCH_RETRIES_MAX) return response;
+
+    // CORS may hide the challenge. A new nonce then has to speak for itself.
+    const challenge = response.headers.get('www-authenticate');
+    const needsNonce = nonce && (challenge ? challenge.includes('use_dpop_nonce') : nonce !== sentNonce);
+    if (!needsNonce) {
+      if (isRenewed) return response;
+      isRenewed = true;
+      try {
+        const outdated = token.jwt;
+        token = await limited((signal) => tokens.renew(me, outdated, signal));
+      } catch (error) {
+        if (error instanceof KindredError && error.retryable) return response;
+        await response.body?.cancel();
+        throw error;
+      }
+    }
+    await response.body?.cancel();
+  }
+}

@@ -1,0 +1,80 @@
+// Key rotation. The new key is stored before the server learns of it, and the old one is kept until the server has
+// confirmed the new one, so that a crash at any point leaves a key that works.
+import { type DeviceKey, publicKeyOf } from '../crypto/keys.js';
+import { argumentsOf } from '../encoding/arguments.js';
+import { fromHex, hex, randomId } from '../encoding/bytes.js';
+import { hasReason, KindredError } from '../errors.js';
+import { Session } from '../gen/kindred/session/v1/session_pb.js';
+import type { Algorithm } from '../types.js';
+import type { Identity } from './identity.js';
+
+export function rotateKey(me: Identity, algorithm: Algorithm | undefined, signal: AbortSignal): Promise<void> {
+  return me.ctx.store.exclusive('rotation', signal, async () => {
+    await finish(me, signal);
+    const key = await me.ctx.generateKey(algorithm);
+    await me.update({ rotation: { key, requestId: hex(randomId()) } });
+    await finish(me, signal);
+  });
+}
+
+/** Waits for a rotation in any tab, or finishes one that was interrupted. */
+export async function settleRotation(me: Identity, signal: AbortSignal): Promise<void> {
+  try {
+    await me.ctx.store.exclusive('rotation', signal, () => finish(me, signal));
+  } catch (error) {
+    // A refused rotation leaves the old key in use, which is all that this caller needs.
+    if (signal.aborted || me.phase.rotation) throw error;
+  }
+}
+
+async function finish(me: Identity, signal: AbortSignal): Promise<void> {
+  await me.ctx.store.reload();
+  const { rotation } = me.phase;
+  if (!rotation) return;
+  try {
+    await send(me, rotation.key, fromHex(rotation.requestId), signal);
+  } catch (error) {
+    if (!(error instanceof KindredError) || error.retryable || signal.aborted) throw error;
+    // An earlier attempt may have succeeded, and its stored reply may have expired since.
+    if (!(await isAccepted(me, rotation.key, signal))) {
+      // If neither key works, the cluster has lost data, and either may be needed to restore the session.
+      if (error.reason !== 'PROOF_INVALID') await me.update({ rotation: undefined });
+      throw error;
+    }
+  }
+  await me.ctx.store.update(({ phase, ...record }) =>
+    phase.kind === 'linked' && phase.id === me.id
+      ? { ...record, key: rotation.key, phase: { ...phase, rotation: undefined } }
+      : { ...record, phase },
+  );
+}
+
+function send(me: Identity, key: DeviceKey, requestId: Uint8Array, signal: AbortSignal) {
+  const { account, session, homeRegion } = me;
+  const deviceKey = publicKeyOf(key);
+  const call = me.sign(Session.method.rotateDeviceKey, {
+    requestId,
+    args: argumentsOf.rotateDeviceKey(account, session, deviceKey),
+    message: async (proof, prove) => {
+      const possession = await prove({ key, account, requestId: proof.requestId });
+      return { proof, possession, deviceKey, homeRegion };
+    },
+  });
+  return me.ctx.gateway.unary(call, signal);
+}
+
+/** Asks with RenewToken, which writes nothing. */
+async function isAccepted(me: Identity, key: DeviceKey, signal: AbortSignal): Promise<boolean> {
+  const args = argumentsOf.renewToken(me.account, me.session);
+  try {
+    await me.ctx.gateway.unary(
+      me.sign(Session.method.renewToken, { key, args, message: (proof) => ({ proof }) }),
+      signal,
+    );
+    return true;
+  } catch (error) {
+    // The lock is checked after the signature.
+    if (hasReason(error, 'PROOF_INVALID', 'ACCOUNT_LOCKED')) return hasReason(error, 'ACCOUNT_LOCKED');
+    throw error;
+  }
+}

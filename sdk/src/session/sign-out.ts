@@ -1,0 +1,63 @@
+// The only place where the SDK discards credentials of its own accord.
+import type { Context } from '../context.js';
+import { fromHex, fromUtf8, hex } from '../encoding/bytes.js';
+import * as pb from '../gen/kindred/session/v1/model_pb.js';
+import { type LinkedPhase, NEW_RECORD } from '../storage/record.js';
+import type { EndReason, SignedOut } from '../types.js';
+import { toStoredDevice } from './convert.js';
+
+/**
+ * Signs out if the tombstone names this device's session, and returns whether it did. `added` are the sessions of the
+ * same change, which may include the actor.
+ */
+export async function applyTombstone(ctx: Context, tombstone?: pb.Tombstone, added: pb.SessionRecord[] = []) {
+  const ended = tombstone?.session && hex(tombstone.session.session);
+  let isOwn = false;
+  await ctx.store.update((record) => {
+    const { phase, cluster, clockAheadMs } = record;
+    if (!tombstone || phase.kind !== 'linked' || phase.id !== ended) return record;
+    isOwn = true;
+    const signedOut = explain(tombstone, { ...phase, devices: [...phase.devices, ...added.map(toStoredDevice)] });
+    return { ...NEW_RECORD, cluster, clockAheadMs, phase: { kind: 'signed-out', signedOut } };
+  });
+  if (isOwn) await discardToken(ctx);
+  return isOwn;
+}
+
+/** Best effort: a token is never used with another session or key. */
+export async function discardToken({ store, lifetime }: Context): Promise<void> {
+  await store.exclusive('record', lifetime.signal, () => store.storage.set('token', null)).catch(() => {});
+}
+
+function explain(tombstone: pb.Tombstone, phase: LinkedPhase): SignedOut {
+  const reason = (pb.EndReason[tombstone.reason] ?? 'END_REASON_UNSPECIFIED') as EndReason;
+  const by = actorOf(tombstone, phase);
+  const account = fromUtf8(fromHex(phase.account));
+  return { account, reason, endedAt: Number(tombstone.wallMs) || undefined, by, message: describe(reason, by.name) };
+}
+
+function actorOf({ actor }: pb.Tombstone, phase: LinkedPhase): SignedOut['by'] {
+  if (actor.case === 'actorOperator') return { kind: 'operator', name: actor.value };
+  if (actor.case !== 'actorSession') return { kind: 'server' };
+  const id = hex(actor.value);
+  const name = phase.devices.find((device) => device.id === id)?.name || undefined;
+  return { kind: id === phase.id ? 'self' : 'device', id, name };
+}
+
+function describe(reason: EndReason, name?: string): string {
+  const from = (fallback: string) => (name ? `“${name}”` : fallback);
+  const messages: Record<EndReason, string> = {
+    USER_UNLINKED_FROM_PRIMARY: `This device was unlinked from ${from('your primary device')}.`,
+    USER_UNLINKED_FROM_SIBLING: `This device was unlinked from ${from('another of your devices')}.`,
+    SELF_LOGOUT: 'You signed out on this device.',
+    LOGOUT_OTHERS: `All other devices were signed out by ${from('the owner or an operator')}.`,
+    REPLACED_BY_LINK: `This device was replaced by a new one, approved on ${from('another of your devices')}.`,
+    PRIMARY_REPLACED: "The account's primary device was replaced.",
+    COMPANION_IDLE: 'This device was signed out because it had not been used for a long time.',
+    ADMIN_REVOKED: 'An operator signed this device out.',
+    ACCOUNT_DELETED: 'The account was deleted.',
+    CREDENTIAL_COMPROMISED: 'An operator signed this device out because its key was reported as compromised.',
+    END_REASON_UNSPECIFIED: 'This device was signed out.',
+  };
+  return messages[reason];
+}

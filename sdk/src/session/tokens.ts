@@ -1,0 +1,126 @@
+import { Scope } from '../concurrency/abort.js';
+import type { DeviceKey } from '../crypto/keys.js';
+import { argumentsOf } from '../encoding/arguments.js';
+import { hex, sha256 } from '../encoding/bytes.js';
+import { canonical } from '../encoding/canonical.js';
+import { KindredError } from '../errors.js';
+import { Session } from '../gen/kindred/session/v1/session_pb.js';
+import { required } from '../rpc/status.js';
+import { callAs } from './calls.js';
+import type { Identity } from './identity.js';
+
+/** How long a caller waits for a renewal if there is an older token to fall back on. */
+const RENEWAL_WAIT_MS = 3_000;
+/** How long callers then get the older token without waiting again. */
+const RENEWAL_PAUSE_MS = 20_000;
+/** A smaller clock error cannot be told from network latency. */
+const CLOCK_TOLERANCE_MS = 2_000;
+
+/** The value stored under `token`. */
+interface StoredToken {
+  jwt: string;
+  /** Covers the JWT, the session and the key, so a damaged or foreign token is never used. */
+  checksum: string;
+  /** On the device's wall clock, the only one that survives a restart. */
+  receivedAt: number;
+  renewAfterMs: number;
+}
+
+export interface Token extends StoredToken {
+  session: string;
+  /** The key that it is bound to. */
+  key: DeviceKey;
+  /** `receivedAt` on the monotonic clock. */
+  receivedMs: number;
+}
+
+function checksum(jwt: string, session: string, key: DeviceKey): Promise<string> {
+  return sha256(canonical('kindred/stored-token/v1', [jwt, session, key.publicKey])).then(hex);
+}
+
+function isDue(token: Token): boolean {
+  const ageMs = performance.now() - token.receivedMs;
+  // The clocks disagree after the device slept or its clock was set. Renewal measures the offset again.
+  const hasClockJumped = Math.abs(Date.now() - token.receivedAt - ageMs) > CLOCK_TOLERANCE_MS;
+  return ageMs < 0 || ageMs >= token.renewAfterMs || hasClockJumped;
+}
+
+/** Keeps the session's token fresh. Tabs share it through the storage, and renew one at a time. */
+export class Tokens {
+  #cached?: Token;
+  #pausedUntilMs = 0;
+
+  /** While Kindred is unreachable, returns the last token whatever its age: gateways keep accepting it. */
+  async get(me: Identity, signal: AbortSignal): Promise<Token> {
+    const token = await this.#load(me);
+    if (!token) return this.renew(me, undefined, signal);
+    if (!isDue(token) || performance.now() < this.#pausedUntilMs) return token;
+    try {
+      return await new Scope([signal], RENEWAL_WAIT_MS).run((limited) => this.renew(me, token.jwt, limited));
+    } catch (error) {
+      const canFallBack = error instanceof KindredError && (error.retryable || error.reason === 'ACCOUNT_LOCKED');
+      if (signal.aborted || !canFallBack) throw error;
+      this.#pausedUntilMs = performance.now() + RENEWAL_PAUSE_MS;
+      return token;
+    }
+  }
+
+  /** Renews the token if it is due, however long that takes. */
+  async refresh(me: Identity, signal: AbortSignal): Promise<void> {
+    const token = await this.#load(me);
+    if (!token || isDue(token)) await this.renew(me, token?.jwt, signal);
+  }
+
+  /** Returns a token other than `outdated`. Throws SIGNED_OUT if the session has ended. */
+  renew(me: Identity, outdated: string | undefined, signal: AbortSignal): Promise<Token> {
+    return me.ctx.store.exclusive('token', signal, async () => {
+      const stored = await this.#read(me);
+      const newer = [this.#current(me), stored].find((token) => token && token.jwt !== outdated && !isDue(token));
+      return (this.#cached = newer ?? (await this.#request(me, outdated ?? stored?.jwt, signal)));
+    });
+  }
+
+  #current(me: Identity): Token | undefined {
+    const token = this.#cached;
+    return token?.session === me.id && token.key.publicKey === me.key.publicKey ? token : undefined;
+  }
+
+  async #load(me: Identity): Promise<Token | undefined> {
+    return this.#current(me) ?? (this.#cached = await this.#read(me));
+  }
+
+  async #read(me: Identity): Promise<Token | undefined> {
+    const { key, id: session } = me;
+    const value = await me.ctx.store.storage.get('token').catch(() => undefined);
+    const stored = (value ?? {}) as StoredToken;
+    const isWellFormed =
+      typeof stored.jwt === 'string' && [stored.receivedAt, stored.renewAfterMs].every(Number.isFinite);
+    if (!isWellFormed || stored.checksum !== (await checksum(stored.jwt, session, key))) return undefined;
+    return { ...stored, session, key, receivedMs: performance.now() - (Date.now() - stored.receivedAt) };
+  }
+
+  /** `last` lets the cluster restore a session that a disaster recovery lost. */
+  async #request(me: Identity, last: string | undefined, signal: AbortSignal): Promise<Token> {
+    const { store } = me.ctx;
+    let key = me.key;
+    const reply = await callAs(me, Session.method.renewToken, signal, {
+      args: argumentsOf.renewToken(me.account, me.session),
+      message: (proof) => {
+        if (hex(proof.deviceKey) !== key.publicKey) key = me.key;
+        return { proof, deviceWallMs: BigInt(Math.max(1, Date.now())), homeRegion: me.homeRegion, token: last };
+      },
+    });
+    const [receivedAt, receivedMs] = [Date.now(), performance.now()];
+    const { jwt, renewAfterMs } = required(reply.token, 'token');
+    const stored = { jwt, checksum: await checksum(jwt, me.id, key), receivedAt, renewAfterMs: Number(renewAfterMs) };
+    const measuredMs = Number(reply.clockAheadMs ?? 0);
+    const clockAheadMs = Math.abs(measuredMs) > CLOCK_TOLERANCE_MS ? measuredMs : 0;
+    await store.update(async (record) => {
+      // The token is only a cache, so a failed write costs one renewal after the next start.
+      if (record.key?.publicKey === key.publicKey) await store.storage.set('token', stored).catch(() => {});
+      return Math.abs(record.clockAheadMs - clockAheadMs) > CLOCK_TOLERANCE_MS ? { ...record, clockAheadMs } : record;
+    });
+    this.#pausedUntilMs = 0;
+    return { ...stored, session: me.id, key, receivedMs };
+  }
+}

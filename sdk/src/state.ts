@@ -1,0 +1,52 @@
+// Derives the public state from the stored record and the leading tab's live state.
+import type { LiveState } from './context.js';
+import { base64url, fromBase64url, fromHex, fromUtf8 } from './encoding/bytes.js';
+import { openingPairing } from './enrollment/pairing.js';
+import { toDevice } from './session/convert.js';
+import { type DeviceRecord, type LinkedPhase, phaseId } from './storage/record.js';
+import type { Session, State } from './types.js';
+
+export function toSession({ account, id, role, ticket, envelope }: LinkedPhase): Session {
+  return {
+    account: fromUtf8(fromHex(account)),
+    id,
+    role,
+    ticket,
+    envelope: envelope ? fromBase64url(envelope) : undefined,
+  };
+}
+
+export function toState(record: DeviceRecord, latest: LiveState): State {
+  const { phase, clockAheadMs } = record;
+  // The two arrive separately, so the live state may be of an earlier or later phase.
+  const live: LiveState = latest.phaseId === phaseId(record) ? latest : { connection: 'online' };
+  const { connection, failure } = live;
+  const state: State = { status: phase.kind, connection, failure, devices: [], locked: false, clockAheadMs };
+  switch (phase.kind) {
+    case 'unlinked':
+      return { ...state, failure: phase.failure };
+    case 'pairing':
+      return { ...state, pairing: live.pairing ?? openingPairing(phase) };
+    case 'recovering':
+      return { ...state, recovery: phase.recovery };
+    case 'linked':
+      return {
+        ...state,
+        session: toSession(phase),
+        devices: phase.devices.map((device) => toDevice(device, phase.id, clockAheadMs)),
+        locked: phase.locked === true || failure?.reason === 'ACCOUNT_LOCKED',
+        linkRequest: live.linkRequest,
+        recovery: phase.recovery,
+      };
+    case 'signed-out': {
+      const { endedAt } = phase.signedOut;
+      return { ...state, signedOut: { ...phase.signedOut, endedAt: endedAt && endedAt + clockAheadMs } };
+    }
+  }
+}
+
+/** Compares plain data, so that listeners hear only of real changes. */
+export function isSame(a: unknown, b: unknown): boolean {
+  const replacer = (_: string, value: unknown) => (value instanceof Uint8Array ? base64url(value) : value);
+  return JSON.stringify(a, replacer) === JSON.stringify(b, replacer);
+}

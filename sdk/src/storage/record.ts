@@ -1,0 +1,77 @@
+// The value stored under `device`. It is JSON, except for a non-extractable key. Ids and public keys are hexadecimal.
+import type { DeviceKey } from '../crypto/keys.js';
+import type { Device, DeviceDescription, Failure, Recovery, Role, SignedOut } from '../types.js';
+
+export interface DeviceRecord {
+  format: 1;
+  /** The only cluster that this device signs for. */
+  cluster?: string;
+  clockAheadMs: number;
+  /**
+   * Stored before its first use and kept until SIGNED_OUT. An account refuses a second session with the same key, so
+   * no crash or lost reply can link the device twice.
+   */
+  key?: DeviceKey;
+  /** The last Register, whose reply may have been lost. */
+  registration?: { account: string; requestId: string; device: DeviceDescription };
+  phase: Phase;
+}
+
+export type Phase =
+  | { kind: 'unlinked'; failure?: Failure }
+  | PairingPhase
+  | RecoveringPhase
+  | LinkedPhase
+  /** `endedAt` is on the cluster's clock. */
+  | { kind: 'signed-out'; signedOut: SignedOut };
+
+export interface PairingPhase {
+  kind: 'pairing';
+  /** Stays the same when the cluster asks for a new ticket. */
+  id: string;
+  /** Of OpenTicket. */
+  requestId: string;
+  device: DeviceDescription;
+  /** For a typed code. */
+  account?: string;
+  /** Stored before it is displayed. */
+  ticket?: string;
+}
+
+export interface RecoveringPhase {
+  kind: 'recovering';
+  id: string;
+  account: string;
+  recovery: Recovery;
+}
+
+export interface LinkedPhase {
+  kind: 'linked';
+  /** The session. */
+  id: string;
+  /** Hexadecimal, because an account id may contain any byte. */
+  account: string;
+  role: Role;
+  ticket?: string;
+  /** Base64url. */
+  envelope?: string;
+  homeRegion?: string;
+  /** Decimal. */
+  authEpoch?: string;
+  /** A key rotation whose outcome is not known yet. Both keys are kept until it is. */
+  rotation?: { key: DeviceKey; requestId: string };
+  /** The last known sessions. A signed-out device cannot ask for the name of the device that ended it. */
+  devices: StoredDevice[];
+  locked?: boolean;
+  recovery?: Recovery;
+}
+
+/** Its times are on the cluster's clock. */
+export type StoredDevice = Omit<Device, 'deviceKey' | 'current'> & { deviceKey: string };
+
+export const NEW_RECORD: DeviceRecord = { format: 1, clockAheadMs: 0, phase: { kind: 'unlinked' } };
+
+/** Identifies the pairing, recovery or session that the device is in. */
+export function phaseId({ phase }: DeviceRecord): string | undefined {
+  return 'id' in phase ? phase.id : undefined;
+}

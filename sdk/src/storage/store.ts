@@ -1,0 +1,91 @@
+import { withLock } from '../concurrency/locks.js';
+import { Observable } from '../concurrency/observable.js';
+import { KindredError, messageOf } from '../errors.js';
+import { type DeviceRecord, NEW_RECORD, type Phase, phaseId } from './record.js';
+import type { KindredStorage } from './storage.js';
+
+/** The device's record, kept the same in all tabs. Every change is a read-modify-write under a lock. */
+export class Store {
+  readonly record = new Observable(NEW_RECORD);
+  readonly storage: KindredStorage;
+  readonly #closed: AbortSignal;
+  readonly #channel: BroadcastChannel;
+
+  private constructor(storage: KindredStorage, closed: AbortSignal) {
+    this.storage = storage;
+    this.#closed = closed;
+    this.#channel = new BroadcastChannel(this.sharedName('record'));
+    // If this read fails, the next update reports it.
+    this.#channel.onmessage = () => void this.reload().catch(() => {});
+  }
+
+  static async open(storage: KindredStorage, closed: AbortSignal): Promise<Store> {
+    await guard(storage, 'open', async () => storage.open?.());
+    const store = new Store(storage, closed);
+    try {
+      await store.reload();
+      return store;
+    } catch (error) {
+      await store.close();
+      throw error;
+    }
+  }
+
+  /** Call it after `closed` has aborted. Waits for a write in progress. */
+  async close(): Promise<void> {
+    await withLock(this.sharedName('record'), new AbortController().signal, () => Promise.resolve());
+    this.#channel.close();
+    await this.storage.close?.();
+  }
+
+  /** Names a lock or channel that all tabs of this device share. */
+  sharedName(topic: string): string {
+    return `kindred/${topic}/${this.storage.name}`;
+  }
+
+  exclusive<T>(topic: string, signal: AbortSignal, work: () => Promise<T>): Promise<T> {
+    return withLock(this.sharedName(topic), signal, work);
+  }
+
+  /** Reads the record, which another tab may have changed a moment ago. */
+  reload(): Promise<DeviceRecord> {
+    return this.update((record) => record);
+  }
+
+  /** Stores what `change` returns, unless that is its argument. */
+  update(change: (record: DeviceRecord) => DeviceRecord | Promise<DeviceRecord>): Promise<DeviceRecord> {
+    return this.exclusive('record', this.#closed, async () => {
+      const before = await guard(this.storage, 'read', async () => decode(await this.storage.get('device')));
+      const after = await change(before);
+      if (after !== before) {
+        await guard(this.storage, 'write', () => this.storage.set('device', after));
+        this.#channel.postMessage('changed');
+      }
+      this.record.set(after);
+      return after;
+    });
+  }
+
+  /** Changes a pairing, recovery or session, unless the device has left it. */
+  updatePhase<P extends Phase & { id: string }>({ id }: P, change: (phase: P) => Phase): Promise<DeviceRecord> {
+    return this.update((record) => (phaseId(record) === id ? { ...record, phase: change(record.phase as P) } : record));
+  }
+}
+
+/** An unreadable record is an error. Starting afresh would overwrite the key of a live session. */
+function decode(value: unknown): DeviceRecord {
+  if (value === undefined) return NEW_RECORD;
+  const record = value as Partial<DeviceRecord> | null;
+  if (record?.format !== 1 || !record.phase?.kind) throw new Error('the record is damaged or from a newer SDK');
+  return record as DeviceRecord;
+}
+
+async function guard<T>(storage: KindredStorage, verb: string, access: () => Promise<T>): Promise<T> {
+  try {
+    return await access();
+  } catch (cause) {
+    if (cause instanceof KindredError) throw cause;
+    const advice = `cannot ${verb} ${storage.name} (${messageOf(cause)}); repair it, or delete it and link again`;
+    throw new KindredError('STORAGE_FAILED', advice, { cause });
+  }
+}

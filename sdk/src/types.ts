@@ -1,0 +1,185 @@
+import type { KindredStorage } from './storage/storage.js';
+import type { ErrorReason } from './errors.js';
+import type { EndReason as EndReasonEnum } from './gen/kindred/session/v1/model_pb.js';
+
+export type Algorithm = 'P-256' | 'Ed25519';
+export type Role = 'primary' | 'companion';
+export type Connection = 'online' | 'reconnecting';
+export type EndReason = keyof typeof EndReasonEnum;
+
+/** A device's self-reported description. Treat it as untrusted text. */
+export interface DeviceDescription {
+  /** At most 128 bytes of UTF-8. */
+  name: string;
+  /** At most 64 bytes. */
+  platform: string;
+  /** At most 64 bytes. */
+  appVersion: string;
+}
+
+export interface KindredOptions {
+  /** The gateway's URL. */
+  url: string | URL;
+  device?: Partial<DeviceDescription>;
+  /** Holds one device. Defaults to IndexedDB, so Node programs must set it. */
+  storage?: KindredStorage;
+  /** Type of new device keys. Defaults to P-256. */
+  algorithm?: Algorithm;
+  /** The only cluster to sign for, in hexadecimal. Defaults to the first one seen. */
+  clusterId?: string;
+  /** Default deadline of a call, including its retries. Defaults to 30 s. */
+  timeoutMs?: number;
+}
+
+export interface CallOptions {
+  signal?: AbortSignal;
+  /** Deadline of the call, including its retries. */
+  timeoutMs?: number;
+}
+
+export interface LinkOptions extends CallOptions {
+  /** Links to this account by typed code instead of by QR code. */
+  account?: string;
+  /** Overrides the description given to `open`. */
+  device?: Partial<DeviceDescription>;
+  /** Called with the text of the QR code, and again whenever it rotates. */
+  onQr?: (payload: string, pairing: Pairing) => void;
+  onCode?: (code: string, pairing: Pairing) => void;
+  /** Called once the code has been typed, with the number that both screens must show. */
+  onNumber?: (number: string, pairing: Pairing) => void;
+}
+
+export interface RegisterOptions extends CallOptions {
+  account: string;
+  /** A JWT from the operator's identity provider. Not needed with open registration. */
+  ownerToken?: string;
+  /** Overrides the description given to `open`. */
+  device?: Partial<DeviceDescription>;
+}
+
+export interface RecoverOptions extends RegisterOptions {
+  /** Also ends all companions. By default they are kept. */
+  endCompanions?: boolean;
+}
+
+export interface ApproveOptions extends CallOptions {
+  /** Opaque bytes for the companion, at most 64 KiB. */
+  envelope?: Uint8Array;
+  /** Id of a session that the new one replaces. */
+  replaces?: string;
+}
+
+/** A scanned ticket that waits for the owner's decision. */
+export interface ScannedRequest {
+  ticket: string;
+  /** The companion's public key: from the QR code or, with a typed code, from the server. */
+  deviceKey: Uint8Array;
+  device: DeviceDescription;
+  location: string;
+  /** With a typed code: approve only if the companion shows the same four digits. */
+  number?: string;
+  expiresAt: number;
+  companions: number;
+  companionLimit: number;
+  /** Links the companion and returns its session id. Safe to repeat after a timeout. */
+  approve(options?: ApproveOptions): Promise<{ id: string }>;
+  deny(options?: CallOptions): Promise<void>;
+}
+
+export interface Session {
+  account: string;
+  id: string;
+  role: Role;
+  /** The ticket that linked this companion. */
+  ticket?: string;
+  /** The approver's bytes, until `forgetEnvelope`. */
+  envelope?: Uint8Array;
+}
+
+export interface Pairing {
+  method: 'qr' | 'code';
+  step: 'opening' | 'offered' | 'scanned' | 'approved';
+  /** With a typed code: the account to link to. */
+  account?: string;
+  ticket?: string;
+  qr?: string;
+  code?: string;
+  /** With a typed code, once it has been typed. */
+  number?: string;
+  /** A second account scanned the ticket. If the first was not the intended one, cancel the pairing. */
+  contested: boolean;
+  /** When the QR code is replaced. */
+  refreshAt?: number;
+  expiresAt?: number;
+}
+
+/** A live session of the account. */
+export interface Device extends DeviceDescription {
+  id: string;
+  role: Role;
+  /** Whether it is this device. */
+  current: boolean;
+  pinned: boolean;
+  linkedAt: number;
+  /** Accurate to a day. */
+  lastSeenAt: number;
+  deviceKey: Uint8Array;
+}
+
+/** A companion that waits for its code to be typed. */
+export interface LinkRequest {
+  ticket: string;
+  device: DeviceDescription;
+  location: string;
+  expiresAt: number;
+}
+
+/** A request to replace the primary without its key. */
+export interface Recovery {
+  id: string;
+  device: DeviceDescription;
+  endCompanions: boolean;
+  /** End of the waiting period. */
+  readyAt: number;
+  expiresAt: number;
+}
+
+export interface SignedOut {
+  account: string;
+  reason: EndReason;
+  /** Absent if the tombstone has been reduced to a stub. */
+  endedAt?: number;
+  /** `name` is absent for a device that this one never saw. */
+  by: { kind: 'self' | 'device' | 'operator' | 'server'; id?: string; name?: string };
+  /** One line of English. It may contain a device name, so it is untrusted text. */
+  message: string;
+}
+
+export interface Failure {
+  reason: ErrorReason;
+  advice: string;
+  metadata: Record<string, string>;
+}
+
+export interface State {
+  status: 'unlinked' | 'pairing' | 'recovering' | 'linked' | 'signed-out';
+  connection: Connection;
+  pairing?: Pairing;
+  /** Why the last pairing or recovery ended without a session, or the refusal that keeps the device reconnecting. */
+  failure?: Failure;
+  session?: Session;
+  /** Ordered by link time. */
+  devices: Device[];
+  locked: boolean;
+  linkRequest?: LinkRequest;
+  recovery?: Recovery;
+  signedOut?: SignedOut;
+  /** How far this device's clock was ahead of the cluster's at the last token renewal. */
+  clockAheadMs: number;
+}
+
+export interface Events {
+  change: State;
+  connection: Connection;
+  'signed-out': SignedOut;
+}
