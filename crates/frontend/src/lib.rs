@@ -14,12 +14,13 @@
 //! - A shard that fails to answer never results in a claim about a session's state.
 //!
 //! Start with `context`, which all services share, then `pairing::approve` and `session::validate`. Each gRPC package
-//! has a folder: `account`, `pairing`, `session`, `edge` and `admin`. `middleware` wraps them all.
+//! has a folder: `account`, `pairing`, `session`, `handoff`, `edge` and `admin`. `middleware` wraps them all.
 
 mod account;
 mod admin;
 mod context;
 pub mod edge;
+mod handoff;
 pub mod log_limiter;
 pub mod metrics;
 pub mod middleware;
@@ -39,6 +40,7 @@ use kindred_wire::pb::account::v1::account_server::AccountServer;
 use kindred_wire::pb::admin::v1::admin_server::AdminServer;
 use kindred_wire::pb::edge::v1::keys_server::KeysServer;
 use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
+use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
 use kindred_wire::pb::session::v1::session_server::SessionServer;
 use kindred_wire::shards::{FailpointHook, Shards};
@@ -91,6 +93,7 @@ pub fn services_with(
     let ctx = context::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
     let (logged, bytes_max) = (Logged(ctx.clone()), limits.request_bytes_max);
     let recovery = AccountRecoveryService { ctx: ctx.clone(), wait: limits.account_recovery_wait };
+    let handoff = handoff::HandoffService::new(ctx.clone());
     // tonic applies the size limit both before and after decompression.
     let routes = REFLECTION
         .clone()
@@ -102,6 +105,7 @@ pub fn services_with(
         .add_service(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .add_service(HandoffServer::new(handoff).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
     middleware::error_details::with_error_details(middleware::deadline::with_deadline(routes, limits.call_timeout))
 }
