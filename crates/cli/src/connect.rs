@@ -147,7 +147,7 @@ pub async fn device(client: &Client, file: &mut KeyFile) -> anyhow::Result<Devic
         }
     }
     repair_account(client, file).await?;
-    Ok(Device::new(&file.secret()?, cluster))
+    Ok(Device::with_key_type(file.key_type()?, &file.secret()?, cluster))
 }
 
 /// Like [`device`], for a key file that must hold a session.

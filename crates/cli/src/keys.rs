@@ -6,18 +6,26 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 use kindred_client::{env, request_id};
-use kindred_core::id::{AccountId, RequestId, SessionId, hex, unhex};
+use kindred_core::id::{AccountId, KeyType, RequestId, SessionId, hex, unhex};
 use serde::{Deserialize, Serialize};
+
+use crate::output::Exit;
 
 /// A device's persistent state. It holds a secret, so it does not implement `Debug`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KeyFile {
-    /// Ed25519 secret key; 32 bytes in hex.
+    /// Secret key; 32 bytes in hex.
     secret: String,
+    /// The type of `secret`. Omitted for Ed25519, so that the first release still reads the file.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    key_type: Option<String>,
     /// The replacement key, while a rotation is in progress.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     next_secret: Option<String>,
+    /// The type of `next_secret`; omitted for Ed25519.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next_key_type: Option<String>,
     /// Id of the cluster that the device trusts; 16 bytes in hex.
     pub cluster: Option<String>,
     /// Account id once registered or linked: text, or hex with a 0x prefix.
@@ -40,13 +48,28 @@ struct Pending {
 
 impl KeyFile {
     pub fn open_or_create(path: &Path) -> anyhow::Result<Self> {
+        Self::open_or_create_as(path, None)
+    }
+
+    /// Creates the file with a key of `key_type`, by default Ed25519. An existing file must have that type, if given.
+    pub fn open_or_create_as(path: &Path, key_type: Option<KeyType>) -> anyhow::Result<Self> {
         if path.exists() {
-            return Self::open(path);
+            let file = Self::open(path)?;
+            let stored = file.key_type()?;
+            return match key_type.filter(|wanted| *wanted != stored) {
+                None => Ok(file),
+                Some(wanted) => Err(Exit::usage(format!(
+                    "key file {} has a key of type {stored}, not {wanted}; omit --key-type or use a new key file",
+                    path.display()
+                ))),
+            };
         }
         let secret: [u8; 32] = env::real().random();
         let file = Self {
             secret: hex(&secret),
+            key_type: stored_name(key_type.unwrap_or_default()),
             next_secret: None,
+            next_key_type: None,
             cluster: None,
             account: None,
             session: None,
@@ -111,20 +134,45 @@ impl KeyFile {
         secret.with_context(|| format!("key file {}: `{field}` is not 64 hex digits", self.path.display()))
     }
 
-    /// Returns the replacement key for a rotation, generating and persisting it before it is sent anywhere.
-    pub fn next_secret(&mut self) -> anyhow::Result<[u8; 32]> {
-        if let Some(text) = &self.next_secret {
-            return self.parse_secret("next_secret", text);
-        }
-        let secret: [u8; 32] = env::real().random();
-        self.next_secret = Some(hex(&secret));
-        self.save()?;
-        Ok(secret)
+    pub fn key_type(&self) -> anyhow::Result<KeyType> {
+        self.parse_key_type("key_type", self.key_type.as_deref())
     }
 
-    pub fn promote_next_secret(&mut self) -> anyhow::Result<()> {
+    fn parse_key_type(&self, field: &str, name: Option<&str>) -> anyhow::Result<KeyType> {
+        let parsed = name.map_or(Ok(KeyType::Ed25519), str::parse);
+        parsed.map_err(|problem| anyhow::anyhow!("key file {}: `{field}`: {problem}", self.path.display()))
+    }
+
+    /// Returns the replacement key for a rotation, generating and persisting it before it is sent anywhere. By default
+    /// it has the current key's type.
+    pub fn next_key(&mut self, key_type: Option<KeyType>) -> anyhow::Result<(KeyType, [u8; 32])> {
+        if let Some(text) = &self.next_secret {
+            let pending = self.parse_key_type("next_key_type", self.next_key_type.as_deref())?;
+            // The cluster may already have the pending key, so it cannot be exchanged for another.
+            if key_type.is_some_and(|wanted| wanted != pending) {
+                return Err(Exit::usage(format!(
+                    "key file {} has an unfinished rotation to a key of type {pending}; run rotate-key without \
+                     --key-type to finish it first",
+                    self.path.display()
+                )));
+            }
+            return Ok((pending, self.parse_secret("next_secret", text)?));
+        }
+        let (key_type, secret) = (key_type.unwrap_or(self.key_type()?), env::real().random::<32>());
+        (self.next_secret, self.next_key_type) = (Some(hex(&secret)), stored_name(key_type));
+        self.save()?;
+        Ok((key_type, secret))
+    }
+
+    /// Forgets a replacement key that the cluster cannot have accepted.
+    pub fn discard_next_key(&mut self) -> anyhow::Result<()> {
+        (self.next_secret, self.next_key_type) = (None, None);
+        self.complete()
+    }
+
+    pub fn promote_next_key(&mut self) -> anyhow::Result<()> {
         if let Some(next) = self.next_secret.take() {
-            self.secret = next;
+            (self.secret, self.key_type) = (next, self.next_key_type.take());
         }
         self.complete()
     }
@@ -145,6 +193,10 @@ impl KeyFile {
         let text = self.session.as_deref();
         session_id(text.with_context(|| format!("{} has no session yet", self.path.display()))?)
     }
+}
+
+fn stored_name(key_type: KeyType) -> Option<String> {
+    (key_type != KeyType::Ed25519).then(|| key_type.name().to_owned())
 }
 
 /// Parses an account id: text, or hex with a 0x prefix.
@@ -183,12 +235,29 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("phone.json");
         let first = KeyFile::open_or_create(&path).unwrap().secret().unwrap();
-        let next = KeyFile::open(&path).unwrap().next_secret().unwrap();
+        let next = KeyFile::open(&path).unwrap().next_key(None).unwrap().1;
         let mut reopened = KeyFile::open(&path).unwrap();
-        assert_eq!((reopened.next_secret().unwrap(), reopened.secret().unwrap()), (next, first));
-        reopened.promote_next_secret().unwrap();
+        assert_eq!((reopened.next_key(None).unwrap().1, reopened.secret().unwrap()), (next, first));
+        reopened.promote_next_key().unwrap();
         assert_eq!(KeyFile::open(&path).unwrap().secret().unwrap(), next);
         assert!(!std::fs::read_to_string(&path).unwrap().contains("next_secret"));
+    }
+
+    #[test]
+    fn key_type_follows_rotations_and_is_omitted_for_ed25519() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("phone.json");
+        let open = || KeyFile::open_or_create(&path).unwrap();
+        KeyFile::open_or_create_as(&path, Some(KeyType::P256)).unwrap();
+        assert!(KeyFile::open_or_create_as(&path, Some(KeyType::Ed25519)).is_err());
+        assert_eq!(open().next_key(None).unwrap().0, KeyType::P256);
+        assert!(open().next_key(Some(KeyType::Ed25519)).is_err(), "the pending key must not be lost");
+        open().discard_next_key().unwrap();
+        open().next_key(Some(KeyType::Ed25519)).unwrap();
+        assert_eq!(open().key_type().unwrap(), KeyType::P256);
+        open().promote_next_key().unwrap();
+        assert_eq!(open().key_type().unwrap(), KeyType::Ed25519);
+        assert!(!std::fs::read_to_string(&path).unwrap().contains("key_type"));
     }
 
     #[test]

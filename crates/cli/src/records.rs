@@ -1,6 +1,6 @@
 //! Text and JSON rendering of sessions, tombstones and suspensions.
 
-use kindred_core::id::hex;
+use kindred_core::id::{PublicKey, hex};
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::{Value, json};
 
@@ -75,6 +75,7 @@ pub fn session_json(session: &pb::SessionRecord) -> Value {
         "seq": session.seq,
         "role": role(session),
         "device_key": hex(&session.device_key),
+        "key_type": PublicKey::from_stored(&session.device_key).map(|key| key.key_type().name()),
         "device": device_json(&session.device.clone().unwrap_or_default()),
         "linked_wall_ms": session.linked_wall_ms,
         "linked_by": hex(&session.linked_by),

@@ -68,6 +68,7 @@ use crate::transport::retries::RetryBudget;
 pub use chain::{ChainError, View};
 pub use device::{Device, LinkedDevice, Qr, request_id};
 pub use gateway::{Gateway, Verdict};
+pub use kindred_core::id::{KeyType, PublicKey};
 pub use rpc::account_recovery::RecoveryProgress;
 pub use rpc::admin::AccountExport;
 pub use rpc::calls::Approve;

@@ -134,6 +134,7 @@ impl ServiceContext {
             return Ok(false);
         }
         let shard = self.account_shard(home, &account)?;
+        self.check_key_type(&signed.key).await?;
         self.check_nonce(shard, &signed.proof.nonce).await?;
         let lost = LostSession {
             account,

@@ -53,9 +53,7 @@ fn size(field: &str) -> Option<String> {
     Some(match field {
         "session" | "ticket" | "request_id" | "keep" | "replaces" | "approver" | "claim" | "linked_by"
         | "actor_session" | "tombstone.command" | "sessions_before" | "sessions_after" => exactly(SessionId::LEN),
-        "device_key" | "holder" => exactly(PublicKey::LEN),
         "device_key_hash" | "envelope_hash" | "set_digest" | "digest" | "digest_after" | "mark" => exactly(Digest::LEN),
-        "signature" => exactly(Signature::LEN),
         "platform" | "app_version" | "location" | "nonce" | "actor_operator" => at_most(LABEL_BYTES_MAX),
         "display_name" => at_most(DISPLAY_NAME_BYTES_MAX),
         "envelope" => at_most(ENVELOPE_BYTES_MAX),
@@ -71,6 +69,13 @@ fn request(field: &str) -> Option<String> {
     Some(match field {
         "account" => format!("1 to {ACCOUNT_ID_BYTES_MAX} bytes"),
         "limit" | "companion_limit" => format!("{COMPANION_LIMIT_MIN} to {COMPANION_LIMIT_MAX}"),
+        "device_key" | "holder" => format!(
+            "an Ed25519 key of {} bytes, or a SEC1 point on the P-256 curve of {} or {} bytes",
+            PublicKey::LEN,
+            PublicKey::P256_LEN,
+            PublicKey::P256_UNCOMPRESSED_LEN
+        ),
+        "signature" => format!("exactly {} bytes, or strict DER if the key is P-256", Signature::LEN),
         "proof" => "a device proof".into(),
         "possession" => "a well-formed device proof by the new key".into(),
         "approval" => "a signed approval".into(),

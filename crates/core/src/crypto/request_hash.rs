@@ -39,8 +39,8 @@ pub const METHOD_ROTATE: &str = "kindred.session.v1.Session/RotateDeviceKey";
 
 /// The method and argument hash that a proof for `command` must cover; `None` for cluster and operator commands. Scan
 /// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it. For Approve, the
-/// hash is that of an Ed25519 approver; see [`approve_by`]. For Open,
-/// `reference` is the location that the device signed, if a gateway replaced it.
+/// hash is that of an Ed25519 approver; see [`approve_by`]. For Open, `reference` is the location that the device
+/// signed, if a gateway replaced it.
 pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'static str, Digest)> {
     Some(match command {
         Command::Register { account, device_key, device, .. } => {

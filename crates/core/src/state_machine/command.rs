@@ -339,6 +339,7 @@ impl Command {
             Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => ClusterVersion::SUPERSEDED_CODES,
             Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,
             Self::Handoff { .. } | Self::ReportHandoffs(_) => ClusterVersion::HANDOFFS,
+            _ if self.has_p256_key() => ClusterVersion::P256_KEYS,
             // This includes `Finalize`, whose proposer checks the members instead.
             _ => ClusterVersion::INITIAL,
         }

@@ -4,6 +4,7 @@ pub mod admit;
 pub mod apply;
 pub mod command;
 pub mod invariants;
+pub mod key_types;
 pub mod memory;
 pub mod outcome;
 pub mod query;

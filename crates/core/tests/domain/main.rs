@@ -4,6 +4,7 @@
 mod account;
 mod bounds;
 mod cluster;
+mod device_keys;
 mod migration;
 mod pairing;
 mod recovery;

@@ -13,6 +13,7 @@ use kindred_core::cluster::shard_map::FIRST_EPOCH;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::limits::{BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX};
 use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::key_types::has_p256_session;
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::caller::Caller;
@@ -295,6 +296,7 @@ impl ServiceContext {
         let bundle = decode_bundle(encoded, home)?;
         // Validate first: an unused claim would reserve the id permanently.
         bundle.check().map_err(invalid_bundle)?;
+        self.require_p256_if(has_p256_session(&bundle.account.sessions, &bundle.tombstones)).await?;
         let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
         let home = self.claim(&account, claim, home, request).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };

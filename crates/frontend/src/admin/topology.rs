@@ -31,7 +31,7 @@ impl ServiceContext {
         Ok(self.describe_topology(&registry, &map, &BTreeMap::new()).await)
     }
 
-    pub(super) async fn registry(&self) -> Result<Registry, Failure> {
+    pub(crate) async fn registry(&self) -> Result<Registry, Failure> {
         match self.query(self.directory_shard()?, Query::Registry, Consistency::Linearizable).await?.answer {
             Answer::Registry(registry) => Ok(registry),
             _ => Err(unexpected()),

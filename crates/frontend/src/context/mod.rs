@@ -2,6 +2,7 @@
 
 mod activity_tracker;
 mod home_cache;
+mod key_types;
 mod unreachable_shards;
 
 use std::sync::Arc;
@@ -269,6 +270,7 @@ impl ServiceContext {
         ticket: &TicketId,
         submission: Submission,
     ) -> Result<(Ticket, CommitResult), Failure> {
+        self.check_key_types(&submission).await?;
         let caller = caller(&submission);
         let committed = self.submit(self.ticket_shard(ticket)?, submission).await?;
         match &committed.reply {
@@ -285,6 +287,7 @@ impl ServiceContext {
         hint: &str,
         submission: Submission,
     ) -> Result<(Outcome, CommitResult), Failure> {
+        self.check_key_types(&submission).await?;
         let caller = caller(&submission);
         let mut search = self.search(account, hint).await?;
         let committed =

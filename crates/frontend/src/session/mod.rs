@@ -243,7 +243,9 @@ impl ServiceContext {
                 let query = match which {
                     Some(Which::Session(id)) => Query::Session(account.clone(), convert::session_id(&id, "session")?),
                     Some(Which::DeviceKey(key)) => {
-                        Query::SessionByKey(account.clone(), convert::device_key(&key, "device_key")?)
+                        let key = convert::device_key(&key, "device_key")?;
+                        self.check_key_type(&key).await?;
+                        Query::SessionByKey(account.clone(), key)
                     }
                     Some(Which::Token(_)) | None => return Err(invalid("which")),
                 };

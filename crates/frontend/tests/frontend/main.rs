@@ -4,6 +4,7 @@
 
 mod admin;
 mod bad_input;
+mod key_types;
 mod manage;
 mod middleware;
 mod pairing;

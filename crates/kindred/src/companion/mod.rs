@@ -17,7 +17,7 @@ use kindred_cli::records::{describe_tombstone, session_device, session_json};
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Client, Device, RetryPolicy, request_id};
 use kindred_core::code::MatchNumber;
-use kindred_core::id::{AccountId, SessionId, TicketId, hex, unhex};
+use kindred_core::id::{AccountId, KeyType, SessionId, TicketId, hex, unhex};
 use kindred_core::model::Requester;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::pairing::v1 as pb;
@@ -37,6 +37,9 @@ pub struct Args {
     /// Key file of this device; created if missing.
     #[arg(long, value_name = "FILE", default_value = "companion.json")]
     keys: PathBuf,
+    /// Type of the device key in a new key file: ed25519 (the default) or p256.
+    #[arg(long, value_name = "TYPE")]
+    key_type: Option<KeyType>,
     /// Device name shown to the account owner. Defaults to the key file's name.
     #[arg(long)]
     name: Option<String>,
@@ -62,7 +65,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 
     let account = args.account.as_deref().map(account_id).transpose().context("--account").map_err(Exit::usage)?;
     let client = args.nodes.client()?;
-    let mut file = KeyFile::open_or_create(&args.keys)?;
+    let mut file = KeyFile::open_or_create_as(&args.keys, args.key_type)?;
     let device = unless_interrupted(connect::device(&client, &mut file)).await.ok_or_else(cancelled)??;
     let mut companion = Companion { client: client.with_retry_policy(retry_policy), file, device, output: args.output };
     if unless_interrupted(companion.is_linked()).await.ok_or_else(cancelled)?? {

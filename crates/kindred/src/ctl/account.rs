@@ -11,7 +11,7 @@ use kindred_cli::records::{
     describe_suspension, json_list, print_tombstone, session_json, suspension_json, tombstone_json,
 };
 use kindred_client::{Client, Error, Operator};
-use kindred_core::id::{AccountId, RequestId, hex};
+use kindred_core::id::{AccountId, KeyType, RequestId, hex};
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1::Tombstone;
 use kindred_wire::{pasted, token};
@@ -89,6 +89,9 @@ enum Command {
         /// Key file of the new phone; created if missing.
         #[arg(value_name = "FILE")]
         new_keys: PathBuf,
+        /// Type of the device key in a new key file: ed25519 (the default) or p256.
+        #[arg(long, value_name = "TYPE")]
+        key_type: Option<KeyType>,
         /// Whether to keep or end the companions' sessions.
         #[arg(long, value_enum)]
         companions: Companions,
@@ -173,7 +176,9 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
             let reply = commands.check_reply("unlink-others", commands.operator.unlink_others(&keep).await)?;
             commands.print_ended(&reply.tombstones)
         }
-        Command::ReplacePrimary { new_keys, companions } => commands.replace(&new_keys, companions).await,
+        Command::ReplacePrimary { new_keys, key_type, companions } => {
+            commands.replace(&new_keys, key_type, companions).await
+        }
         Command::Move(move_args) => {
             commands.check_reply("move", commands.operator.move_to(&move_args.to).await)?;
             account_migration::run(&commands.operator, &move_args, output).await
@@ -223,8 +228,8 @@ impl AccountCommands<'_> {
         Ok(())
     }
 
-    async fn replace(&self, new_keys: &Path, companions: Companions) -> anyhow::Result<()> {
-        let (mut file, device) = open_new_primary(self.operator.client, new_keys).await?;
+    async fn replace(&self, new_keys: &Path, key_type: Option<KeyType>, companions: Companions) -> anyhow::Result<()> {
+        let (mut file, device) = open_new_primary(self.operator.client, new_keys, key_type).await?;
         let (info, keep) = (connect::device_info("phone", None, new_keys), companions == Companions::Keep);
         let result = self.operator.replace_primary(&device, &info, keep).await;
         let (member, reply) = self.check_reply("replace-primary", result)?;

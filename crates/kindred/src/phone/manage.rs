@@ -6,7 +6,8 @@ use kindred_cli::connect::{self, RpcContext as _};
 use kindred_cli::output::Exit;
 use kindred_cli::records::session_json;
 use kindred_client::Device;
-use kindred_core::id::{PublicKey, SessionId};
+use kindred_core::id::{KeyType, PublicKey, SessionId};
+use kindred_wire::reason::Reason;
 use serde_json::json;
 
 use super::{Phone, confirm, finish_request};
@@ -32,8 +33,9 @@ impl Phone {
     }
 
     /// Replaces the phone's key. Saves the new key first, so that a retry after a lost reply sends the same one.
-    pub(super) async fn rotate(&mut self) -> anyhow::Result<()> {
-        let device = Device::new(&self.file.next_secret()?, self.member.device.cluster());
+    pub(super) async fn rotate(&mut self, key_type: Option<KeyType>) -> anyhow::Result<()> {
+        let (key_type, secret) = self.file.next_key(key_type)?;
+        let device = Device::with_key_type(key_type, &secret, self.member.device.cluster());
         let listed = self.client.sessions(&self.member.account, &self.member.home_region).await;
         let listed = listed.rpc_context("rotate-key")?;
         let own = listed.sessions.iter().find(|s| s.session == self.member.session.as_bytes());
@@ -42,9 +44,13 @@ impl Phone {
         if !is_done {
             let request = self.file.begin(&format!("rotate-key {}", device.key()))?;
             let result = self.client.rotate_key(&self.member, &device, request).await;
+            // The cluster does not accept this type of key yet. Keeping it would block a rotation to the other type.
+            if result.as_ref().is_err_and(|error| error.reason() == Some(Reason::InvalidRequest)) {
+                self.file.discard_next_key()?;
+            }
             finish_request(&mut self.file, "rotate-key", result)?;
         }
-        self.file.promote_next_secret()?;
+        self.file.promote_next_key()?;
         let text = format!("device key rotated to {}; the old key is no longer valid", device.key());
         self.output.print(&json!({ "device_key": device.key().to_string() }), text)
     }
@@ -52,10 +58,11 @@ impl Phone {
     pub(super) async fn replace(
         &mut self,
         new_keys: &Path,
+        key_type: Option<KeyType>,
         companions: Companions,
         name: Option<&str>,
     ) -> anyhow::Result<()> {
-        let (mut file, device) = open_new_primary(&self.client, new_keys).await?;
+        let (mut file, device) = open_new_primary(&self.client, new_keys, key_type).await?;
         let info = connect::device_info("phone", name, new_keys);
         let request = self.file.begin(&format!("replace {} {companions:?}", device.key()))?;
         let keep = companions == Companions::Keep;

@@ -15,7 +15,7 @@ use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output};
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_client::{Approve, Client, Error, LinkedDevice, Qr};
-use kindred_core::id::{PublicKey, SessionId, TicketId};
+use kindred_core::id::{KeyType, PublicKey, SessionId, TicketId};
 use kindred_wire::convert::raw;
 use kindred_wire::pasted;
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
@@ -35,6 +35,11 @@ pub struct Args {
     /// Key file of this phone; created by `register`.
     #[arg(long, value_name = "FILE", default_value = "phone.json", global = true)]
     keys: PathBuf,
+    /// Type of a new device key: ed25519 or p256.
+    ///
+    /// A new key file defaults to ed25519, and `rotate-key` to the type of the current key.
+    #[arg(long, value_name = "TYPE", global = true)]
+    key_type: Option<KeyType>,
     /// File that stores the last verified session set, to detect data loss in the cluster.
     ///
     /// Defaults to the key file's path with the extension .view.json.
@@ -219,8 +224,10 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Limit { limit } => phone.limit(limit).await,
         Command::Pin { session } => phone.pin(&session_id(&session).map_err(Exit::usage)?, true).await,
         Command::Unpin { session } => phone.pin(&session_id(&session).map_err(Exit::usage)?, false).await,
-        Command::RotateKey => phone.rotate().await,
-        Command::Replace { new_keys, companions, name } => phone.replace(&new_keys, companions, name.as_deref()).await,
+        Command::RotateKey => phone.rotate(args.key_type).await,
+        Command::Replace { new_keys, companions, name } => {
+            phone.replace(&new_keys, args.key_type, companions, name.as_deref()).await
+        }
         Command::Delete { yes } => phone.delete(yes).await,
         Command::Why(selector) => {
             let own = || Which::Session(raw(phone.member.session.as_bytes()));
@@ -233,7 +240,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn register(client: &Client, args: &Args, account: &str, home: &str, name: Option<&str>) -> anyhow::Result<()> {
     let id = account_id(account).map_err(Exit::usage)?;
-    let mut file = KeyFile::open_or_create(&args.keys)?;
+    let mut file = KeyFile::open_or_create_as(&args.keys, args.key_type)?;
     if let (Some(known), Some(session)) = (&file.account, &file.session) {
         return Err(Exit::usage(format!(
             "{} is already registered to account {known} (session {session}); use a different --keys file for \

@@ -8,7 +8,7 @@ use kindred_cli::keys::KeyFile;
 use kindred_cli::output::{self, Exit, Output};
 use kindred_cli::records::{describe_tombstone, json_list, print_tombstone, tombstone_json};
 use kindred_client::{Client, Device, LinkedDevice};
-use kindred_core::id::hex;
+use kindred_core::id::{KeyType, hex};
 use kindred_wire::pb::account::v1::{DeleteReply, ReplacePrimaryReply};
 use serde_json::json;
 
@@ -22,8 +22,12 @@ pub enum Companions {
 }
 
 /// Opens or creates the key file of a new primary. Fails if the file already has a session.
-pub async fn open_new_primary(client: &Client, keys: &Path) -> anyhow::Result<(KeyFile, Device)> {
-    let mut file = KeyFile::open_or_create(keys).map_err(Exit::usage)?;
+pub async fn open_new_primary(
+    client: &Client,
+    keys: &Path,
+    key_type: Option<KeyType>,
+) -> anyhow::Result<(KeyFile, Device)> {
+    let mut file = KeyFile::open_or_create_as(keys, key_type).map_err(Exit::usage)?;
     if let (Some(account), Some(session)) = (&file.account, &file.session) {
         let message =
             format!("{} already holds session {session} of account {account}; use a new key file", keys.display());

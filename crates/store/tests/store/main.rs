@@ -10,6 +10,7 @@ mod codes;
 mod connections;
 mod fuzz;
 mod golden;
+mod key_types;
 mod keys;
 mod log_writer;
 mod recovery;

@@ -61,7 +61,8 @@ fn wrong_code(code: &str) -> String {
 
 fn pair_by_code(cli: &Cli<'_>) {
     assert_eq!(cli.phone(&["register", "ann"]).0, 0);
-    let mut companion = cli.follow(&["companion", "--keys", "desk.json", "--code", "--account", "ann"]);
+    let mut companion =
+        cli.follow(&["companion", "--keys", "desk.json", "--key-type", "p256", "--code", "--account", "ann"]);
     let code = companion.next("offered")["code"].as_str().unwrap().to_owned();
 
     // A wrong code costs one attempt and reports how many remain. Retry until the request has reached the account.
@@ -84,7 +85,8 @@ fn pair_by_code(cli: &Cli<'_>) {
     assert_eq!(cli.phone(&["approve", "--code", &code, "--number", wrong_number]).0, 3);
     let (exit, linked) = cli.phone(&["approve", "--code", &code, "--number", &number]);
     assert_eq!(exit, 0, "{linked}");
-    assert_eq!(companion.next("linked")["session"]["session"], linked["session"]);
+    let session = companion.next("linked")["session"].clone();
+    assert!(session["session"] == linked["session"] && session["key_type"] == "p256", "{session}");
     assert!(companion.child.0.wait().unwrap().success());
 }
 

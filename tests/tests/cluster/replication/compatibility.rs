@@ -141,6 +141,30 @@ fn assert_content(fixtures: &Fixtures, dev: &DevCluster) {
     fixtures.assert_refused(dev, "phone --keys devices/another.json register carol", "ACCOUNT_EXISTS");
 }
 
+fn assert_p256_keys_are_refused(fixtures: &Fixtures, dev: &DevCluster) {
+    for command in [
+        "phone --keys refused.json --key-type p256 register zoe",
+        "companion --keys refused.json",
+        "phone --keys devices/bob.json rotate-key --key-type p256",
+        "phone --keys devices/bob.json replace refused.json --companions keep",
+        "ctl account bob replace-primary refused.json --companions keep",
+        "ctl account bob why --device-key 026ff03b949241ce1dadd43519e6960e0a85b41a69a05c328103aa2bce1594ca16",
+    ] {
+        fixtures.assert_refused(dev, command, "only after an operator runs `kindred ctl upgrade finalize`");
+    }
+    assert!(!fixtures.text("devices/bob.json").contains("key_type"), "the release could no longer read the file");
+}
+
+fn assert_p256_keys_work(fixtures: &Fixtures, dev: &DevCluster) {
+    // Another key gets the id, so the refused registration did not reserve it.
+    fixtures.json(dev, "phone --keys zoe.json --key-type p256 register zoe");
+    fixtures.json(dev, "phone --keys devices/bob.json rotate-key --key-type p256");
+    for keys in ["zoe.json", "devices/bob.json"] {
+        assert_eq!(fixtures.json(dev, &format!("phone --keys {keys} list"))["sessions"][0]["key_type"], "p256");
+        fixtures.json(dev, &format!("token --keys {keys}"));
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn released_data_directories_open_and_finalize() {
     run_long_test(2, async {
@@ -149,6 +173,7 @@ async fn released_data_directories_open_and_finalize() {
         assert_content(&fixtures, &dev);
         let status = fixtures.json(&dev, "ctl upgrade status");
         assert!(status["cluster_version"] == 1 && status["finalized"] == false, "{status}");
+        assert_p256_keys_are_refused(&fixtures, &dev);
         wait_for("the upgrade to be finalized", async || match fixtures.run(&dev, "ctl upgrade finalize") {
             output if output.status.success() => Ok(()),
             output => Err(format!("{output:?}")),
@@ -166,6 +191,7 @@ async fn released_data_directories_open_and_finalize() {
         }
         let unlink = format!("phone --keys devices/bob.json unlink {}", fixtures.session("bob-laptop"));
         assert_eq!(fixtures.json(&dev, &unlink)["tombstone"]["set_version"], 3);
+        assert_p256_keys_work(&fixtures, &dev);
         dev.stop().await.unwrap();
     })
     .await;
