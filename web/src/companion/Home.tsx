@@ -1,0 +1,58 @@
+import type { Kindred, Session, State } from '@kindred/sdk';
+import { useEffect, useState } from 'preact/hooks';
+import { finishHistory, receiveHistory, storedInbox } from '../history/receive';
+import { useStored } from '../stored';
+import { runExclusively } from '../tasks';
+import { Button } from '../ui/actions';
+import { Devices } from '../ui/Devices';
+import { Dialog } from '../ui/forms';
+import { Name } from '../ui/text';
+import { Chats } from './Chats';
+import { Loading } from './Loading';
+import { Steps } from './Steps';
+
+/** A linked companion: its history, or the progress of loading it, beside the device list. */
+export function Home({ kindred, state, session }: { kindred: Kindred; state: State; session: Session }) {
+  const [isLeaving, setLeaving] = useState(false);
+  const stored = useStored(storedInbox);
+  const inbox = stored?.session === session.id ? stored : undefined;
+  const outcome = inbox?.outcome;
+  useEffect(
+    () =>
+      runExclusively('receive', (signal) =>
+        outcome ? finishHistory(kindred, outcome, signal) : receiveHistory(kindred, signal),
+      ),
+    [kindred, outcome],
+  );
+
+  return (
+    <>
+      {!outcome && <Steps current="Load chats" />}
+      <div class="home">
+        {inbox?.outcome ? <Chats inbox={inbox} /> : <Loading session={session.id} inbox={inbox} />}
+        <div class="stack">
+          <section class="card account" aria-label="Account">
+            <p>
+              <small>Signed in as</small>{' '}
+              <strong>
+                <Name>{session.account}</Name>
+              </strong>
+            </p>
+            <Button onClick={() => setLeaving(true)}>Sign out</Button>
+          </section>
+          <Devices devices={state.devices} />
+        </div>
+      </div>
+      {isLeaving && (
+        <Dialog
+          title="Sign out?"
+          confirm="Sign out"
+          onConfirm={() => kindred.signOut()}
+          onClose={() => setLeaving(false)}
+        >
+          <p>The chats are erased from this browser. Your other devices stay signed in.</p>
+        </Dialog>
+      )}
+    </>
+  );
+}

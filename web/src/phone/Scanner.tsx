@@ -1,0 +1,104 @@
+import type { Kindred, ScannedRequest, State } from '@kindred/sdk';
+import { useEffect, useRef, useState } from 'preact/hooks';
+import { decodeFile } from '../qr/decode';
+import { useSharedQr } from '../qr/otherTab';
+import { Button, ProblemNotice, useAction } from '../ui/actions';
+import { Field, Form } from '../ui/forms';
+import { Heading } from '../ui/Heading';
+import { Icon } from '../ui/Icon';
+import { Name } from '../ui/text';
+import { Camera } from './Camera';
+
+const TEXT_BYTES_MAX = 4096;
+
+interface Props {
+  kindred: Kindred;
+  account: string;
+  /** A companion that waits for its code to be typed. */
+  waiting: State['linkRequest'];
+  onScanned: (request: ScannedRequest) => void;
+}
+
+export function Scanner({ kindred, account, waiting, onScanned }: Props) {
+  const [text, setText] = useState('');
+  const [isFilming, setFilming] = useState(false);
+  const sharedQr = useSharedQr();
+  const action = useAction();
+  const scan = (read: () => string | Promise<string>) => {
+    setFilming(false);
+    action.run(async () => onScanned(await kindred.scan(await read())));
+  };
+
+  return (
+    <section class="card stack">
+      <div>
+        <Heading>Link a device</Heading>
+        <p class="muted">
+          Account <Name>{account}</Name>
+        </p>
+      </div>
+      {sharedQr && (
+        <Button kind="primary" onClick={() => scan(() => sharedQr)}>
+          <Icon name="scan" />
+          Scan the code in the other window
+        </Button>
+      )}
+      <div class="row fill">
+        <Button onClick={() => setFilming(!isFilming)}>
+          <Icon name="camera" />
+          {isFilming ? 'Stop camera' : 'Use camera'}
+        </Button>
+        <ImageChooser onImage={(file) => scan(() => decodeFile(file))} />
+      </div>
+      {isFilming && <Camera onResult={(result) => scan(() => result)} />}
+      <div role="status">
+        {waiting && (
+          <div class="notice">
+            <Icon name="laptop" />
+            <p>
+              <Name>{waiting.device.name}</Name> is showing a code. If that is your device, type the code below.
+            </p>
+          </div>
+        )}
+      </div>
+      <Form onSubmit={() => scan(() => text)}>
+        <div class="inline">
+          <Field
+            label="Code, or text of the QR code"
+            placeholder="XXXX-XXXX or kindred://link/…"
+            value={text}
+            onInput={setText}
+            bytesMax={TEXT_BYTES_MAX}
+          />
+          <Button busy={action.busy}>Continue</Button>
+        </div>
+      </Form>
+      <ProblemNotice problem={action.problem} />
+    </section>
+  );
+}
+
+/** Takes an image from the file chooser or the clipboard, where a screenshot usually is. */
+function ImageChooser({ onImage }: { onImage: (file: File) => void }) {
+  const input = useRef<HTMLInputElement>(null);
+  useEffect(() => {
+    const paste = ({ clipboardData }: ClipboardEvent) => clipboardData?.files[0] && onImage(clipboardData.files[0]);
+    addEventListener('paste', paste);
+    return () => removeEventListener('paste', paste);
+  }, [onImage]);
+  const choose = (element: HTMLInputElement) => {
+    const file = element.files?.[0];
+    // Otherwise, choosing the same file again would do nothing.
+    element.value = '';
+    if (file) onImage(file);
+  };
+  return (
+    <>
+      <Button onClick={() => input.current?.click()}>
+        <Icon name="image" />
+        Choose image
+      </Button>
+      <input ref={input} type="file" accept="image/*" hidden onChange={(event) => choose(event.currentTarget)} />
+    </>
+  );
+}

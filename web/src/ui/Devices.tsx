@@ -1,0 +1,39 @@
+import type { Device } from '@kindred/sdk';
+import type { ComponentChildren } from 'preact';
+import { Icon } from './Icon';
+import { Name, Time } from './text';
+
+interface Props {
+  devices: readonly Device[];
+  action?: (device: Device) => ComponentChildren;
+  detail?: (device: Device) => ComponentChildren;
+}
+
+export function Devices({ devices, action, detail }: Props) {
+  return (
+    <section class="card stack" aria-labelledby="devices">
+      <h2 id="devices">Your devices</h2>
+      {devices.length === 0 && <p class="muted">Loading the list…</p>}
+      <ul class="devices" aria-labelledby="devices" aria-live="polite" aria-relevant="additions">
+        {devices.map((device) => (
+          <li key={device.id}>
+            <span class="avatar">
+              <Icon name={device.role === 'primary' ? 'phone' : 'laptop'} />
+            </span>
+            <div>
+              <strong>
+                <Name>{device.name}</Name>
+              </strong>
+              <small>
+                {device.current && <span class="current">This device · </span>}
+                {device.role === 'primary' ? 'Primary since' : 'Linked'} <Time at={device.linkedAt} />
+              </small>
+              {detail?.(device)}
+            </div>
+            {action?.(device)}
+          </li>
+        ))}
+      </ul>
+    </section>
+  );
+}

@@ -1,0 +1,57 @@
+import type { Kindred, Recovery, State } from '@kindred/sdk';
+import { Button, ProblemNotice, useAction } from './actions';
+import { Icon } from './Icon';
+import { Countdown, Name, sentence } from './text';
+
+/** What the user must know whichever screen is showing. */
+export function Notices({ kindred, state }: { kindred: Kindred; state: State }) {
+  const isLinked = state.status === 'linked';
+  return (
+    <div class="notices">
+      <div role="status">
+        {state.connection === 'reconnecting' && (
+          <div class="notice warning">
+            <span class="spinner" />
+            <p>
+              <strong>Reconnecting…</strong>{' '}
+              {isLinked ? 'You are still signed in. There is no need to link again.' : 'Kindred is not answering.'}{' '}
+              {state.failure && sentence(state.failure.advice)}
+            </p>
+          </div>
+        )}
+        {isLinked && state.locked && (
+          <div class="notice warning">
+            <Icon name="lock" />
+            <p>An operator has locked this account. Your devices stay signed in, but you cannot add or remove any.</p>
+          </div>
+        )}
+      </div>
+      {isLinked && state.recovery && <RecoveryNotice kindred={kindred} recovery={state.recovery} />}
+    </div>
+  );
+}
+
+function RecoveryNotice({ kindred, recovery }: { kindred: Kindred; recovery: Recovery }) {
+  const action = useAction();
+  return (
+    <>
+      <div class="notice danger">
+        <Icon name="alert" />
+        <p>
+          <span role="alert">
+            <strong>
+              <Name>{recovery.device.name}</Name> is asking to replace your phone.
+            </strong>{' '}
+            {recovery.endCompanions && 'That would also sign out all linked devices. '}
+            If that is not you, object.
+          </span>{' '}
+          Time left: <Countdown at={recovery.readyAt} />
+        </p>
+        <Button kind="danger" busy={action.busy} onClick={() => action.run(() => kindred.objectToRecovery())}>
+          Object
+        </Button>
+      </div>
+      <ProblemNotice problem={action.problem} />
+    </>
+  );
+}

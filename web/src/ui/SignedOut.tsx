@@ -1,0 +1,55 @@
+import type { EndReason, SignedOut as Details } from '@kindred/sdk';
+import { Button } from './actions';
+import { Heading } from './Heading';
+import { Emblem } from './Icon';
+import { Name, Time } from './text';
+
+const REASONS: Partial<Record<EndReason, string>> = {
+  USER_UNLINKED_FROM_PRIMARY: 'This device was unlinked from your phone.',
+  USER_UNLINKED_FROM_SIBLING: 'This device was unlinked from another of your devices.',
+  SELF_LOGOUT: 'You signed out on this device.',
+  LOGOUT_OTHERS: 'One of your devices signed out all the others.',
+  REPLACED_BY_LINK: 'A newly linked device replaced this one.',
+  PRIMARY_REPLACED: 'The account moved to a new phone.',
+  COMPANION_IDLE: 'This device was not used for a long time.',
+  ADMIN_REVOKED: 'An operator of the service ended this session.',
+  ACCOUNT_DELETED: 'The account was deleted.',
+  CREDENTIAL_COMPROMISED: 'The key of this device was reported as compromised.',
+};
+
+export function SignedOut({ details, next, onNext }: { details: Details; next: string; onNext: () => void }) {
+  return (
+    <section class="card stack centered narrow">
+      <Emblem name="exit" />
+      <Heading>You were signed out</Heading>
+      <dl class="facts">
+        <dt>Why</dt>
+        <dd>{REASONS[details.reason] ?? <Name>{details.message}</Name>}</dd>
+        <dt>When</dt>
+        <dd>{details.endedAt ? <Time at={details.endedAt} /> : 'No longer on record'}</dd>
+        <dt>By</dt>
+        <dd>{actor(details.by)}</dd>
+        <dt>Account</dt>
+        <dd>
+          <Name>{details.account}</Name>
+        </dd>
+      </dl>
+      <Button kind="primary" onClick={onNext}>
+        {next}
+      </Button>
+    </section>
+  );
+}
+
+function actor({ kind, name }: Details['by']) {
+  switch (kind) {
+    case 'self':
+      return 'This device';
+    case 'device':
+      return name === undefined ? 'Another of your devices' : <Name>{name}</Name>;
+    case 'operator':
+      return <>An operator {name && <Name>{name}</Name>}</>;
+    default:
+      return 'The service';
+  }
+}

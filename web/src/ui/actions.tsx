@@ -1,0 +1,83 @@
+// Running what the user asked for, and showing why it failed.
+
+import { KindredError } from '@kindred/sdk';
+import type { ComponentChildren } from 'preact';
+import { useCallback, useRef, useState } from 'preact/hooks';
+import { Icon } from './Icon';
+import { sentence } from './text';
+
+const OTHER_CLUSTER = 'This page was set up for an earlier cluster. Choose “Reset this page” below.';
+
+export interface Problem {
+  advice: string;
+  reason?: string;
+}
+
+export interface Action {
+  busy: boolean;
+  problem: Problem | undefined;
+  /** Does nothing while an earlier task runs. */
+  run: (task: () => unknown) => void;
+}
+
+export function toProblem(error: unknown): Problem {
+  if (error instanceof KindredError) return { advice: error.advice, reason: error.reason };
+  return { advice: error instanceof Error ? error.message : String(error) };
+}
+
+export function useAction(): Action {
+  const running = useRef(false);
+  const [state, setState] = useState<{ busy: boolean; problem?: Problem }>({ busy: false });
+  const run = useCallback((task: () => unknown) => {
+    if (running.current) return;
+    running.current = true;
+    setState({ busy: true });
+    const finish = (problem?: Problem) => {
+      running.current = false;
+      setState({ busy: false, problem });
+    };
+    new Promise((resolve) => resolve(task())).then(
+      () => finish(),
+      (error: unknown) => finish(toProblem(error)),
+    );
+  }, []);
+  return { busy: state.busy, problem: state.problem, run };
+}
+
+export function ProblemNotice({ problem }: { problem: Problem | undefined }) {
+  if (!problem) return null;
+  return (
+    <div class="notice danger" role="alert">
+      <Icon name="alert" />
+      <p>
+        {problem.reason === 'CLUSTER_MISMATCH' ? OTHER_CLUSTER : sentence(problem.advice)}{' '}
+        {problem.reason && <code>{problem.reason}</code>}
+      </p>
+    </div>
+  );
+}
+
+interface ButtonProps {
+  kind?: 'primary' | 'danger' | 'quiet';
+  busy?: boolean;
+  label?: string;
+  /** Without it, the button submits its form. */
+  onClick?: () => void;
+  children: ComponentChildren;
+}
+
+/** A busy button is not `disabled`, because that would take the keyboard focus away. */
+export function Button({ kind, busy, label, onClick, children }: ButtonProps) {
+  return (
+    <button
+      type={onClick ? 'button' : 'submit'}
+      class={`button ${kind ?? ''}`}
+      aria-label={label}
+      aria-disabled={busy || undefined}
+      onClick={busy ? undefined : onClick}
+    >
+      {busy && <span class="spinner" />}
+      {children}
+    </button>
+  );
+}

@@ -1,0 +1,91 @@
+import type { ComponentChildren } from 'preact';
+import { useId, useLayoutEffect, useRef } from 'preact/hooks';
+import { Button, ProblemNotice, useAction } from './actions';
+
+export const ACCOUNT_BYTES_MAX = 64;
+export const NAME_BYTES_MAX = 128;
+
+export function Form({ onSubmit, children }: { onSubmit: () => void; children: ComponentChildren }) {
+  const submit = (event: Event) => {
+    event.preventDefault();
+    onSubmit();
+  };
+  return (
+    <form class="stack" onSubmit={submit}>
+      {children}
+    </form>
+  );
+}
+
+interface FieldProps {
+  label: string;
+  value: string;
+  onInput: (value: string) => void;
+  /** Kindred's limits count UTF-8 bytes, which `maxlength` cannot. */
+  bytesMax: number;
+  hint?: string;
+  placeholder?: string;
+}
+
+/** A required line of text. */
+export function Field({ label, value, onInput, bytesMax, hint, placeholder }: FieldProps) {
+  const id = useId();
+  const input = useRef<HTMLInputElement>(null);
+  useLayoutEffect(() => {
+    const bytes = new TextEncoder().encode(value.trim()).length;
+    const tooLong = bytes > bytesMax ? `This takes ${bytes} bytes. Shorten it to at most ${bytesMax}.` : '';
+    input.current?.setCustomValidity(bytes === 0 ? 'Fill in this field.' : tooLong);
+  }, [value, bytesMax]);
+  return (
+    <div class="field">
+      <label for={id}>{label}</label>
+      <input
+        id={id}
+        ref={input}
+        type="text"
+        required
+        autocomplete="off"
+        autocapitalize="none"
+        spellcheck={false}
+        value={value}
+        placeholder={placeholder}
+        aria-describedby={hint && `${id}-hint`}
+        onInput={(event) => onInput(event.currentTarget.value)}
+      />
+      {hint && <small id={`${id}-hint`}>{hint}</small>}
+    </div>
+  );
+}
+
+interface DialogProps {
+  title: ComponentChildren;
+  confirm: string;
+  kind?: 'primary' | 'danger';
+  onConfirm: () => Promise<unknown>;
+  onClose: () => void;
+  children: ComponentChildren;
+}
+
+/** A modal form. The browser traps the focus, closes it on Escape and returns the focus afterwards. */
+export function Dialog({ title, confirm, kind = 'danger', onConfirm, onClose, children }: DialogProps) {
+  const id = useId();
+  const dialog = useRef<HTMLDialogElement>(null);
+  const action = useAction();
+  const close = () => dialog.current?.close();
+  useLayoutEffect(() => dialog.current?.showModal(), []);
+  return (
+    <dialog ref={dialog} class="card" aria-labelledby={id} onClose={onClose}>
+      <Form onSubmit={() => action.run(() => onConfirm().then(close))}>
+        <h2 id={id}>{title}</h2>
+        {children}
+        <ProblemNotice problem={action.problem} />
+        <div class="row end">
+          <Button onClick={close}>Cancel</Button>
+          <Button kind={kind} busy={action.busy}>
+            {confirm}
+          </Button>
+        </div>
+      </Form>
+    </dialog>
+  );
+}

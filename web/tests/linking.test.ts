@@ -1,0 +1,209 @@
+import { mkdtemp, rm, writeFile } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
+import { join } from 'node:path';
+import type { Locator, Page } from 'playwright-core';
+import { PNG } from 'pngjs';
+import { describe, expect } from 'vitest';
+import { MOBILE, capture, launch, test } from './support/browser';
+import { ctl } from './support/cluster';
+import * as ui from './support/pages';
+
+describe.concurrent('linking', () => {
+  test('a newcomer links a tab of the same browser with the keyboard alone', async ({ newProfile }) => {
+    const companion = await ui.openCompanion(await newProfile());
+    await capture(companion, 'qr');
+    const popup = companion.waitForEvent('popup');
+    await tabTo(companion, companion.getByRole('link', { name: 'Open the demo phone' }));
+    const phone = await popup;
+    await phone.setViewportSize(MOBILE);
+    await ui.shows(phone, /Registration is open/);
+    await capture(phone, 'phone-welcome');
+    await tabTo(phone, ui.button(phone, 'Create account'));
+    await ui.heading(phone, 'Link a device');
+    await capture(phone, 'phone-home');
+    await tabTo(phone, ui.button(phone, 'Scan the code in the other window'));
+    await ui.heading(companion, 'Approve on your phone');
+    await expect.poll(() => phone.locator(':focus').textContent()).toBe('Link this device?');
+    await capture(companion, 'scanned');
+    await capture(phone, 'phone-approval');
+    await tabTo(phone, ui.button(phone, 'Approve'));
+
+    await ui.hasHistory(companion);
+    await expect.poll(() => companion.locator(':focus').textContent()).toBe('Your chats');
+    await ui.shows(phone, 'History sent');
+    await capture(companion, 'chats');
+    await capture(phone, 'phone-linked');
+    await tabTo(companion, companion.getByRole('button', { name: 'Family' }));
+    await ui.shows(companion, 'I will bring dessert.');
+  });
+
+  test('links by a QR code decoded from a screenshot', async ({ newProfile }) => {
+    const { phone, account } = await ui.register(await newProfile());
+    const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+    await companion.emulateMedia({ colorScheme: 'dark' });
+    const screenshot = await companion.screenshot();
+    expect(ui.decodeScreenshot(screenshot)).toBe(await ui.qrText(companion));
+
+    await chooseImage(phone, Buffer.from('not an image'));
+    await ui.shows(phone, /not an image that this browser can read/);
+    await chooseImage(phone, await phone.screenshot());
+    await ui.shows(phone, /No QR code was found/);
+    await capture(phone, 'phone-error');
+    await chooseImage(phone, screenshot);
+    expect(await ui.fact(phone, 'Device').textContent()).toBe('Laptop');
+    expect(await ui.fact(phone, 'Location').textContent()).not.toBe('Unknown');
+    await ui.approve(phone, companion);
+    await ui.shows(companion, account);
+    await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
+  });
+
+  test('links by a typed code and a match number', async ({ newProfile }) => {
+    const { phone, account } = await ui.register(await newProfile());
+    const companion = await ui.openCompanion(await newProfile());
+    await ui.button(companion, 'Type a code instead').click();
+    await companion.getByLabel('Account name').fill(account);
+    await capture(companion, 'code-account');
+    await ui.confirm(companion, 'Get a code');
+    const code = await companion.getByLabel('Code to type').innerText();
+    await ui.shows(phone, /is showing a code/);
+    await capture(companion, 'code');
+    await capture(phone, 'phone-code');
+
+    await ui.enter(phone, (code.startsWith('B') ? 'C' : 'B') + code.slice(1));
+    await ui.shows(phone, 'CODE_MISMATCH');
+    await ui.enter(phone, ` ${code.toLowerCase().replace('-', ' ')} `);
+    const number = await companion.getByLabel('Number to match').innerText();
+    expect(number).toMatch(/^\d{4}$/);
+    expect(await phone.getByLabel('Number to match').innerText()).toBe(number);
+    await capture(companion, 'number');
+    await capture(phone, 'phone-number');
+    await ui.approve(phone, companion);
+    await ui.hasHistory(companion);
+  });
+
+  test('links through the camera', async ({ newProfile, onTestFinished }) => {
+    const companion = await ui.openCompanion(await newProfile());
+    const directory = await mkdtemp(join(tmpdir(), 'kindred-camera-'));
+    onTestFinished(() => rm(directory, { recursive: true }));
+    const video = join(directory, 'qr.y4m');
+    await writeFile(video, stillVideo(await companion.screenshot()));
+    const browser = await launch(['--use-fake-device-for-media-stream', `--use-file-for-fake-video-capture=${video}`]);
+    onTestFinished(() => browser.close());
+    const profile = await newProfile(browser);
+    const { phone } = await ui.register(profile);
+
+    await ui.button(phone, 'Use camera').click();
+    await ui.shows(phone, /paste the text of the QR code instead/);
+    await profile.grantPermissions(['camera']);
+    await ui.button(phone, 'Use camera').click();
+    await ui.approve(phone, companion);
+  });
+
+  test('a reload in the middle of pairing continues it', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+    const beforeReload = await ui.qrText(companion);
+    await companion.reload();
+    await ui.enter(phone, beforeReload);
+    await ui.heading(companion, 'Approve on your phone');
+    await companion.reload();
+    await ui.heading(companion, 'Approve on your phone');
+
+    // The approval arrives while the page is away.
+    await companion.goto('about:blank');
+    await ui.button(phone, 'Approve').click();
+    await ui.shows(phone, 'Laptop is linked.');
+    await companion.goto('/');
+    await ui.hasHistory(companion);
+    await ui.listsDevices(phone, ["Ann's phone", 'Laptop']);
+  });
+
+  test('a denied or cancelled link says so, and a new code works', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const companion = await ui.openCompanion(await newProfile());
+    await ui.scan(phone, companion);
+    await ui.button(phone, 'Deny').click();
+    await ui.heading(companion, 'Your phone denied the link');
+    await capture(companion, 'denied');
+    await ui.button(companion, 'Show a new code').click();
+
+    await ui.scan(phone, companion);
+    await ui.button(companion, 'Cancel').click();
+    await ui.qrText(companion);
+    await ui.button(phone, 'Approve').click();
+    await ui.shows(phone, 'TICKET_CANCELLED');
+    await ui.button(phone, 'Back to your devices').click();
+    await ui.listsDevices(phone, ["Ann's phone"]);
+    await ui.link(phone, companion);
+  });
+
+  test('at the device limit, the owner names the device to replace', async ({ newProfile }) => {
+    const { phone, account } = await ui.register(await newProfile());
+    await ctl('account', account, 'limit', '1');
+    const old = await ui.openCompanion(await newProfile(), 'Old laptop');
+    await ui.link(phone, old);
+    const companion = await ui.openCompanion(await newProfile(), 'New laptop');
+    await ui.scan(phone, companion);
+    await phone.getByLabel(/reached the limit/).selectOption({ label: 'Old laptop' });
+    await capture(phone, 'phone-limit');
+    await ui.approve(phone, companion);
+    await ui.shows(old, 'A newly linked device replaced this one.');
+    await ui.listsDevices(phone, ["Ann's phone", 'New laptop']);
+  });
+
+  test('device names appear as text', async ({ newProfile }) => {
+    const markup = '<img src=x onerror=alert(1)>';
+    const { phone } = await ui.register(await newProfile());
+    const first = await ui.openCompanion(await newProfile(), markup);
+    await ui.scan(phone, first);
+    expect(await ui.fact(phone, 'Device').textContent()).toBe(markup);
+    await ui.approve(phone, first);
+    await ui.link(phone, await ui.openCompanion(await newProfile(), `\u202E${'W'.repeat(125)}`));
+
+    for (const page of [phone, first]) {
+      await ui.listsDevices(page, ["Ann's phone", markup, `\uFFFD${'W'.repeat(125)}`]);
+      expect(await page.locator('main img').count()).toBe(0);
+      await page.setViewportSize({ width: 320, height: 640 });
+      expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(320);
+    }
+    await capture(phone, 'phone-names');
+  });
+
+  test('the QR code rotates when its countdown ends', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const companion = await ui.openCompanion(await newProfile());
+    const first = await ui.qrText(companion);
+    await companion
+      .getByRole('timer')
+      .getByText(/^0:[0-4]/)
+      .waitFor();
+    await expect.poll(() => ui.qrText(companion), { timeout: 120_000, interval: 1_000 }).not.toBe(first);
+    expect(await companion.getByRole('timer').innerText()).toMatch(/^0:(0[1-9]|1\d|20)$/);
+    await ui.enter(phone, ui.decodeScreenshot(await companion.screenshot()) ?? 'no QR code');
+    await ui.approve(phone, companion);
+  });
+});
+
+/** Presses Tab until `target` has the focus, and then Enter. */
+async function tabTo(page: Page, target: Locator): Promise<void> {
+  await target.waitFor();
+  for (let presses = 0; !(await target.evaluate((element) => element === document.activeElement)); presses++) {
+    expect(presses, 'presses of Tab').toBeLessThan(20);
+    await page.keyboard.press('Tab');
+  }
+  await page.keyboard.press('Enter');
+}
+
+async function chooseImage(phone: Page, buffer: Buffer): Promise<void> {
+  const chooser = phone.waitForEvent('filechooser');
+  await ui.button(phone, 'Choose image').click();
+  await (await chooser).setFiles({ name: 'screenshot.png', mimeType: 'image/png', buffer });
+}
+
+/** A grey YUV4MPEG2 video of one frame, which Chromium's fake camera plays in a loop. */
+function stillVideo(screenshot: Buffer): Buffer {
+  const { data, width, height } = PNG.sync.read(screenshot);
+  const luma = data.filter((_, index) => index % 4 === 1);
+  const chroma = Buffer.alloc((width * height) / 2, 128);
+  return Buffer.concat([Buffer.from(`YUV4MPEG2 W${width} H${height} F10:1 Ip A1:1 C420jpeg\nFRAME\n`), luma, chroma]);
+}

@@ -1,0 +1,54 @@
+import { afterAll, beforeEach, expect } from 'vitest';
+import { capture, test } from './support/browser';
+import { killAll, kill, leaderOf, restartStopped } from './support/cluster';
+import * as ui from './support/pages';
+
+beforeEach(restartStopped);
+afterAll(killAll);
+
+test('pairing finishes although the leader is killed in the middle of it', async ({ newProfile }) => {
+  const { phone } = await ui.register(await newProfile());
+  const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+  // The QR payload names the region that stores the ticket.
+  const region = new URL(await ui.qrText(companion)).searchParams.get('g') ?? '';
+  await ui.scan(phone, companion);
+  await ui.heading(companion, 'Approve on your phone');
+
+  kill(await leaderOf(region));
+  await ui.approve(phone, companion);
+  await ui.hasHistory(companion);
+  await ui.listsDevices(phone, ["Ann's phone", 'Laptop']);
+  await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
+});
+
+test('a browser stays signed in while all nodes are down', async ({ newProfile }) => {
+  const { phone } = await ui.register(await newProfile());
+  const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+  await ui.link(phone, companion);
+  await ui.hasHistory(companion);
+  const loading = await ui.openCompanion(await newProfile(), 'Tablet');
+  await ui.hangUploads(phone, 0);
+  await ui.link(phone, loading);
+  await ui.shows(loading, '0 of 12 chats');
+  const stayedSignedIn = await ui.watchSignedIn(companion);
+
+  killAll();
+  await ui.shows(companion, /You are still signed in/);
+  await ui.shows(phone, /You are still signed in/);
+  await capture(companion, 'reconnecting');
+  await capture(phone, 'phone-reconnecting');
+  await ui.shows(loading, 'Waiting for the server');
+  await capture(loading, 'stalled-server');
+  await ui.button(loading, 'Skip history').click();
+  await loading.reload();
+  await ui.shows(loading, 'You skipped the history.');
+  await ui.shows(loading, /You are still signed in/);
+
+  restartStopped();
+  await expect.poll(() => companion.getByText('Reconnecting').count()).toBe(0);
+  await ui.shows(phone, 'History skipped');
+  await ui.button(phone, 'Unlink Tablet').click();
+  await ui.confirm(phone, 'Unlink');
+  await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
+  await stayedSignedIn();
+});

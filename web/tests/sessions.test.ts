@@ -1,0 +1,182 @@
+import type { Page, Request } from 'playwright-core';
+import { describe, expect } from 'vitest';
+import { capture, test, type NewProfile } from './support/browser';
+import { ctl } from './support/cluster';
+import * as ui from './support/pages';
+import { database, storedSession, storedToken, type Database } from './support/storage';
+
+const DAY_MS = 86_400_000;
+const JWT = /^eyJ[\w-]+\.[\w-]+\.[\w-]{86}$/;
+
+const TOKEN_DAMAGE: Record<string, (db: Database) => Promise<unknown>> = {
+  deleted: (db) => db.delete('token'),
+  truncated: async (db) => {
+    const token = await db.get('token');
+    return db.put('token', { ...token, jwt: token.jwt.slice(0, -9) });
+  },
+  'replaced with garbage': (db) => db.put('token', new Uint8Array([1, 2, 3])),
+};
+
+async function linkedPair(newProfile: NewProfile) {
+  const { phone, account } = await ui.register(await newProfile());
+  const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+  await ui.link(phone, companion);
+  return { phone, account, companion };
+}
+
+describe.concurrent('sessions', () => {
+  test('a lost phone is replaced after the waiting period, unless a device objects', async ({ newProfile }) => {
+    const { phone, account, companion } = await linkedPair(newProfile);
+    const stayedSignedIn = await ui.watchSignedIn(companion);
+    const newPhone = await ui.openTab(await newProfile(), '/phone');
+    await ui.button(newPhone, 'Lost your phone? Recover an account').click();
+    await newPhone.getByLabel('Account name').fill(account);
+    await newPhone.getByLabel('Phone name').fill('New phone');
+    await ui.button(newPhone, 'Start recovery').click();
+    await ui.button(companion, 'Object').click();
+    await ui.shows(newPhone, 'RECOVERY_OBJECTED');
+    await ui.listsDevices(phone, ["Ann's phone", 'Laptop']);
+    await capture(newPhone, 'phone-objected');
+
+    await ui.button(newPhone, 'Start recovery').click();
+    await ui.heading(newPhone, 'Recovery has started');
+    await ui.shows(companion, 'New phone is asking to replace your phone.');
+    await Promise.all([capture(newPhone, 'phone-recovering'), capture(companion, 'recovery')]);
+    await ui.listsDevices(newPhone, ['Laptop', 'New phone']);
+    await ui.listsDevices(companion, ['Laptop', 'New phone']);
+    expect(await ui.fact(phone, 'Why').textContent()).toBe('The account moved to a new phone.');
+    await capture(phone, 'phone-signed-out');
+    await stayedSignedIn();
+  });
+
+  test('the first browser stays signed in, without a reload, while two more link', async ({ newProfile }) => {
+    const { phone, companion: first } = await linkedPair(newProfile);
+    const stayedSignedIn = await ui.watchSignedIn(first);
+    const second = await ui.openCompanion(await newProfile(), 'Desktop');
+    await ui.link(phone, second);
+    const third = await ui.openCompanion(await newProfile(), 'Tablet');
+    await ui.link(phone, third);
+    for (const page of [first, second, third]) {
+      await ui.listsDevices(page, ["Ann's phone", 'Laptop', 'Desktop', 'Tablet']);
+      await ui.hasHistory(page);
+    }
+    await stayedSignedIn();
+  });
+
+  test('a corrupt or deleted token is replaced without linking again', async ({ newProfile }) => {
+    const { phone, companion } = await linkedPair(newProfile);
+    const session = await storedSession(companion);
+    for (const [damage, apply] of Object.entries(TOKEN_DAMAGE)) {
+      await expect.poll(() => storedToken(companion)).toMatch(JWT);
+      await (await database(companion)).evaluate(apply);
+      await companion.reload();
+      await expect.poll(() => storedToken(companion), { message: damage }).toMatch(JWT);
+    }
+    // Only a watch with a working token can learn of this.
+    await ui.link(phone, await ui.openCompanion(await newProfile(), 'Tablet'));
+    await ui.listsDevices(companion, ["Ann's phone", 'Laptop', 'Tablet']);
+    expect(await storedSession(companion)).toBe(session);
+  });
+
+  for (const [direction, offsetMs] of Object.entries({ ahead: DAY_MS, behind: -DAY_MS })) {
+    test(`works with clocks that are a day ${direction}`, async ({ newProfile }) => {
+      const profiles = [await newProfile(), await newProfile()] as const;
+      for (const profile of profiles) await profile.clock.setSystemTime(Date.now() + offsetMs);
+      const { phone } = await ui.register(profiles[0]);
+      const companion = await ui.openCompanion(profiles[1], 'Laptop');
+      const skewMs = (await companion.evaluate(() => Date.now())) - Date.now();
+      expect(Math.round(skewMs / DAY_MS) * DAY_MS).toBe(offsetMs);
+      expect(await companion.getByRole('timer').innerText()).toMatch(/^(1:00|0:(?!00)\d\d)$/);
+      await ui.link(phone, companion);
+      await ui.hasHistory(companion);
+      await companion.reload();
+      await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
+      await unlink(phone, 'Laptop');
+      await ui.heading(companion, 'You were signed out');
+    });
+  }
+
+  test('an unlinked browser says why, when and by which device, and can link again', async ({ newProfile }) => {
+    const { phone, companion } = await linkedPair(newProfile);
+    await ui.hasHistory(companion);
+    await unlink(phone, 'Laptop');
+    await ui.heading(companion, 'You were signed out');
+    await companion.reload();
+    expect(await ui.fact(companion, 'Why').textContent()).toBe('This device was unlinked from your phone.');
+    expect(await ui.fact(companion, 'By').textContent()).toBe("Ann's phone");
+    const when = await ui.fact(companion, 'When').locator('time').getAttribute('datetime');
+    expect(Math.abs(Date.parse(when ?? '') - Date.now())).toBeLessThan(DAY_MS / 24);
+    await capture(companion, 'signed-out');
+
+    await ui.button(companion, 'Link this browser again').click();
+    await ui.link(phone, companion);
+    await ui.hasHistory(companion);
+    await ui.button(companion, 'Sign out').click();
+    await ui.confirm(companion, 'Sign out');
+    expect(await ui.fact(companion, 'By').textContent()).toBe('This device');
+    await ui.listsDevices(phone, ["Ann's phone"]);
+  });
+
+  test('two tabs share one connection, and survive the closing of the leading tab', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const profile = await newProfile();
+    const watches = new Set<Request>();
+    profile.on('request', (request) => /Watch(Account|Ticket)$/.test(request.url()) && watches.add(request));
+    const leader = await ui.openCompanion(profile, 'Laptop');
+    const follower = await ui.openCompanion(profile);
+    expect(await ui.qrText(follower)).toBe(await ui.qrText(leader));
+    await ui.link(phone, follower);
+    for (const tab of [leader, follower]) {
+      await ui.hasHistory(tab);
+      await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
+    }
+    const tabs = new Set([...watches].map((request) => (request.frame().page() === leader ? 'leader' : 'follower')));
+    expect([...tabs]).toEqual(['leader']);
+
+    const stayedSignedIn = await ui.watchSignedIn(follower);
+    await leader.close();
+    await ui.link(phone, await ui.openCompanion(await newProfile(), 'Tablet'));
+    await ui.listsDevices(follower, ["Ann's phone", 'Laptop', 'Tablet']);
+    await stayedSignedIn();
+  });
+
+  test('the stored device key cannot be exported', async ({ newProfile }) => {
+    const db = await database(await ui.openCompanion(await newProfile()));
+    const result = await db.evaluate(async (db) => {
+      const { privateKey } = (await db.get('device')).key;
+      const exported = await crypto.subtle.exportKey('pkcs8', privateKey).catch((error) => error.name);
+      return { curve: privateKey.algorithm.namedCurve, extractable: privateKey.extractable, exported };
+    });
+    expect(result).toEqual({ curve: 'P-256', extractable: false, exported: 'InvalidAccessError' });
+  });
+
+  test("shows an operator's lock and unlink", async ({ newProfile }) => {
+    const { account, companion } = await linkedPair(newProfile);
+    await ctl('account', account, 'lock');
+    await ui.shows(companion, /An operator has locked this account/);
+    await ctl('account', account, 'unlock');
+    await ctl('account', account, 'unlink', await storedSession(companion));
+    expect(await ui.fact(companion, 'By').textContent()).toMatch(/^An operator/);
+  });
+
+  test('a page that was set up for another cluster offers to start over', async ({ newProfile }) => {
+    const { phone, companion } = await linkedPair(newProfile);
+    const db = await database(companion);
+    await ui.hasHistory(companion);
+    await db.evaluate(async (db) => {
+      await db.put('device', { ...(await db.get('device')), cluster: '00'.repeat(16) });
+      await db.delete('token');
+    });
+    await companion.reload();
+    await ui.heading(companion, 'This is a new cluster');
+    await capture(companion, 'other-cluster');
+    await ui.button(companion, 'Start over').click();
+    await ui.link(phone, companion);
+  });
+});
+
+async function unlink(phone: Page, name: string): Promise<void> {
+  await ui.button(phone, `Unlink ${name}`).click();
+  await capture(phone, 'phone-unlink');
+  await ui.confirm(phone, 'Unlink');
+}

@@ -1,0 +1,91 @@
+// Chromium, with one isolated profile per device. A test fails if any of its pages throws, violates the
+// Content-Security-Policy or contacts another origin.
+
+import { existsSync } from 'node:fs';
+import { delimiter, join } from 'node:path';
+import { chromium, type Browser, type BrowserContext, type Page } from 'playwright-core';
+import { test as base, expect } from 'vitest';
+import { cluster } from './cluster';
+
+const WAIT_MS = 60_000;
+const OFFLINE_FLAGS = ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-sync'];
+export const DESKTOP = { width: 1100, height: 720 };
+export const MOBILE = { width: 390, height: 720 };
+
+export function launch(flags: string[] = []): Promise<Browser> {
+  const candidates = ['chromium', 'chromium-browser', 'google-chrome'].flatMap((name) =>
+    (process.env.PATH ?? '').split(delimiter).map((directory) => join(directory, name)),
+  );
+  const executablePath = process.env.KINDRED_CHROMIUM ?? candidates.find((path) => existsSync(path));
+  if (!executablePath) throw new Error('Chromium is not on PATH: install it, or set KINDRED_CHROMIUM to its path');
+  return chromium.launch({ executablePath, args: [...OFFLINE_FLAGS, ...flags] });
+}
+
+export type NewProfile = (browser?: Browser) => Promise<BrowserContext>;
+
+export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
+  browser: [
+    // eslint-disable-next-line no-empty-pattern -- Vitest reads a fixture's dependencies from this pattern.
+    async ({}, use) => {
+      const browser = await launch();
+      await use(browser);
+      await browser.close();
+    },
+    { scope: 'file' },
+  ],
+  newProfile: async ({ browser: shared, task }, use) => {
+    const profiles: BrowserContext[] = [];
+    const problems: string[] = [];
+    await use(async (browser = shared) => {
+      const profile = await browser.newContext({ baseURL: cluster.url, viewport: DESKTOP, locale: 'en-GB' });
+      profile.setDefaultTimeout(WAIT_MS);
+      await monitor(profile, problems);
+      profiles.push(profile);
+      return profile;
+    });
+    if (task.result?.state === 'fail') await printPages(profiles);
+    await Promise.all(profiles.map((profile) => profile.close()));
+    expect(problems).toEqual([]);
+  },
+});
+
+async function monitor(profile: BrowserContext, problems: string[]): Promise<void> {
+  profile.on('weberror', (error) => problems.push(`page error: ${error.error().stack}`));
+  profile.on('dialog', (dialog) => {
+    problems.push(`script dialog: ${dialog.message()}`);
+    void dialog.dismiss();
+  });
+  profile.on('request', (request) => {
+    if (new URL(request.url()).origin !== cluster.url) problems.push(`external request: ${request.url()}`);
+  });
+  profile.on('console', (message) => {
+    if (/Content.Security.Policy/i.test(message.text())) problems.push(message.text());
+  });
+  await profile.addInitScript(() => {
+    addEventListener('securitypolicyviolation', (event) => {
+      console.error(`Content-Security-Policy: ${event.violatedDirective} blocked ${event.blockedURI}`);
+    });
+  });
+}
+
+async function printPages(profiles: BrowserContext[]): Promise<void> {
+  for (const page of profiles.flatMap((profile) => profile.pages())) {
+    const log = (await page.consoleMessages()).slice(-5).map((message) => message.text());
+    console.error([`--- ${page.url()}`, await page.innerText('body').catch(String), ...log].join('\n'));
+  }
+}
+
+/** With KINDRED_SCREENSHOTS, saves the page to that directory: light and dark, at desktop and phone width. */
+export async function capture(page: Page, name: string): Promise<void> {
+  const directory = process.env.KINDRED_SCREENSHOTS;
+  const original = page.viewportSize();
+  if (!directory || !original) return;
+  for (const viewport of page.url().endsWith('/phone') ? [MOBILE] : [DESKTOP, MOBILE]) {
+    await page.setViewportSize(viewport);
+    for (const colorScheme of ['dark', 'light'] as const) {
+      await page.emulateMedia({ colorScheme });
+      await page.screenshot({ path: join(directory, `${name}-${viewport.width}-${colorScheme}.png`), fullPage: true });
+    }
+  }
+  await page.setViewportSize(original);
+}

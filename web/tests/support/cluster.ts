@@ -1,0 +1,51 @@
+// What an operator, or an accident, does to the shared cluster.
+
+import { execFile, spawn } from 'node:child_process';
+import { join } from 'node:path';
+import { promisify } from 'node:util';
+import { expect, inject } from 'vitest';
+
+export const cluster = inject('cluster');
+
+type Node = (typeof cluster.nodes)[number];
+const stopped = new Set<Node>();
+
+/** Runs `kindred ctl` and returns its JSON output. */
+export async function ctl(...args: string[]) {
+  const address = cluster.nodes.flatMap((node) => (stopped.has(node) ? [] : node.gateway)).join(',');
+  const options = ['ctl', '--address', address, '--tls', cluster.tls, '--output', 'json'];
+  const { stdout } = await promisify(execFile)(cluster.binary, [...options, ...args], { timeout: 60_000 });
+  return JSON.parse(stdout);
+}
+
+/** The leader of the region's only shard. */
+export async function leaderOf(region: string): Promise<Node> {
+  const find = async () => {
+    const { shards } = await ctl('shard', 'list');
+    const { leader } = shards.find((shard: { region: string }) => shard.region === region);
+    return cluster.nodes.find((node) => node.name === leader && !stopped.has(node));
+  };
+  let leader: Node | undefined;
+  await expect.poll(async () => (leader = await find())).toBeDefined();
+  return leader as Node;
+}
+
+export function kill(node: Node): void {
+  process.kill(node.pid, 'SIGKILL');
+  stopped.add(node);
+}
+
+/** With `--lifeline`, the nodes exit when this process does. */
+export function restartStopped(): void {
+  for (const node of stopped) {
+    const args = ['serve', '--config', join(node.dir, 'kindred.toml'), '--lifeline'];
+    const { pid } = spawn(cluster.binary, args, { stdio: ['pipe', 'ignore', 'ignore'] });
+    if (pid === undefined) throw new Error(`cannot restart ${node.name}`);
+    node.pid = pid;
+  }
+  stopped.clear();
+}
+
+export function killAll(): void {
+  cluster.nodes.filter((node) => !stopped.has(node)).forEach(kill);
+}

@@ -1,0 +1,99 @@
+// What a user does on the two pages.
+
+import { randomUUID } from 'node:crypto';
+import jsQR from 'jsqr';
+import type { BrowserContext, Page } from 'playwright-core';
+import { PNG } from 'pngjs';
+import { expect } from 'vitest';
+import { MOBILE } from './browser';
+
+export const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });
+export const heading = (page: Page, name: string) => page.getByRole('heading', { name, exact: true }).waitFor();
+export const shows = (page: Page, text: string | RegExp) => page.getByText(text).waitFor();
+export const confirm = (page: Page, name: string) =>
+  page.getByRole('dialog').getByRole('button', { name, exact: true }).click();
+export const qrText = (page: Page) => page.getByLabel('Text of the QR code', { exact: true }).inputValue();
+export const fact = (page: Page, term: string) => page.locator(`dt:text-is("${term}") + dd`);
+export const hasHistory = (page: Page) => shows(page, '12 chats received, end-to-end encrypted.');
+
+export async function openTab(profile: BrowserContext, path: '/' | '/phone'): Promise<Page> {
+  const page = await profile.newPage();
+  if (path === '/phone') await page.setViewportSize(MOBILE);
+  await page.goto(path);
+  return page;
+}
+
+/** A phone with a new account. */
+export async function register(profile: BrowserContext): Promise<{ phone: Page; account: string }> {
+  const phone = await openTab(profile, '/phone');
+  const account = `ann-${randomUUID().slice(0, 8)}`;
+  await phone.getByLabel('Account name').fill(account);
+  await phone.getByLabel('Phone name').fill("Ann's phone");
+  await button(phone, 'Create account').click();
+  await heading(phone, 'Link a device');
+  return { phone, account };
+}
+
+/** A companion that shows a QR code. */
+export async function openCompanion(profile: BrowserContext, name?: string): Promise<Page> {
+  const page = await openTab(profile, '/');
+  const first = await qrText(page);
+  if (name === undefined) return page;
+  await button(page, 'Rename').click();
+  await page.getByLabel('Device name').fill(name);
+  await confirm(page, 'Save');
+  await expect.poll(() => qrText(page)).not.toBe(first);
+  return page;
+}
+
+export async function enter(phone: Page, text: string): Promise<void> {
+  await phone.getByLabel('Code, or text of the QR code').fill(text);
+  await button(phone, 'Continue').click();
+}
+
+export async function scan(phone: Page, companion: Page): Promise<void> {
+  await enter(phone, await qrText(companion));
+  await heading(phone, 'Link this device?');
+}
+
+export async function approve(phone: Page, companion: Page): Promise<void> {
+  await button(phone, 'Approve').click();
+  await shows(companion, 'Signed in as');
+  await heading(phone, 'Link a device');
+}
+
+export async function link(phone: Page, companion: Page): Promise<void> {
+  await scan(phone, companion);
+  await approve(phone, companion);
+}
+
+export async function listsDevices(page: Page, names: string[]): Promise<void> {
+  const list = page.getByRole('list', { name: 'Your devices' }).locator('strong');
+  await expect.poll(() => list.allTextContents()).toEqual(names);
+}
+
+/** Decodes with another library than the app's. */
+export function decodeScreenshot(screenshot: Buffer): string | undefined {
+  const { data, width, height } = PNG.sync.read(screenshot);
+  return jsQR(new Uint8ClampedArray(data), width, height)?.data;
+}
+
+/** From chunk `index` on, this page's uploads hang, as on a bad connection. */
+export async function hangUploads(phone: Page, index: number): Promise<void> {
+  await phone.route('**/dev/relay/chunk-*', async (route) => {
+    if (Number(route.request().url().split('-').at(-1)) < index) await route.continue();
+  });
+}
+
+/** Returns a check that the page has not navigated, and has shown neither a QR code nor a sign-out, since this call. */
+export async function watchSignedIn(page: Page): Promise<() => Promise<void>> {
+  // The handle becomes invalid if the page navigates.
+  const interruptions = await page.evaluateHandle(() => {
+    const seen: string[] = [];
+    const check = () => document.body.innerText.includes('Signed in as') || seen.push(document.body.innerText);
+    new MutationObserver(check).observe(document.body, { childList: true, subtree: true });
+    check();
+    return seen;
+  });
+  return async () => expect(await interruptions.jsonValue()).toEqual([]);
+}

@@ -1,0 +1,39 @@
+// The SDK's IndexedDB database on the companion page, as the browser's developer tools would reach it.
+
+import type { JSHandle, Page } from 'playwright-core';
+
+export interface Database {
+  // eslint-disable-next-line @typescript-eslint/no-explicit-any -- The SDK does not export its stored types.
+  get(key: 'device' | 'token'): Promise<any>;
+  put(key: 'device' | 'token', value: unknown): Promise<unknown>;
+  delete(key: 'token'): Promise<unknown>;
+}
+
+export function database(page: Page): Promise<JSHandle<Database>> {
+  return page.evaluateHandle(async () => {
+    const result = <T>(request: IDBRequest<T>) =>
+      new Promise<T>((resolve, reject) => {
+        request.onsuccess = () => resolve(request.result);
+        request.onerror = () => reject(request.error);
+      });
+    const connection = await result(indexedDB.open('kindred-companion'));
+    const run = async (act: (store: IDBObjectStore) => IDBRequest) => {
+      const transaction = connection.transaction('kindred', 'readwrite');
+      const committed = new Promise((resolve) => (transaction.oncomplete = resolve));
+      return (await Promise.all([result(act(transaction.objectStore('kindred'))), committed]))[0];
+    };
+    return {
+      get: (key) => run((store) => store.get(key)),
+      put: (key, value) => run((store) => store.put(value, key)),
+      delete: (key) => run((store) => store.delete(key)),
+    } satisfies Database;
+  });
+}
+
+export async function storedToken(page: Page): Promise<string | undefined> {
+  return (await database(page)).evaluate(async (db) => (await db.get('token'))?.jwt);
+}
+
+export async function storedSession(page: Page): Promise<string> {
+  return (await database(page)).evaluate(async (db) => (await db.get('device')).phase.id);
+}
