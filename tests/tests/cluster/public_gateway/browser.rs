@@ -1,0 +1,148 @@
+//! A gRPC-Web client with chosen headers, for the generated clients and for [`Client`].
+
+use std::fmt::Debug;
+use std::io;
+use std::sync::Arc;
+
+use http::{HeaderMap, Request, Response};
+use hyper::body::Incoming;
+use hyper::client::conn::{http1, http2};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use kindred_client::{Client, LinkedDevice};
+use kindred_wire::convert::raw;
+use kindred_wire::net::{BoxError, CallService, Listener, Net, Stream, Tcp};
+use kindred_wire::pb::session::v1::session_client::SessionClient;
+use kindred_wire::pb::session::v1::{ListSessionsReply, ListSessionsRequest, WatchAccountReply, WatchAccountRequest};
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::BoxFuture;
+use kindred_wire::status::metadata;
+use tonic::body::Body;
+use tonic::{Status, Streaming};
+use tower::{Layer as _, ServiceExt as _};
+
+#[derive(Clone)]
+pub struct Browser {
+    address: String,
+    headers: HeaderMap,
+    is_http2: bool,
+    tls: Option<Arc<rustls::ClientConfig>>,
+}
+
+impl Browser {
+    pub fn new(address: &str) -> Self {
+        Self { address: address.to_owned(), headers: HeaderMap::new(), is_http2: false, tls: None }
+    }
+
+    pub fn with(&self, name: &'static str, value: &str) -> Self {
+        let mut browser = self.clone();
+        browser.headers.append(name, value.parse().unwrap());
+        browser
+    }
+
+    pub fn bearer(&self, token: &str) -> Self {
+        self.with("authorization", &format!("Bearer {token}"))
+    }
+
+    /// The same client and headers, for another gateway.
+    pub fn at(&self, address: &str) -> Self {
+        Self { address: address.to_owned(), ..self.clone() }
+    }
+
+    pub fn http2(&self) -> Self {
+        Self { is_http2: true, ..self.clone() }
+    }
+
+    /// Uses TLS, and trusts only this self-signed certificate for `localhost`.
+    pub fn trusting(&self, certificate: &rcgen::Certificate) -> Self {
+        let mut roots = rustls::RootCertStore::empty();
+        roots.add(certificate.der().clone()).unwrap();
+        let builder = rustls::ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
+        let builder = builder.with_safe_default_protocol_versions().unwrap();
+        let mut config = builder.with_root_certificates(roots).with_no_client_auth();
+        config.alpn_protocols = vec![if self.is_http2 { b"h2".to_vec() } else { b"http/1.1".to_vec() }];
+        Self { tls: Some(Arc::new(config)), ..self.clone() }
+    }
+
+    /// Sends one request on a new connection.
+    pub async fn send(self, mut request: Request<Body>) -> Result<Response<Incoming>, BoxError> {
+        let mut stream = Tcp.dial(self.address.clone()).await?;
+        if let Some(config) = self.tls {
+            let secured = tokio_rustls::TlsConnector::from(config).connect("localhost".try_into()?, stream).await?;
+            assert!(secured.get_ref().1.alpn_protocol().is_some());
+            stream = Stream::new(secured);
+        }
+        request.headers_mut().extend(self.headers);
+        if self.is_http2 {
+            *request.uri_mut() = format!("http://{}{}", self.address, request.uri().path()).parse()?;
+            let (mut sender, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await?;
+            tokio::spawn(connection);
+            return Ok(sender.send_request(request).await?);
+        }
+        request.headers_mut().entry("host").or_insert(self.address.parse()?);
+        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
+        tokio::spawn(connection);
+        Ok(sender.send_request(request).await?)
+    }
+
+    pub fn service(&self) -> CallService {
+        let browser = self.clone();
+        let send = tower::service_fn(move |request: Request<tonic_web::GrpcWebCall<Body>>| browser.clone().send(request.map(Body::new)));
+        let grpc_web = tonic_web::GrpcWebClientLayer::new().layer(send);
+        CallService::new(tower::service_fn(move |request: Request<Body>| {
+            let response = grpc_web.clone().oneshot(request);
+            async move { Ok::<_, BoxError>(response.await?.map(Body::new)) }
+        }))
+    }
+
+    pub fn client(&self) -> Client {
+        Client::connect(Arc::new(self.clone()), std::slice::from_ref(&self.address)).unwrap()
+    }
+
+    /// Lists the sessions of `device`'s account, without retries.
+    pub async fn list(&self, device: &LinkedDevice) -> Result<ListSessionsReply, Status> {
+        let request = ListSessionsRequest { account: raw(device.account.as_bytes()), ..Default::default() };
+        Ok(SessionClient::new(self.service()).list_sessions(request).await?.into_inner())
+    }
+
+    /// Watches `device`'s account from `from_set_version`, without resuming.
+    pub async fn watch(&self, device: &LinkedDevice, from_set_version: u64) -> Result<Streaming<WatchAccountReply>, Status> {
+        let request = WatchAccountRequest { account: raw(device.account.as_bytes()), from_set_version, ..Default::default() };
+        Ok(SessionClient::new(self.service()).watch_account(request).await?.into_inner())
+    }
+}
+
+impl Net for Browser {
+    fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
+        Tcp.dial(address)
+    }
+
+    fn calls(&self, _: &str) -> Option<CallService> {
+        Some(self.service())
+    }
+
+    fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {
+        Tcp.listen(address)
+    }
+}
+
+/// The error of a call: its reason, followed by the `credential` or `field` that it is about.
+#[track_caller]
+pub fn refusal<T: Debug>(result: Result<T, impl Into<kindred_client::Error>>) -> String {
+    let error: kindred_client::Error = result.map_err(Into::into).unwrap_err();
+    let (reason, details) = (error.reason().map_or("no reason", Reason::name), metadata(error.status().unwrap()));
+    match details.get("credential").or(details.get("field")) {
+        Some(subject) => format!("{reason} {subject}"),
+        None => reason.to_owned(),
+    }
+}
+
+/// Reads a stream until it fails. Returns the events before that, and the error.
+pub async fn until_error<T>(stream: &mut Streaming<T>) -> (Vec<T>, Status) {
+    let mut events = Vec::new();
+    loop {
+        match stream.message().await {
+            Ok(event) => events.push(event.expect("the stream ended without an error")),
+            Err(error) => return (events, error),
+        }
+    }
+}

@@ -1,0 +1,89 @@
+//! The gateway's own failures and those of its nodes are retryable, and never a sign-out.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use kindred_cli::launcher::Signal;
+use kindred_client::RetryPolicy;
+use kindred_tests::run_test;
+use kindred_wire::reason::Reason;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+
+use super::browser::{refusal, until_error};
+use super::site::{Site, addresses};
+use crate::support::{wait_for, wait_ready, wait_unready};
+
+/// Relays plaintext connections to `node`. Once the flag is set, it cuts the next connection on which a request
+/// contains `marker`, after it has delivered that request.
+async fn unreliable_link(node: String, marker: &'static [u8]) -> (String, Arc<AtomicBool>) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (address, is_armed) = (listener.local_addr().unwrap().to_string(), Arc::new(AtomicBool::new(false)));
+    let armed = is_armed.clone();
+    tokio::spawn(async move {
+        while let Ok((mut near, _)) = listener.accept().await {
+            let (Ok(mut far), armed) = (TcpStream::connect(&node).await, armed.clone()) else { continue };
+            tokio::spawn(async move {
+                let ((mut requests, mut to_gateway), (mut replies, mut to_node)) = (near.split(), far.split());
+                let forward = async {
+                    let mut buffer = vec![0; 64 * 1024];
+                    while let Ok(length @ 1..) = requests.read(&mut buffer).await {
+                        let _ = to_node.write_all(&buffer[..length]).await;
+                        let is_marked = buffer[..length].windows(marker.len()).any(|bytes| bytes == marker);
+                        if is_marked && armed.swap(false, Ordering::Relaxed) {
+                            break;
+                        }
+                    }
+                };
+                tokio::select! {
+                    () = forward => {}
+                    _ = tokio::io::copy(&mut replies, &mut to_gateway) => {}
+                }
+            });
+        }
+    });
+    (address, is_armed)
+}
+
+#[tokio::test]
+async fn node_failures_and_shutdown_are_retryable() {
+    run_test(async {
+        let mut site = Site::start_unprotected().await;
+        let phone = site.register("marked-account").await;
+        let ([dead], (link, is_armed)) = (addresses(), unreliable_link(site.node.gateway.clone(), b"marked-account").await);
+        let mut gateway = site.gateway(&format!("--open-registration --address {dead},{link},{}", site.node.gateway)).await;
+        let browser = gateway.browser().bearer(&site.token(&phone).await);
+        let once = browser.client().with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+
+        gateway.wait_metric("kindred_gateway_serving_nodes", "", 2.0).await;
+        is_armed.store(true, Ordering::Relaxed);
+        let request = site.users.request_id();
+        assert_eq!(refusal(once.set_limit(&phone, 7, request).await), "OUTCOME_UNKNOWN");
+        browser.client().set_limit(&phone, 7, request).await.unwrap();
+        // A read moves on to the next node by itself.
+        wait_for("a read over the cut link", async || {
+            is_armed.store(true, Ordering::Relaxed);
+            assert_eq!(browser.list(&phone).await.unwrap().companion_limit, 7);
+            if is_armed.load(Ordering::Relaxed) { Err("the link is not in use".to_owned()) } else { Ok(()) }
+        })
+        .await;
+
+        let direct = site.gateway("--open-registration").await;
+        let mut watch = browser.at(&direct.address).watch(&phone, 1).await.unwrap();
+        site.node.kill();
+        assert_eq!(Reason::of(&until_error(&mut watch).await.1), Some(Reason::ShardUnavailable));
+        wait_unready(&direct.operations, "no node is serving").await;
+        assert_eq!(refusal(browser.list(&phone).await), "SHARD_UNAVAILABLE");
+        let once = browser.at(&direct.address).client().with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+        assert_eq!(refusal(once.set_limit(&phone, 8, site.users.request_id()).await), "SHARD_UNAVAILABLE", "it was never sent");
+
+        site.node.spawn().unwrap();
+        wait_ready(&site.node.operations).await.unwrap();
+        let mut watch = wait_for("a watch", async || browser.watch(&phone, 1).await.map_err(|error| error.to_string())).await;
+        gateway.signal(Signal::TERM);
+        assert_eq!(Reason::of(&until_error(&mut watch).await.1), Some(Reason::ShardUnavailable));
+        let exit = wait_for("the gateway to exit", async || gateway.process.0.try_wait().unwrap().ok_or_else(String::new)).await;
+        assert!(exit.success());
+    })
+    .await;
+}

@@ -1,0 +1,8 @@
+//! `kindred gateway` in front of a real node. Each test has its own node, and as many gateways as it needs.
+
+mod browser;
+mod failover;
+mod http_rules;
+mod ownership;
+mod reads;
+mod site;

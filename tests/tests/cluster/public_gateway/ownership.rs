@@ -1,0 +1,198 @@
+//! Only an account's owner may register or recover it.
+
+use std::process::Stdio;
+use std::sync::Arc;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, EncodingKey, Header, get_current_timestamp};
+use kindred_client::Error;
+use kindred_core::id::AccountId;
+use kindred_tests::run_test;
+use kindred_tests::users::device_info;
+use kindred_wire::convert::{self, raw};
+use kindred_wire::pb::account::v1::RegisterRequest;
+use kindred_wire::pb::account::v1::account_client::AccountClient;
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+use super::browser::{Browser, refusal};
+use super::site::{Site, addresses};
+
+const PROVIDER: &str = "--jwt-issuer https://login.example --jwt-audience kindred";
+const INVALID: &str = "PROOF_INVALID owner_token";
+
+struct SigningKey {
+    header: Header,
+    key: EncodingKey,
+}
+
+impl SigningKey {
+    fn new(id: &str) -> Self {
+        let key = EncodingKey::from_ec_der(&rcgen::KeyPair::generate().unwrap().serialize_der());
+        let mut header = Header::new(Algorithm::ES256);
+        header.kid = Some(id.to_owned());
+        Self { header, key }
+    }
+
+    fn jwks(&self) -> String {
+        let mut jwk = Jwk::from_encoding_key(&self.key, self.header.alg).unwrap();
+        jwk.common.key_id.clone_from(&self.header.kid);
+        json!({ "keys": [jwk] }).to_string()
+    }
+
+    /// A valid JWT for `ann`, after `changes` have replaced claims or, with `null`, removed them.
+    fn jwt(&self, changes: Value) -> String {
+        let now = get_current_timestamp();
+        let claims = json!({ "iss": "https://login.example", "aud": "kindred", "sub": "ann", "iat": now, "exp": now + 600 });
+        let mut claims = claims.as_object().unwrap().clone();
+        claims.extend(changes.as_object().unwrap().clone());
+        claims.retain(|_, value| !value.is_null());
+        jsonwebtoken::encode(&self.header, &claims, &self.key).unwrap()
+    }
+}
+
+/// Serves the returned document on loopback, until the test's runtime ends.
+async fn serve_jwks(document: String) -> (String, Arc<Mutex<String>>) {
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let (url, document) = (format!("http://{}/jwks", listener.local_addr().unwrap()), Arc::new(Mutex::new(document)));
+    let served = document.clone();
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = listener.accept().await {
+            let mut lines = BufReader::new(&mut stream).lines();
+            while lines.next_line().await.is_ok_and(|line| line.is_some_and(|line| !line.is_empty())) {}
+            let response = format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{}", served.lock());
+            let _ = stream.write_all(response.as_bytes()).await;
+        }
+    });
+    (url, document)
+}
+
+fn id(account: &str) -> AccountId {
+    AccountId::new(account.as_bytes()).unwrap()
+}
+
+/// Registers `account`, and asks for a home region that does not exist.
+async fn register(site: &Site, browser: &Browser, account: &str) -> Result<String, Error> {
+    let (device, request) = (site.users.new_device(), site.users.request_id());
+    let (linked, _) = browser.client().register(&device, &id(account), &device_info("phone"), "mars", request).await?;
+    Ok(linked.home_region)
+}
+
+async fn recover(site: &Site, browser: &Browser, account: &str) -> Result<(), Error> {
+    let (device, request) = (site.users.new_device(), site.users.request_id());
+    browser.client().start_recovery(&device, &id(account), &device_info("phone"), false, request).await.map(drop)
+}
+
+/// Sends a Register with the accounts of the request and of its proof as given, without retries.
+async fn register_once(site: &Site, browser: &Browser, account: &str, signed: &str) -> String {
+    let (device, info) = (site.users.new_device(), device_info("phone"));
+    let request = RegisterRequest {
+        proof: Some(device.sign_register(site.users.request_id(), &id(signed), &info)),
+        account: raw(account.as_bytes()),
+        device_key: raw(device.key().as_bytes()),
+        device: Some(convert::device(&info)),
+        home_region: String::new(),
+    };
+    refusal(AccountClient::new(browser.service()).register(request).await)
+}
+
+fn invalid_jwts(key: &SigningKey) -> Vec<(&'static str, String)> {
+    let (now, good) = (get_current_timestamp(), key.jwt(json!({})));
+    let mut header = key.header.clone();
+    header.alg = Algorithm::HS256;
+    let symmetric = SigningKey { header, key: EncodingKey::from_secret(key.jwks().as_bytes()).unwrap() };
+    let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none","kid":"first"}"#);
+    vec![
+        ("expired", key.jwt(json!({ "exp": now - 3_600 }))),
+        ("just expired", key.jwt(json!({ "exp": now - 1 }))),
+        ("no expiry", key.jwt(json!({ "exp": null }))),
+        ("not valid yet", key.jwt(json!({ "nbf": now + 500 }))),
+        ("foreign audience", key.jwt(json!({ "aud": "other" }))),
+        ("no audience", key.jwt(json!({ "aud": null }))),
+        ("foreign issuer", key.jwt(json!({ "iss": "https://other.example" }))),
+        ("no issuer", key.jwt(json!({ "iss": null }))),
+        ("no subject", key.jwt(json!({ "sub": null }))),
+        ("alg none", format!("{none}.{}.", good.split('.').nth(1).unwrap())),
+        ("HS256", symmetric.jwt(json!({}))),
+        ("another key with the same id", SigningKey::new("first").jwt(json!({}))),
+        ("not a JWT", "ann".to_owned()),
+    ]
+}
+
+#[tokio::test]
+async fn register_and_recovery_need_the_owners_jwt() {
+    run_test(async {
+        let (site, key) = (Site::start().await, SigningKey::new("first"));
+        let (url, jwks) = serve_jwks(key.jwks()).await;
+        let gateway = site.gateway(&format!("{PROVIDER} --jwks {url}")).await;
+        gateway.wait_metric("kindred_gateway_jwks_loads_total", r#"outcome="ok""#, 1.0).await;
+        let (browser, good) = (gateway.browser(), key.jwt(json!({ "aud": ["other", "kindred"] })));
+        assert_eq!(refusal(register(&site, &browser, "ann").await), INVALID);
+        for (what, jwt) in invalid_jwts(&key) {
+            assert_eq!(refusal(register(&site, &browser.bearer(&jwt), "ann").await), INVALID, "{what}");
+        }
+        for (account, signed) in [("bob", "bob"), ("ann", "bob"), ("bob", "ann")] {
+            assert_eq!(register_once(&site, &browser.bearer(&good), account, signed).await, "CALLER_NOT_ALLOWED");
+        }
+        assert_eq!(refusal(site.operator.account(&id("ann"), "").await), "ACCOUNT_NOT_FOUND");
+        assert_eq!(register(&site, &browser.bearer(&good), "ann").await.unwrap(), "eu");
+
+        let now = get_current_timestamp();
+        assert_eq!(refusal(recover(&site, &browser, "ann").await), INVALID);
+        for issued in [json!(now - 301), json!(now + 500), Value::Null] {
+            assert_eq!(refusal(recover(&site, &browser.bearer(&key.jwt(json!({ "iat": issued }))), "ann").await), INVALID);
+        }
+        let bob = browser.bearer(&key.jwt(json!({ "sub": "bob", "iat": now - 301 })));
+        register(&site, &bob, "bob").await.unwrap();
+        assert_eq!(refusal(recover(&site, &browser.bearer(&good), "bob").await), "CALLER_NOT_ALLOWED");
+        recover(&site, &browser.bearer(&good), "ann").await.unwrap();
+        assert!(site.operator.sessions(&id("ann"), "").await.unwrap().recovery.is_some());
+
+        // An unknown key causes a reload, which also drops the key that the provider has withdrawn.
+        let next = SigningKey::new("second");
+        *jwks.lock() = next.jwks();
+        register(&site, &browser.bearer(&next.jwt(json!({ "sub": "cy" }))), "cy").await.unwrap();
+        assert_eq!(refusal(register(&site, &browser.bearer(&good), "ann").await), INVALID);
+        assert!(!gateway.log().contains("eyJ"), "a JWT was logged");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn ownership_must_be_configured_and_fails_closed() {
+    run_test(async {
+        let (site, key) = (Site::start().await, SigningKey::new("first"));
+        for (flags, hint) in [
+            (String::new(), "--open-registration"),
+            (PROVIDER.to_owned(), "--jwks"),
+            (format!("{PROVIDER} --jwks kindred.toml"), "not JSON"),
+            (format!("{PROVIDER} --jwks kindred.toml --open-registration"), "contradicts"),
+        ] {
+            let mut child = site.command(&flags).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+            let _lifeline = child.stdin.take();
+            let output = tokio::task::spawn_blocking(|| child.wait_with_output()).await.unwrap().unwrap();
+            assert!(output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(hint), "{output:?}");
+        }
+
+        let open = site.gateway("--open-registration").await;
+        register(&site, &open.browser(), "ann").await.unwrap();
+        assert_eq!(refusal(recover(&site, &open.browser(), "ann").await), "CALLER_NOT_ALLOWED");
+        open.wait_logged("open registration").await;
+
+        let utf16: Vec<_> = format!("\u{feff}{}\r\n", key.jwks()).encode_utf16().flat_map(u16::to_le_bytes).collect();
+        std::fs::write(site.path("jwks.json"), utf16).unwrap();
+        let from_file = site.gateway(&format!("{PROVIDER} --jwks jwks.json --account-claim uid --home-region eu")).await;
+        let browser = from_file.browser().bearer(&key.jwt(json!({ "uid": 42 })));
+        assert_eq!(refusal(register(&site, &browser, "ann").await), "CALLER_NOT_ALLOWED");
+        register(&site, &browser, "42").await.unwrap();
+
+        let [nobody] = addresses();
+        let cut_off = site.gateway(&format!("{PROVIDER} --jwks http://{nobody}/jwks")).await;
+        let browser = cut_off.browser().bearer(&key.jwt(json!({})));
+        assert_eq!(register_once(&site, &browser, "ann", "ann").await, "SHARD_UNAVAILABLE");
+    })
+    .await;
+}
