@@ -4,7 +4,6 @@
 //! caller gets OUTCOME_UNKNOWN, and decides whether to repeat it.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -47,7 +46,8 @@ pub(crate) struct Cluster {
 
 struct Node {
     address: String,
-    is_serving: AtomicBool,
+    /// `None` until the first health check or call.
+    is_serving: Mutex<Option<bool>>,
     /// Each call holds a reference to its connection, so the reference count is the connection's load.
     connections: Mutex<Vec<Arc<Channel>>>,
 }
@@ -57,7 +57,7 @@ impl Cluster {
         let node = |address: &String| {
             let first = channel(net.clone(), address).map_err(|_| Error::Address(address.clone()))?;
             let connections = Mutex::new(vec![Arc::new(first)]);
-            Ok(Node { address: address.clone(), is_serving: AtomicBool::new(false), connections })
+            Ok(Node { address: address.clone(), is_serving: Mutex::new(None), connections })
         };
         let nodes = addresses.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
         if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes }) }
@@ -141,15 +141,15 @@ impl Cluster {
 
 impl Node {
     fn is_serving(&self) -> bool {
-        self.is_serving.load(Ordering::Relaxed)
+        *self.is_serving.lock() == Some(true)
     }
 
     fn record_health(&self, result: Result<(), &Status>) {
-        match (self.is_serving.swap(result.is_ok(), Ordering::Relaxed), result) {
-            (false, Ok(())) => tracing::info!(node = %self.address, "node is serving"),
-            (true, Err(status)) => tracing::warn!(node = %self.address, error = %root_cause(status), "node failed"),
-            (false, Err(status)) => tracing::debug!(node = %self.address, error = %root_cause(status), "node failed"),
-            (true, Ok(())) => {}
+        let is_news = self.is_serving.lock().replace(result.is_ok()) != Some(result.is_ok());
+        match result {
+            Ok(()) if is_news => tracing::info!(node = %self.address, "node is serving"),
+            Err(status) if is_news => tracing::warn!(node = %self.address, error = %root_cause(status), "node failed"),
+            _ => {}
         }
     }
 }

@@ -5,6 +5,7 @@ mod api;
 mod cli;
 mod gateway;
 mod node;
+mod public_gateway;
 mod replication;
 mod security;
 mod support;

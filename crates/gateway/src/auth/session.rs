@@ -25,6 +25,8 @@ use crate::rpc::{Call, decode_reply, not_allowed};
 pub(crate) struct Caller {
     pub(crate) token: String,
     pub(crate) claims: Claims,
+    /// The account's `set_version` when the token was checked.
+    pub(crate) set_version: u64,
     /// What the caller gets for any read but its own status; `None` if its session is live.
     denial: Option<Status>,
 }
@@ -60,21 +62,18 @@ pub(crate) async fn authenticate(call: &Call) -> Result<Caller, Status> {
     };
     let proof = proof.map_err(|error| dpop_error(verifier, error))?;
     let holder = proof.as_ref().map(|proof| *proof.key());
-    let verdict = validate(state, request.token, holder).await?;
+    let pb::ValidateReply { verdict, set_version, .. } = validate(state, request.token, holder).await?;
     let denial = denial(verdict, &claims, state.env.clock.wall_ms() / 1_000)?;
     if let Some(proof) = proof {
         verifier.consume(proof).map_err(|error| dpop_error(verifier, error))?;
     }
-    Ok(Caller { token: request.token.to_owned(), claims, denial })
+    Ok(Caller { token: request.token.to_owned(), claims, set_version, denial })
 }
 
-/// The error for a caller who is missing from the session set. Absence is not a sign-out, so this asks the cluster.
-pub(crate) async fn explain_absence(state: &State, caller: &Caller) -> Status {
-    let verdict = validate(state, &caller.token, None).await;
-    match verdict.and_then(|verdict| denial(verdict, &caller.claims, state.env.clock.wall_ms() / 1_000)) {
-        Ok(Some(error)) | Err(error) => error,
-        Ok(None) => unavailable("the watch is out of step with the session"),
-    }
+/// Asks the cluster whether an authenticated caller may still read its account.
+pub(crate) async fn recheck(state: &State, caller: &Caller) -> Result<(), Status> {
+    let verdict = validate(state, &caller.token, None).await?.verdict;
+    denial(verdict, &caller.claims, state.env.clock.wall_ms() / 1_000)?.map_or(Ok(()), Err)
 }
 
 /// Whether the token was issued for the session's present device key.
@@ -82,7 +81,7 @@ pub(crate) fn is_key_current(claims: &Claims, record: &pb::SessionRecord) -> boo
     PublicKey::from_slice(&record.device_key).is_some_and(|key| token::signing::thumbprint(&key) == claims.holder)
 }
 
-async fn validate(state: &State, token: &str, holder: Option<PublicKey>) -> Result<Option<Verdict>, Status> {
+async fn validate(state: &State, token: &str, holder: Option<PublicKey>) -> Result<pb::ValidateReply, Status> {
     let request = pb::ValidateRequest {
         token: token.to_owned(),
         holder: holder.map(|key| raw(key.as_bytes())).unwrap_or_default(),
@@ -91,7 +90,7 @@ async fn validate(state: &State, token: &str, holder: Option<PublicKey>) -> Resu
     };
     let response = state.cluster.call(&VALIDATE, request.encode_to_vec().into(), MetadataMap::new()).await?;
     let reply = response.into_inner().next().await.transpose()?.unwrap_or_default();
-    Ok(decode_reply::<pb::ValidateReply>(reply)?.verdict)
+    decode_reply(reply)
 }
 
 /// Fails unless the verdict shows that the token is genuine. Otherwise returns [`Caller::denial`].

@@ -7,6 +7,7 @@ use kindred_wire::convert::{Invalid, raw};
 use kindred_wire::pb::account::v1::{GetAccountReply, GetAccountRequest};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
+use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::unverified_ids;
@@ -33,7 +34,12 @@ impl Call {
                 self.forward(message).await.map(redacted::<pb::ReconcileReply>)
             }
             Query::WatchAccount => {
-                caller.require_live_in(&decode::<pb::WatchAccountRequest>(&message)?.account)?;
+                let request: pb::WatchAccountRequest = decode(&message)?;
+                caller.require_live_in(&request.account)?;
+                // A watch from a later version could skip an unlink of the caller that commits after the check above.
+                if request.from_set_version > caller.set_version {
+                    return Err(Failure::new(Reason::SetVersionConflict).with("current", caller.set_version).into());
+                }
                 let response = self.forward(message).await?;
                 Ok(response.map(|events| watch::while_live(self.state.clone(), caller, events)))
             }

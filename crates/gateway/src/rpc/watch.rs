@@ -6,7 +6,6 @@ use futures::{StreamExt as _, stream};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::status::Failure;
-use kindred_wire::token::TokenError;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
@@ -14,7 +13,6 @@ use tonic::Status;
 use super::redact::Redact as _;
 use super::{decode_reply, encode};
 use crate::State;
-use crate::auth::Credential;
 use crate::auth::session::{self, Caller};
 use crate::cluster::{Replies, unavailable};
 
@@ -71,7 +69,7 @@ struct AccountWatch {
 impl AccountWatch {
     async fn next(&mut self) -> Result<Option<pb::WatchAccountReply>, Status> {
         if self.is_deleted {
-            return Err(session::explain_absence(&self.state, &self.caller).await);
+            return session::recheck(&self.state, &self.caller).await.map(|()| None);
         }
         let Some(reply) = self.events.next().await else { return Ok(None) };
         let mut reply: pb::WatchAccountReply = decode_reply(reply?)?;
@@ -85,14 +83,15 @@ impl AccountWatch {
                 }
             }
             Some(Event::Snapshot(pb::Snapshot { sessions, .. }) | Event::Records(pb::Records { sessions, .. })) => {
-                match sessions.iter().find(|record| is_caller(record)) {
-                    Some(own) if session::is_key_current(claims, own) => {}
-                    Some(_) => return Err(Credential::Token.invalid(TokenError::Rotated)),
-                    None => return Err(session::explain_absence(&self.state, &self.caller).await),
+                // Absence from the set is not a sign-out. Only the cluster's verdict is.
+                if !sessions.iter().any(|record| is_caller(record) && session::is_key_current(claims, record)) {
+                    session::recheck(&self.state, &self.caller).await?;
                 }
             }
+            // The token may have expired, and a caller can ask not to get the records that show a key rotation.
+            Some(Event::Heartbeat(_)) => session::recheck(&self.state, &self.caller).await?,
             Some(Event::Deleted(_)) => self.is_deleted = true,
-            Some(Event::Heartbeat(_) | Event::LinkRequested(_) | Event::LinkRequestOver(_)) | None => {}
+            Some(Event::LinkRequested(_) | Event::LinkRequestOver(_)) | None => {}
         }
         Ok(Some(reply))
     }

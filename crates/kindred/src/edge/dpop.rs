@@ -50,7 +50,7 @@ impl DpopArgs {
     }
 }
 
-fn read_nonce_key(path: &Path) -> anyhow::Result<NonceKey> {
+pub(crate) fn read_nonce_key(path: &Path) -> anyhow::Result<NonceKey> {
     let usage = |cause: String| Exit::usage(format!("--dpop-nonce-key: cannot use {}: {cause}", path.display()));
     let text = text_file::read(path).map_err(|error| usage(error.to_string()))?;
     // Copies that differ only in line breaks or indentation must give the same key.

@@ -7,7 +7,7 @@
 //! ```
 
 mod check;
-mod dpop;
+pub(crate) mod dpop;
 mod envoy;
 mod grpc;
 mod http;

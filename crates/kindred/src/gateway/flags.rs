@@ -1,18 +1,20 @@
 //! The flags that become the gateway's [`Config`].
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, bail};
+use anyhow::bail;
 use clap::builder::{BoolishValueParser, RangedU64ValueParser};
 use ipnet::IpNet;
 use kindred_cli::duration::seconds_in;
 use kindred_cli::text_file;
-use kindred_client::dpop::{self, Freshness, NonceKey};
+use kindred_client::dpop::{self, Freshness};
 use kindred_gateway::{
     AllowedOrigin, Config, IdentityProvider, JwksSource, Limits, MethodPattern, Ownership, PublicUrl, TlsFiles,
     parse_network,
 };
+
+use crate::edge::dpop::read_nonce_key;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ConfigFlags {
@@ -187,13 +189,4 @@ impl OwnershipFlags {
             ),
         }
     }
-}
-
-fn read_nonce_key(path: &Path) -> anyhow::Result<NonceKey> {
-    let read = || {
-        let (secret, min) = (text_file::read(path)?, NonceKey::SECRET_BYTES_MIN);
-        NonceKey::from_secret(secret.trim().as_bytes())
-            .with_context(|| format!("it has fewer than {min} characters; create it with `openssl rand -hex 32`"))
-    };
-    read().map_err(|error: anyhow::Error| anyhow::anyhow!("--dpop-nonce-key {}: {error}", path.display()))
 }

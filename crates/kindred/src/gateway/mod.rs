@@ -4,6 +4,7 @@ mod flags;
 
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use kindred_cli::connect::{ClusterArgs, RELOAD_INTERVAL};
 use kindred_cli::output::Exit;
 use kindred_cli::process::signals::{self, Hangup};
@@ -62,7 +63,10 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let listener = TcpListener::bind(&args.listen).await.map_err(|error| cannot_listen(&args.listen, &error))?;
     let unready_reasons = {
         let gateway = gateway.clone();
-        move || gateway.unready_reasons()
+        move || match signals::interrupted().now_or_never() {
+            Some(()) => vec!["shutting down".to_owned()],
+            None => gateway.unready_reasons(),
+        }
     };
     if let Some((address, render)) = args.listen_operations.zip(render) {
         kindred_gateway::metrics::describe();

@@ -86,7 +86,9 @@ impl Browser {
 
     pub fn service(&self) -> CallService {
         let browser = self.clone();
-        let send = tower::service_fn(move |request: Request<tonic_web::GrpcWebCall<Body>>| browser.clone().send(request.map(Body::new)));
+        let send = tower::service_fn(move |request: Request<tonic_web::GrpcWebCall<Body>>| {
+            browser.clone().send(request.map(Body::new))
+        });
         let grpc_web = tonic_web::GrpcWebClientLayer::new().layer(send);
         CallService::new(tower::service_fn(move |request: Request<Body>| {
             let response = grpc_web.clone().oneshot(request);
@@ -105,8 +107,13 @@ impl Browser {
     }
 
     /// Watches `device`'s account from `from_set_version`, without resuming.
-    pub async fn watch(&self, device: &LinkedDevice, from_set_version: u64) -> Result<Streaming<WatchAccountReply>, Status> {
-        let request = WatchAccountRequest { account: raw(device.account.as_bytes()), from_set_version, ..Default::default() };
+    pub async fn watch(
+        &self,
+        device: &LinkedDevice,
+        from_set_version: u64,
+    ) -> Result<Streaming<WatchAccountReply>, Status> {
+        let request =
+            WatchAccountRequest { account: raw(device.account.as_bytes()), from_set_version, ..Default::default() };
         Ok(SessionClient::new(self.service()).watch_account(request).await?.into_inner())
     }
 }

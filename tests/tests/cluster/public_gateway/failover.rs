@@ -50,8 +50,10 @@ async fn node_failures_and_shutdown_are_retryable() {
     run_test(async {
         let mut site = Site::start_unprotected().await;
         let phone = site.register("marked-account").await;
-        let ([dead], (link, is_armed)) = (addresses(), unreliable_link(site.node.gateway.clone(), b"marked-account").await);
-        let mut gateway = site.gateway(&format!("--open-registration --address {dead},{link},{}", site.node.gateway)).await;
+        let ([dead], (link, is_armed)) =
+            (addresses(), unreliable_link(site.node.gateway.clone(), b"marked-account").await);
+        let mut gateway =
+            site.gateway(&format!("--open-registration --address {dead},{link},{}", site.node.gateway)).await;
         let browser = gateway.browser().bearer(&site.token(&phone).await);
         let once = browser.client().with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
 
@@ -74,15 +76,25 @@ async fn node_failures_and_shutdown_are_retryable() {
         assert_eq!(Reason::of(&until_error(&mut watch).await.1), Some(Reason::ShardUnavailable));
         wait_unready(&direct.operations, "no node is serving").await;
         assert_eq!(refusal(browser.list(&phone).await), "SHARD_UNAVAILABLE");
-        let once = browser.at(&direct.address).client().with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
-        assert_eq!(refusal(once.set_limit(&phone, 8, site.users.request_id()).await), "SHARD_UNAVAILABLE", "it was never sent");
+        let once = browser
+            .at(&direct.address)
+            .client()
+            .with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() });
+        assert_eq!(
+            refusal(once.set_limit(&phone, 8, site.users.request_id()).await),
+            "SHARD_UNAVAILABLE",
+            "it was never sent"
+        );
 
         site.node.spawn().unwrap();
         wait_ready(&site.node.operations).await.unwrap();
-        let mut watch = wait_for("a watch", async || browser.watch(&phone, 1).await.map_err(|error| error.to_string())).await;
+        let mut watch =
+            wait_for("a watch", async || browser.watch(&phone, 1).await.map_err(|error| error.to_string())).await;
         gateway.signal(Signal::TERM);
         assert_eq!(Reason::of(&until_error(&mut watch).await.1), Some(Reason::ShardUnavailable));
-        let exit = wait_for("the gateway to exit", async || gateway.process.0.try_wait().unwrap().ok_or_else(String::new)).await;
+        let exit =
+            wait_for("the gateway to exit", async || gateway.process.0.try_wait().unwrap().ok_or_else(String::new))
+                .await;
         assert!(exit.success());
     })
     .await;

@@ -61,17 +61,23 @@ async fn only_device_methods_are_reachable_even_if_the_node_allows_everything() 
         let (gateway, phone) = (site.gateway("--open-registration").await, site.register("ann").await);
         let browser = gateway.browser();
         let files = prost_types::FileDescriptorSet::decode(kindred_wire::pb::FILE_DESCRIPTOR_SET).unwrap().file;
-        let mut paths: Vec<_> = "account.v1.Account/Lock account.v1.Account/Unlock session.v1.Session/AcquireConnection \
+        let mut paths: Vec<_> =
+            "account.v1.Account/Lock account.v1.Account/Unlock session.v1.Session/AcquireConnection \
             session.v1.Session/ValidateStream pairing.v1.Pairing/ApproveStream testing.v1.Points/List \
             account.v1.Account/GetCluster/../Lock account.v1.Account/%4Cock account.v1.Account/GetCluster/ \
             account.v1.Account/Lock?/kindred.account.v1.Account/GetCluster account.v1.account/getcluster"
-            .split(' ')
-            .map(|path| format!("/kindred.{path}"))
-            .collect();
-        paths.extend(["/grpc.health.v1.Health/Check", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/"].map(String::from));
+                .split(' ')
+                .map(|path| format!("/kindred.{path}"))
+                .collect();
+        paths.extend(
+            ["/grpc.health.v1.Health/Check", "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "/"]
+                .map(String::from),
+        );
         for (file, service) in files.iter().flat_map(|file| file.service.iter().map(move |service| (file, service))) {
             if matches!(service.name(), "Admin" | "Revocations") {
-                paths.extend(service.method.iter().map(|rpc| format!("/{}.{}/{}", file.package(), service.name(), rpc.name())));
+                paths.extend(
+                    service.method.iter().map(|rpc| format!("/{}.{}/{}", file.package(), service.name(), rpc.name())),
+                );
             }
         }
         assert!(paths.len() > 30);
@@ -88,7 +94,8 @@ async fn only_device_methods_are_reachable_even_if_the_node_allows_everything() 
         let (account, request_id) = (raw(phone.account.as_bytes()), raw(site.users.request_id().as_bytes()));
         let delete = DeleteRequest { account: account.clone(), request_id: request_id.clone(), ..Default::default() };
         assert_eq!(refusal(AccountClient::new(browser.service()).delete(delete).await), "CALLER_NOT_ALLOWED");
-        let unlink = UnlinkRequest { account, request_id, session: raw(phone.session.as_bytes()), ..Default::default() };
+        let unlink =
+            UnlinkRequest { account, request_id, session: raw(phone.session.as_bytes()), ..Default::default() };
         assert_eq!(refusal(SessionClient::new(browser.service()).unlink(unlink).await), "CALLER_NOT_ALLOWED");
         assert_eq!(site.operator.sessions(&phone.account, "").await.unwrap().sessions.len(), 1);
 
@@ -115,7 +122,8 @@ async fn origins_and_forwarding_headers_are_believed_only_as_configured() {
         let proxied = site.gateway(&format!("{flags} 10.0.0.0/8,127.0.0.1")).await;
         let mut phone = site.register("ann").await;
         let forwarded = direct.browser().with("x-forwarded-for", "198.51.100.9, 203.0.113.7, 10.1.2.3");
-        let forwarded = forwarded.with("kindred-location-bin", &STANDARD.encode("Home")).with("forwarded", "for=192.0.2.1");
+        let forwarded =
+            forwarded.with("kindred-location-bin", &STANDARD.encode("Home")).with("forwarded", "for=192.0.2.1");
         assert_eq!(location(&site, &mut phone, &forwarded.with("x-city", "Paris")).await, "127.0.0.0/24");
         let forwarded = forwarded.at(&proxied.address);
         assert_eq!(location(&site, &mut phone, &forwarded).await, "203.0.113.0/24");
@@ -152,15 +160,20 @@ async fn assert_sizes_are_limited(gateway: &Gateway) {
     for browser in [gateway.browser(), gateway.browser().http2()] {
         let chunks: Vec<_> = large.chunks(8_192).map(|chunk| Ok::<_, Status>(Frame::data(raw(chunk)))).collect();
         let chunked = post(GET_CLUSTER, "").map(|_| Body::new(StreamBody::new(futures::stream::iter(chunks))));
-        for request in [post(GET_CLUSTER, large.clone()), chunked, post(GET_CLUSTER, frame(false, &vec![0; 200 << 10]))] {
+        for request in [post(GET_CLUSTER, large.clone()), chunked, post(GET_CLUSTER, frame(false, &vec![0; 200 << 10]))]
+        {
             assert_eq!(refusal_of(&browser, request).await, "INVALID_REQUEST size");
         }
-        assert_eq!(refusal_of(&browser.with("grpc-encoding", "gzip"), post(GET_CLUSTER, bomb.clone())).await, "INVALID_REQUEST size");
+        assert_eq!(
+            refusal_of(&browser.with("grpc-encoding", "gzip"), post(GET_CLUSTER, bomb.clone())).await,
+            "INVALID_REQUEST size"
+        );
         for malformed in [vec![], vec![0; 3], vec![0; 10], frame(true, b"x")] {
             assert_eq!(refusal_of(&browser, post(GET_CLUSTER, malformed)).await, "INVALID_REQUEST");
         }
     }
-    let (head, _) = send_request(&gateway.address, "GET /", &format!("x-long: {}\r\n", "a".repeat(20_000))).await.unwrap();
+    let (head, _) =
+        send_request(&gateway.address, "GET /", &format!("x-long: {}\r\n", "a".repeat(20_000))).await.unwrap();
     assert!(head.starts_with("HTTP/1.1 431"), "{head}");
 }
 
@@ -189,22 +202,27 @@ async fn sizes_connections_streams_and_rates_are_limited() {
             get_cluster(&gateway.browser()).await.unwrap();
         }
 
-        let flags = "--max-requests 2 --max-requests-per-address 1 --anonymous-writes-per-minute 1 --requests-per-minute 3";
+        let flags =
+            "--max-requests 2 --max-requests-per-address 1 --anonymous-writes-per-minute 1 --requests-per-minute 3";
         let gateway = site.gateway(&format!("--open-registration --trusted-proxy 127.0.0.1 {flags}")).await;
-        let [first, second, third] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"].map(|client| gateway.browser().with("x-forwarded-for", client).bearer(&token));
+        let [first, second, third] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
+            .map(|client| gateway.browser().with("x-forwarded-for", client).bearer(&token));
         let first_watch = first.watch(&phone, 1).await.unwrap();
         assert_eq!(refusal(get_cluster(&first).await), "RATE_LIMITED");
         let second_watch = second.http2().watch(&phone, 1).await.unwrap();
         assert_eq!(refusal(get_cluster(&third).await), "OVERLOADED");
         drop((first_watch, second_watch));
         gateway.wait_metric("kindred_gateway_requests", "", 0.0).await;
-        let open = async || refusal(PairingClient::new(second.service()).open_ticket(OpenTicketRequest::default()).await);
+        let open =
+            async || refusal(PairingClient::new(second.service()).open_ticket(OpenTicketRequest::default()).await);
         assert_eq!([open().await, open().await], ["CALLER_NOT_ALLOWED", "RATE_LIMITED"]);
-        let limited = wait_for("the rate limit", async || get_cluster(&third).await.err().ok_or_else(String::new)).await;
+        let limited =
+            wait_for("the rate limit", async || get_cluster(&third).await.err().ok_or_else(String::new)).await;
         assert_eq!(refusal(Err::<(), _>(limited)), "RATE_LIMITED");
 
         let gateway = site.gateway("--open-registration --read-timeout 1s").await;
-        let slow_body = format!("POST {GET_CLUSTER} HTTP/1.1\r\ncontent-type: application/grpc-web\r\ncontent-length: 5\r\n\r\n");
+        let slow_body =
+            format!("POST {GET_CLUSTER} HTTP/1.1\r\ncontent-type: application/grpc-web\r\ncontent-length: 5\r\n\r\n");
         let slow = ["", "POST / HT", &slow_body].map(|sent| read_until_closed(&gateway, sent));
         let responses = futures::future::join_all(slow).await;
         assert!(responses[..2] == ["", ""] && responses[2].contains("grpc-status: 14"), "{responses:?}");
@@ -230,7 +248,8 @@ async fn every_protocol_works_with_and_without_tls() {
         assert_eq!(native.cluster().await.unwrap().0, site.users.cluster());
 
         let text = plain.browser().with("content-type", "application/grpc-web-text; charset=utf-8");
-        let body = send(&text, post(GET_CLUSTER, STANDARD.encode(EMPTY_MESSAGE))).await.collect().await.unwrap().to_bytes();
+        let body =
+            send(&text, post(GET_CLUSTER, STANDARD.encode(EMPTY_MESSAGE))).await.collect().await.unwrap().to_bytes();
         // Each frame is padded on its own.
         let body: Vec<u8> = body.chunks(4).flat_map(|group| STANDARD.decode(group).unwrap()).collect();
         assert_eq!(GetClusterReply::decode(&body[5..5 + usize::from(body[4])]).unwrap().regions, ["eu"]);

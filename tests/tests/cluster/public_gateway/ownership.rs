@@ -46,7 +46,8 @@ impl SigningKey {
     /// A valid JWT for `ann`, after `changes` have replaced claims or, with `null`, removed them.
     fn jwt(&self, changes: Value) -> String {
         let now = get_current_timestamp();
-        let claims = json!({ "iss": "https://login.example", "aud": "kindred", "sub": "ann", "iat": now, "exp": now + 600 });
+        let claims =
+            json!({ "iss": "https://login.example", "aud": "kindred", "sub": "ann", "iat": now, "exp": now + 600 });
         let mut claims = claims.as_object().unwrap().clone();
         claims.extend(changes.as_object().unwrap().clone());
         claims.retain(|_, value| !value.is_null());
@@ -143,7 +144,10 @@ async fn register_and_recovery_need_the_owners_jwt() {
         let now = get_current_timestamp();
         assert_eq!(refusal(recover(&site, &browser, "ann").await), INVALID);
         for issued in [json!(now - 301), json!(now + 500), Value::Null] {
-            assert_eq!(refusal(recover(&site, &browser.bearer(&key.jwt(json!({ "iat": issued }))), "ann").await), INVALID);
+            assert_eq!(
+                refusal(recover(&site, &browser.bearer(&key.jwt(json!({ "iat": issued }))), "ann").await),
+                INVALID
+            );
         }
         let bob = browser.bearer(&key.jwt(json!({ "sub": "bob", "iat": now - 301 })));
         register(&site, &bob, "bob").await.unwrap();
@@ -174,7 +178,10 @@ async fn ownership_must_be_configured_and_fails_closed() {
             let mut child = site.command(&flags).stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
             let _lifeline = child.stdin.take();
             let output = tokio::task::spawn_blocking(|| child.wait_with_output()).await.unwrap().unwrap();
-            assert!(output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(hint), "{output:?}");
+            assert!(
+                output.status.code() == Some(2) && String::from_utf8_lossy(&output.stderr).contains(hint),
+                "{output:?}"
+            );
         }
 
         let open = site.gateway("--open-registration").await;
@@ -184,7 +191,8 @@ async fn ownership_must_be_configured_and_fails_closed() {
 
         let utf16: Vec<_> = format!("\u{feff}{}\r\n", key.jwks()).encode_utf16().flat_map(u16::to_le_bytes).collect();
         std::fs::write(site.path("jwks.json"), utf16).unwrap();
-        let from_file = site.gateway(&format!("{PROVIDER} --jwks jwks.json --account-claim uid --home-region eu")).await;
+        let from_file =
+            site.gateway(&format!("{PROVIDER} --jwks jwks.json --account-claim uid --home-region eu")).await;
         let browser = from_file.browser().bearer(&key.jwt(json!({ "uid": 42 })));
         assert_eq!(refusal(register(&site, &browser, "ann").await), "CALLER_NOT_ALLOWED");
         register(&site, &browser, "42").await.unwrap();

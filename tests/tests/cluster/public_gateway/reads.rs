@@ -1,7 +1,7 @@
 //! Reads need a live session of the account, and a copied token is useless where DPoP is required.
 
 use kindred_client::{Device, LinkedDevice, Operator, env};
-use kindred_core::crypto::KeyType;
+use kindred_core::id::KeyType;
 use kindred_tests::run_test;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1 as pb;
@@ -67,19 +67,23 @@ async fn a_live_session_reads_its_account_and_an_ended_one_only_its_tombstone() 
     run_test(async {
         let site = Site::start().await;
         let gateway = site.gateway("--open-registration").await;
-        let (mut phone, stranger, anonymous) = (site.register("ann").await, site.register("bob").await, gateway.browser());
-        let laptop = site.users.link(&mut phone, &anonymous.client(), &anonymous.http2().client()).await.unwrap().companion;
+        let (mut phone, stranger, anonymous) =
+            (site.register("ann").await, site.register("bob").await, gateway.browser());
+        let laptop =
+            site.users.link(&mut phone, &anonymous.client(), &anonymous.http2().client()).await.unwrap().companion;
         let (phone_token, laptop_token) = (site.token(&phone).await, site.token(&laptop).await);
         let (as_phone, as_laptop) = (anonymous.http2().bearer(&phone_token), anonymous.bearer(&laptop_token));
 
         let stranger_token = site.token(&stranger).await;
-        let forged = format!("{}.{}", phone_token.rsplit_once('.').unwrap().0, stranger_token.rsplit_once('.').unwrap().1);
+        let forged =
+            format!("{}.{}", phone_token.rsplit_once('.').unwrap().0, stranger_token.rsplit_once('.').unwrap().1);
         for browser in [&anonymous, &anonymous.bearer("corrupt"), &anonymous.bearer(&forged)] {
             assert_reads_fail(browser, &phone, &phone_token, "PROOF_INVALID token").await;
         }
         assert_reads_fail(&anonymous.bearer(&stranger_token), &phone, &phone_token, "CALLER_NOT_ALLOWED").await;
 
         let version = as_laptop.list(&phone).await.unwrap().set_version;
+        assert_eq!(refusal(as_laptop.watch(&phone, version + 1).await), "SET_VERSION_CONFLICT");
         let mut phone_watch = as_phone.watch(&phone, version).await.unwrap();
         let mut laptop_watch = as_laptop.watch(&phone, version).await.unwrap();
         operator(&site, &phone).unlink(&laptop.session, false).await.unwrap();
@@ -128,7 +132,7 @@ async fn a_lock_is_no_sign_out_but_key_rotation_and_deletion_end_a_watch() {
         let event = watch.message().await.unwrap().unwrap().event;
         assert!(matches!(&event, Some(Event::Records(records)) if records.locked), "{event:?}");
         let account = browser.client().account(&phone.account, "").await.unwrap();
-        assert!(account.locked);
+        assert!(account.locked && browser.watch(&phone, 1).await.is_ok());
         assert_eq!(account.past[0].actor, Some(pb::record_change::Actor::ActorOperator(String::new())));
 
         phone.auth_epoch = operator(&site, &phone).unlock().await.unwrap().auth_epoch;
@@ -173,19 +177,34 @@ async fn a_stolen_token_is_useless_where_dpop_is_required() {
         let signed = with_proof(&proxied, &laptop, &token, &list).await;
         assert_eq!(signed.list(&laptop).await.unwrap().sessions.len(), 2);
         assert_eq!(refusal(signed.list(&laptop).await), "PROOF_INVALID dpop", "a replay");
-        assert_eq!(refusal(with_proof(&proxied, &laptop, &token, &list).await.watch(&laptop, 0).await), "PROOF_INVALID dpop");
+        assert_eq!(
+            refusal(with_proof(&proxied, &laptop, &token, &list).await.watch(&laptop, 0).await),
+            "PROOF_INVALID dpop"
+        );
         with_proof(&proxied, &laptop, &token, &list).await.at(&second.address).list(&laptop).await.unwrap();
 
         assert_reads_fail(&proxied.bearer(&token), &laptop, &token, "PROOF_INVALID dpop").await;
-        assert_eq!(refusal(proxied.with("authorization", &format!("DPoP {token}")).list(&laptop).await), "PROOF_INVALID dpop");
-        assert_eq!(refusal(with_proof(&proxied, &thief, &token, &list).await.list(&laptop).await), "PROOF_INVALID token");
+        assert_eq!(
+            refusal(proxied.with("authorization", &format!("DPoP {token}")).list(&laptop).await),
+            "PROOF_INVALID dpop"
+        );
+        assert_eq!(
+            refusal(with_proof(&proxied, &thief, &token, &list).await.list(&laptop).await),
+            "PROOF_INVALID token"
+        );
         let (unlink, thief_token) = (format!("https://link.example{UNLINK}"), site.token(&thief).await);
-        for browser in [proxied.clone(), proxied.bearer(&token), with_proof(&proxied, &thief, &thief_token, &unlink).await] {
+        for browser in
+            [proxied.clone(), proxied.bearer(&token), with_proof(&proxied, &thief, &thief_token, &unlink).await]
+        {
             assert!(refusal(browser.client().unlink_by_token(&token).await).starts_with("PROOF_INVALID"));
         }
         let own = with_proof(&proxied, &laptop, &token, &unlink).await.client().unlink_by_token(&token).await.unwrap();
         assert!(own.tombstone.is_some() && !own.already_ended);
-        assert_eq!(refusal(proxied.bearer(&token).list(&laptop).await), "PROOF_INVALID dpop", "the tombstone is private too");
+        assert_eq!(
+            refusal(proxied.bearer(&token).list(&laptop).await),
+            "PROOF_INVALID dpop",
+            "the tombstone is private too"
+        );
         assert_eq!(refusal(with_proof(&proxied, &laptop, &token, &list).await.list(&laptop).await), "SIGNED_OUT");
     })
     .await;
