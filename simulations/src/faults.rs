@@ -119,6 +119,16 @@ faults! {
     SlowReader = "slow_reader",
     /// Many watches open and close at the same time.
     StreamFlood = "stream_flood",
+    /// The source of a handoff goes offline, and resumes when it returns.
+    SourceGone = "source_gone",
+    CompanionGone = "companion_gone",
+    HandoffSkipped = "handoff_skipped",
+    /// One side gives up on a handoff.
+    HandoffFailed = "handoff_failed",
+    /// The companion is unlinked during its handoff.
+    HandoffUnlinked = "handoff_unlinked",
+    /// The account migrates during a handoff.
+    HandoffMoved = "handoff_moved",
 }
 
 impl Fault {
@@ -129,6 +139,11 @@ impl Fault {
     /// Whether the workload injects this fault, as opposed to the world.
     pub fn is_client_fault(self) -> bool {
         self >= Self::Stampede
+    }
+
+    /// Whether this client fault disturbs a handoff, on an account of its own.
+    pub fn is_handoff_fault(self) -> bool {
+        (Self::SourceGone..=Self::HandoffMoved).contains(&self)
     }
 }
 

@@ -73,6 +73,14 @@ pub const ALL: &[&str] = &[
     "unconfirmed-claim-taken-over",
     "pin-ignored",
     "quarantine-ignored",
+    "handoff-failure-ends-session",
+    "handoff-never-expires",
+    "ended-handoff-kept",
+    "moved-handoff-has-no-timer",
+    "move-forgets-handoffs",
+    "late-report-lowers-progress",
+    "stall-blames-other-side",
+    "heartbeat-counts-for-both",
     "account-recovery-skips-wait",
     "account-recovery-ignores-objection",
     // store
@@ -129,6 +137,7 @@ pub const ALL: &[&str] = &[
     "feed-set-back-by-clock",
     "feed-resumes-from-latest",
     "watch-withholds-refusal",
+    "outage-blamed-on-source",
     // client
     "token-cache-outlives-key",
     "snapshot-removes",

@@ -42,6 +42,8 @@ built_in! {
     "full-account",
     "grow-and-shrink",
     "handed-over",
+    "handoff-faults",
+    "handoff-stalls",
     "hour-without-nodes",
     "idle-for-weeks",
     "ids-are-not-reused",

@@ -81,7 +81,7 @@ impl Names {
         match step.verb {
             Verb::Lives => valid.extend(self.regions.iter().map(String::as_str)),
             Verb::Why => valid.extend((1..64).filter_map(|n| Some(EndReason::try_from(n).ok()?.as_str_name()))),
-            Verb::List | Verb::ClusterVersion => valid.push("a number"),
+            Verb::List | Verb::ClusterVersion | Verb::ResumeHandoffs => valid.push("a number"),
             _ => {}
         }
         if step.verb.can_be_refused() {

@@ -23,7 +23,7 @@ use super::clients::mix::Action;
 use super::injectors::topology_events;
 use super::run_state::{Phase, Rollout};
 use super::spec::WorkloadSpec;
-use super::{extra_load, script};
+use super::{extra_load, handoffs, script};
 
 /// Gateways validate only this many of the latest sessions, which are the most likely to change.
 const RECENT_SESSIONS: usize = 40;
@@ -46,6 +46,9 @@ pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
     }
     if spec.script.is_empty() {
         tasks.push(Box::pin(extra_load::run(clients, spec)));
+    }
+    if !sim_accounts.is_empty() {
+        tasks.push(Box::pin(handoffs::run(clients, spec)));
     }
     for node in 0..clients.gateway_count {
         tasks.push(Box::pin(run_validator(clients, node, spec)));

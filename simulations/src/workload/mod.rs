@@ -18,6 +18,7 @@
 pub mod checks;
 pub mod clients;
 mod extra_load;
+mod handoffs;
 mod injectors;
 mod load;
 pub mod operations;
@@ -104,7 +105,8 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
         let (home, node) = (rng.random_range(0..clients.regions.len()), rng.random_range(0..clients.node_count()));
         match SimAccount::register(clients, "last", home, spec.accounts).await {
             Some(last) => {
-                _ = tokio::join!(Box::pin(outcomes::end_tickets(&last, node)), retired_keys::retire_key(&last))
+                let handoff = Box::pin(handoffs::check_completion(clients, spec));
+                _ = tokio::join!(Box::pin(outcomes::end_tickets(&last, node)), retired_keys::retire_key(&last), handoff);
             }
             None => run_state.report_violation(Violation::new("liveness", "registration fails after healing")),
         }

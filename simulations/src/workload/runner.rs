@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kindred_check::checkers::handoff::outages::{QUORUM_LOST, QUORUM_POSSIBLE};
 use kindred_check::checkers::pairing::settlement::SETTLED_WITHIN_US;
 use kindred_check::checkers::session_set::staleness::TRANSIT;
 use kindred_check::{Note, TicketState};
@@ -73,6 +74,8 @@ impl Runner<'_> {
             self.run_state.record_step("world", TRANSIT, TRANSIT_MAX + Duration::from_millis(*extra_ms));
         }
         match event {
+            // The handoff workload follows the plan itself.
+            Event::Clients(client_fault) if client_fault.fault.is_handoff_fault() => {}
             Event::Clients(fault) => self.run_state.queue_client_fault(index, *fault),
             Event::World(injection) => match self.world.inject(injection) {
                 Ok(()) => trace::line(format_args!("#{index}: {injection:?}")),
@@ -125,6 +128,9 @@ impl Runner<'_> {
             if let Some(note) = event.kind.to_note(|node| setup.name(node)) {
                 self.run_state.recorder.note("world", note);
             }
+        }
+        if let Some(is_lost) = self.world.take_quorum_change() {
+            self.run_state.record_step("world", if is_lost { QUORUM_LOST } else { QUORUM_POSSIBLE }, Duration::ZERO);
         }
         self.observer.after_step(self.world, self.run_state);
         Ok(())

@@ -82,6 +82,11 @@ pub(super) fn read_account(
             let (linked, named) = linked_and_named(&envelope.command, id, &sessions, versions);
             found.linked.extend(linked.iter().map(ToString::to_string));
             found.named.extend(named.iter().map(ToString::to_string));
+            found.has_handoff_command |= match &envelope.command {
+                Command::Handoff { account, .. } => account == id,
+                Command::ReportHandoffs(reports) => reports.iter().any(|report| report.account == *id),
+                _ => false,
+            };
             if let Command::Pin { account, session, .. }
             | Command::RotateDeviceKey { account, session, .. }
             | Command::Connect { account, session, .. } = &envelope.command

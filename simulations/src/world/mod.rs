@@ -4,13 +4,14 @@
 //!   World ─┬─ network: turmoil ("tonic"), or lockstep runtimes that exchange whole messages ("messages")
 //!          ├─ node: disk, clock and kill switch, which outlive each process
 //!          ├─ fault_injection: inject, heal, and scheduled restarts
-//!          ├─ checks: unexplained failures, repairs, low disk space and the cluster version
+//!          ├─ checks: unexplained failures, repairs, low disk space, the cluster version and handoff deadlines
 //!          └─ observer: leaders, installed snapshots, applied entries
 //! ```
 //!
 //! The API is the same on both networks. Call [`World::new`], [`World::start_all`] and [`World::client`], then
 //! [`World::step`] until all clients are done, with [`World::inject`] between steps. Read [`setup`] first.
 
+mod applied_handoffs;
 mod applied_state;
 mod checks;
 mod disaster_recovery;

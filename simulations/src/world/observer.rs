@@ -9,6 +9,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kindred_check::log::AppliedState;
+use kindred_check::log::handoff_progress::HandoffWrites;
 use kindred_core::cluster::registry::RegistryStep;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, ClusterId, Digest, SessionId, ShardId, unhex};
@@ -30,7 +31,7 @@ use crate::clock;
 use crate::world::applied_state::{SessionIds, digest, read_account};
 use crate::world::event::{Event, EventKind};
 use crate::world::node::{KillSwitch, SimNode};
-use crate::world::{RunStats, World};
+use crate::world::{RunStats, World, applied_handoffs};
 
 const POLL_INTERVAL_US: u64 = 50_000;
 /// How many entries behind the newest one stay cached, per shard.
@@ -46,6 +47,7 @@ pub(super) struct WorldObserver {
     clusters: BTreeSet<ClusterId>,
     leader_changes: u64,
     polled_at_us: u64,
+    is_quorum_lost: bool,
 }
 
 #[derive(Default)]
@@ -61,6 +63,7 @@ pub(super) struct TapState {
     /// The highest cluster version that a recorded log entry sets or requires.
     logged_version: ClusterVersion,
     applied: Vec<AppliedState>,
+    handoff_writes: Vec<HandoffWrites>,
     installed: Vec<Event>,
     stats: RunStats,
 }
@@ -118,6 +121,19 @@ impl World {
     /// Takes the records since the last call: one per replica, entry and affected account.
     pub fn take_applied(&mut self) -> Vec<AppliedState> {
         std::mem::take(&mut self.observer.tap_state.lock().applied)
+    }
+
+    /// Like [`Self::take_applied`], for the entries that changed handoffs.
+    pub fn take_handoff_writes(&mut self) -> Vec<HandoffWrites> {
+        std::mem::take(&mut self.observer.tap_state.lock().handoff_writes)
+    }
+
+    /// Whether too few nodes run for any shard to have a quorum, if that has changed since the last call.
+    pub fn take_quorum_change(&mut self) -> Option<bool> {
+        let running = self.members.iter().filter(|node| self.is_up(**node) && !self.is_paused(**node)).count();
+        // A cluster that has grown may still have a shard with a single voter.
+        let is_lost = running <= 1 && self.members.len() >= 3 && self.setup.bootstrap_nodes() >= 3;
+        (std::mem::replace(&mut self.observer.is_quorum_lost, is_lost) != is_lost).then_some(is_lost)
     }
 
     /// Runs after each step. Collects the taps' events and periodically polls the leaders.
@@ -227,6 +243,7 @@ impl Tap {
                 state.applied.push(applied);
             }
         }
+        state.handoff_writes.extend(applied_handoffs::read_writes((batch, visible), (shard, generation), log_id.index));
         state.prune_reported(shard, log_id.index);
     }
 

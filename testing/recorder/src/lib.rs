@@ -16,6 +16,7 @@
 mod calls;
 pub mod driver;
 mod gateway;
+mod handoff;
 mod manage;
 mod pairing;
 pub mod record;
@@ -29,6 +30,7 @@ use kindred_wire::status::{LOST_REGION, metadata, tombstone};
 
 pub use calls::RecordingClient;
 pub use gateway::{FeedFollower, RecordingGateway};
+pub use handoff::HandoffWatcher;
 pub use pairing::{DisplayedTicket, PreparedApproval, ticket_outcome};
 pub use tokens::Token;
 pub use watch::Watcher;

@@ -236,11 +236,20 @@ impl Handoff {
             return;
         }
         self.chunks_acked = self.chunks_acked.max(report.chunks_acked).min(self.manifest.chunks);
+        #[cfg(kindred_mutants)]
+        if crate::mutants::is("late-report-lowers-progress") {
+            self.chunks_acked = report.chunks_acked.min(self.manifest.chunks);
+        }
         self.chunks_sent = self.chunks_sent.max(report.chunks_sent).min(self.manifest.chunks).max(self.chunks_acked);
         for (liveness, seen_ms) in [
             (&mut self.source_liveness, report.source_seen_ms),
             (&mut self.companion_liveness, report.companion_seen_ms),
         ] {
+            #[cfg(kindred_mutants)]
+            let seen_ms = match crate::mutants::is("heartbeat-counts-for-both") {
+                true => report.source_seen_ms.max(report.companion_seen_ms),
+                false => seen_ms,
+            };
             if let Some(seen_ms) = seen_ms {
                 *liveness = Liveness { seen_ms: liveness.seen_ms.max(seen_ms.min(now_ms)), has_responded: true };
             }

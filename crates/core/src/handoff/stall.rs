@@ -17,6 +17,12 @@ impl Handoff {
         match self.state {
             State::Transferring => {
                 let owner = self.sides_with_work().find(|side| now_ms >= self.stalls_at_ms(*side))?;
+                #[cfg(kindred_mutants)]
+                let owner = match (crate::mutants::is("stall-blames-other-side"), owner) {
+                    (true, Side::Source) => Side::Companion,
+                    (true, Side::Companion) => Side::Source,
+                    (false, owner) => owner,
+                };
                 Some(Stall { owner, silent_ms: now_ms.saturating_sub(self.liveness(owner).seen_ms) })
             }
             State::Expired(stall) => stall,

@@ -131,7 +131,7 @@ impl AccountPayload {
         let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
         let records = trim_to_fit(view.account_records(id, usize::MAX)?);
         #[cfg(kindred_mutants)]
-        let records = mutant_drop_tombstones(records);
+        let records = mutant_drop_records(records);
         Ok(Some(Self { account: id.clone(), from: home, shard: None, home_epoch, time_ms, idle_ms, records }))
     }
 
@@ -175,9 +175,12 @@ fn trim_to_fit(all: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
 }
 
 #[cfg(kindred_mutants)]
-fn mutant_drop_tombstones(mut records: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
+fn mutant_drop_records(mut records: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
     if crate::mutants::is("move-forgets-tombstones") {
         records.retain(|(key, _)| !matches!(key, Key::Tombstone(..) | Key::Stub(..) | Key::KeyIndex(..)));
+    }
+    if crate::mutants::is("move-forgets-handoffs") {
+        records.retain(|(key, _)| !matches!(key, Key::Handoff(..)));
     }
     records
 }

@@ -144,6 +144,10 @@ fn side_stall(Stall { owner, silent_ms }: Stall) -> pb::Stall {
 }
 
 pub(super) fn server_stall(silent_ms: u64) -> pb::Stall {
+    #[cfg(kindred_mutants)]
+    if kindred_core::mutants::is("outage-blamed-on-source") {
+        return side_stall(Stall { owner: Side::Source, silent_ms });
+    }
     let advice = "the service is unavailable; wait, and do not link the device again".into();
     pb::Stall { owner: Party::Server.into(), silent_ms, next_step: NextStep::WaitForServer.into(), advice }
 }

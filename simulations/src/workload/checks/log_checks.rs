@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use kindred_check::log::handoff_progress::ProgressCheck;
 use kindred_check::log::{LogCheck, ReplicaState};
 use kindred_check::raft;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
@@ -17,6 +18,7 @@ const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
 
 pub struct LogObserver {
     check: LogCheck,
+    handoffs: ProgressCheck,
     /// Time of the next log comparison. `None` after a mismatch, which would otherwise be reported repeatedly.
     next_comparison: Option<Duration>,
     /// The most sessions that an account may have. No workload changes the limit. `None` after the first violation.
@@ -28,7 +30,7 @@ impl LogObserver {
     pub fn new(world: &mut World) -> Self {
         world.record_applied();
         let sessions_max = Some(1 + COMPANION_LIMIT_DEFAULT as usize);
-        Self { check: LogCheck::new(), next_comparison: Some(Duration::ZERO), sessions_max }
+        Self { check: LogCheck::new(), handoffs: ProgressCheck::default(), next_comparison: Some(Duration::ZERO), sessions_max }
     }
 
     /// Compares the replicas' final state and records the stored tickets in the history.
@@ -69,6 +71,9 @@ impl StepObserver for LogObserver {
                 run_state.report_violation(Violation::new("companion_limit", text));
             }
         }
+        for found in world.take_handoff_writes().into_iter().flat_map(|writes| self.handoffs.applied(writes)) {
+            run_state.report_violation(Violation { session: Some(found.subject), ..Violation::new(&found.checker, found.text) });
+        }
         if self.next_comparison.is_some_and(|at| at <= world.elapsed()) {
             self.compare(world, run_state);
         }
@@ -76,6 +81,7 @@ impl StepObserver for LogObserver {
 
     fn before_recovery(&mut self) {
         self.check.recovered();
+        self.handoffs.recovered();
     }
 }
 

@@ -71,6 +71,12 @@ pub const ALL: &[FaultRate] = &[
     rate(Fault::Upgrade, 2..6),
     rate(Fault::Rollback, 1..3),
     rate(Fault::FinalizeUpgrade, 1..4),
+    rate(Fault::SourceGone, 1..3),
+    rate(Fault::CompanionGone, 1..3),
+    rate(Fault::HandoffSkipped, 1..3),
+    rate(Fault::HandoffFailed, 1..3),
+    rate(Fault::HandoffUnlinked, 1..3),
+    rate(Fault::HandoffMoved, 1..3),
 ];
 
 /// Draws one event. Faults that destroy data hit only `victim`, so that a majority keeps the data.
@@ -208,6 +214,8 @@ fn client_fault(fault: Fault, bounds: PlanBounds, rng: &mut StdRng) -> ClientFau
         Fault::HotAccount => 4..12,
         Fault::SlowReader => 300..4_000,
         Fault::StreamFlood => 50..300,
+        Fault::SourceGone | Fault::CompanionGone => 1_000..40_000,
+        _ if fault.is_handoff_fault() => 0..1_500,
         _ => 1..2,
     };
     let for_ms = if fault == Fault::HotAccount { rng.random_range(3_000..20_000) } else { 0 };

@@ -2,6 +2,7 @@
 
 mod account_migration;
 mod edge;
+mod handoffs;
 mod manage;
 pub(super) mod nodes;
 pub mod steps;
@@ -52,6 +53,8 @@ struct ScriptRunner<'a> {
     unlinks: BTreeMap<(String, String), (LinkedDevice, SessionId, RequestId)>,
     /// Connection numbers, by device and gateway.
     connections: BTreeMap<((String, String), String), u64>,
+    /// The latest attempt of each companion's handoff.
+    handoff_attempts: BTreeMap<(String, String), u64>,
 }
 
 /// Runs the script. An unexpected outcome is a violation and ends the script.
@@ -66,6 +69,7 @@ pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
         approvals: BTreeMap::new(),
         unlinks: BTreeMap::new(),
         connections: BTreeMap::new(),
+        handoff_attempts: BTreeMap::new(),
     };
     for (number, step) in spec.script.iter().enumerate() {
         let observed = runner.step(step).await;
@@ -129,6 +133,7 @@ impl ScriptRunner<'_> {
             Verb::Renew | Verb::ComeBack | Verb::Connect | Verb::Reconnect | Verb::Edge => {
                 self.edge_step(&sim_account, step).await
             }
+            verb if verb.is_handoff_step() => self.handoff_step(&sim_account, step).await,
             _ => self.manage_step(&sim_account, step).await,
         }
     }

@@ -8,6 +8,9 @@ use crate::faults::Injection;
 pub const PRIMARY: &str = "phone";
 /// The gateway of a connection step that names none.
 pub const DEFAULT_GATEWAY: &str = "gateway";
+/// The owners of a handoff's stall, and its states.
+const HANDOFF_RESULTS: [&str; 9] =
+    ["SOURCE", "COMPANION", "SERVER", "NOT_STARTED", "TRANSFERRING", "COMPLETED", "SKIPPED", "FAILED", "EXPIRED"];
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -58,6 +61,17 @@ pub enum Verb {
     Reconnect,
     /// Verifies the session's latest token locally at a gateway.
     Edge,
+    /// Begins a handoff of `times` chunks from `by` to the companion, which expires after `for`.
+    BeginHandoff,
+    /// Sends heartbeats of `by`, or else of both sides. The source reports `times` chunks as sent.
+    Heartbeat,
+    /// Acknowledges `times` chunks as the companion.
+    AckChunks,
+    /// Counts the open handoffs of `by`.
+    ResumeHandoffs,
+    SkipHandoff,
+    FailHandoff,
+    WatchHandoff,
     /// Starts the node `at`, which joins the cluster.
     Start,
     /// Drains the node `at`: it keeps its replicas but stops voting.
@@ -93,6 +107,19 @@ impl Verb {
                 | Self::VoteAtHome
                 | Self::Recover
                 | Self::ClusterVersion
+        )
+    }
+
+    pub fn is_handoff_step(self) -> bool {
+        matches!(
+            self,
+            Self::BeginHandoff
+                | Self::Heartbeat
+                | Self::AckChunks
+                | Self::ResumeHandoffs
+                | Self::SkipHandoff
+                | Self::FailHandoff
+                | Self::WatchHandoff
         )
     }
 
@@ -133,7 +160,8 @@ impl Verb {
             Self::Sweep => &["NOTHING", "WARNED", "ENDED", "REFUSED"],
             Self::Why => &["ACTIVE"],
             Self::Lives => &["ON_ITS_WAY"],
-            Self::List | Self::ClusterVersion => &[],
+            Self::List | Self::ClusterVersion | Self::ResumeHandoffs => &[],
+            verb if verb.is_handoff_step() => &HANDOFF_RESULTS,
             _ => &["ok"],
         }
     }

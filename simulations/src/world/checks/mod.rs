@@ -3,6 +3,7 @@
 //! Deadlines count only *calm* time, in which every member runs and no fault disturbs the cluster.
 
 mod cluster_version;
+mod handoff_deadlines;
 mod low_disk;
 mod repairs;
 mod unexplained;
@@ -21,6 +22,7 @@ pub(super) struct Checks {
     pub(super) repairs: repairs::Repairs,
     pub(super) failures: unexplained::Failures,
     pub(super) versions: cluster_version::Versions,
+    handoffs: handoff_deadlines::HandoffDeadlines,
     low_disk: low_disk::LowDiskLeaders,
     calm_since: Duration,
     next_poll: Duration,
@@ -50,6 +52,7 @@ impl World {
         self.check_replica_failures();
         self.check_low_disk_leaders();
         self.check_cluster_version();
+        self.check_handoff_deadlines();
     }
 
     pub(super) fn end_calm(&mut self) {

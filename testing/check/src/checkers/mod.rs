@@ -34,12 +34,16 @@
 //! | [`gateway::revocation_finality`] | a revocation is permanent (I3) | `let_in_again` |
 //! | [`gateway::revocation_feed`] | the feed is complete and ordered (P4, L2) | `revocations` |
 //! | [`gateway::retired_keys`] | a token ends with its key (I11) | `retired_key_accepted` |
+//! | [`handoff::false_blame`] | only a silent device owns a stall (I28) | `stall_misattributed` |
+//! | [`handoff::missed_stall`] | a silent device stalls its handoff (I28) | `stall_not_reported` |
+//! | [`handoff::outages`] | the server owns a stall in an outage (I28) | `outage_not_reported` |
 //!
 //! [`mod@crate::log`] and [`crate::raft`] check replica state instead of histories.
 
 pub mod account;
 pub mod cluster;
 pub mod gateway;
+pub mod handoff;
 pub mod pairing;
 pub mod session_set;
 
@@ -48,7 +52,7 @@ use crate::timeline::Timeline;
 
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
 
-pub const ALL: [Check; 31] = [
+pub const ALL: [Check; 34] = [
     session_set::siblings::check,
     session_set::tombstones::check,
     session_set::duplicates::check,
@@ -80,6 +84,9 @@ pub const ALL: [Check; 31] = [
     pairing::outcome_delivery::check,
     pairing::code_limit::check,
     gateway::retired_keys::check,
+    handoff::false_blame::check,
+    handoff::missed_stall::check,
+    handoff::outages::check,
 ];
 
 #[cfg(test)]

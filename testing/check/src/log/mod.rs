@@ -13,6 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::Violation;
 use crate::history::Tombstone;
 
+pub mod handoff_isolation;
+pub mod handoff_progress;
 mod invariants;
 mod ownership;
 
@@ -67,6 +69,8 @@ pub struct AppliedState {
     pub touched: Vec<String>,
     /// The entry's commands are unknown, so `linked`, `named` and `touched` are meaningless.
     pub has_unknown_commands: bool,
+    /// One of the entry's commands concerns a handoff of this account.
+    pub has_handoff_command: bool,
     /// Only `digest` is filled in, because another replica had the same state at this index.
     pub is_digest_only: bool,
 }
@@ -146,6 +150,7 @@ impl LogCheck {
                 (true, false) => invariants::first(applied),
                 (_, true) => Vec::new(),
             };
+            problems.extend(handoff_isolation::step(&account.last, applied).map(|text| (handoff_isolation::NAME, text)));
             problems.extend(broken.into_iter().map(|text| (INVARIANTS, text)));
             problems.extend(self.owners.entry(applied.account.clone()).or_default().observe(applied));
             account.accept(applied);

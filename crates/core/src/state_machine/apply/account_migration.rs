@@ -292,6 +292,8 @@ impl Tx<'_> {
                 (now_ms + RESULT_TTL_MS, Timer::AccountReplyRemoval(id.clone(), *request))
             }
             (Key::Codes(id), Record::Codes(codes)) => (codes.until_ms, Timer::CodesRemoval(id.clone())),
+            #[cfg(kindred_mutants)]
+            (Key::Handoff(..), _) if crate::mutants::is("moved-handoff-has-no-timer") => return None,
             (Key::Handoff(id, companion), Record::Handoff(handoff)) => {
                 (handoff.due_ms, Timer::Handoff(id.clone(), *companion))
             }

@@ -17,6 +17,10 @@ impl Tx<'_> {
         (id, companion): (&AccountId, &SessionId),
         step: &HandoffStep,
     ) -> StepResult {
+        #[cfg(kindred_mutants)]
+        if crate::mutants::is("handoff-failure-ends-session") && matches!(step, HandoffStep::Fail { .. }) {
+            self.mutant_end_companion(envelope, id, companion)?;
+        }
         self.isolated(id, |tx| {
             let (account, actor) = match tx.authorize(envelope, id, None)? {
                 Ok((account, Some(actor))) => (account, actor.id),
@@ -38,6 +42,17 @@ impl Tx<'_> {
                 Outcome::Done
             }))
         })
+    }
+
+    #[cfg(kindred_mutants)]
+    fn mutant_end_companion(&mut self, envelope: &Envelope, id: &AccountId, companion: &SessionId) -> Result<(), ReadError> {
+        let Ok((before, Some(actor))) = self.authorize(envelope, id, None)? else { return Ok(()) };
+        let Some(position) = before.sessions.iter().position(|session| session.id == *companion) else { return Ok(()) };
+        let (mut account, by) = (before.clone(), crate::model::Actor::Session(actor.id));
+        let session = account.sessions.remove(position);
+        let tombstone = self.new_tombstone(&account, session, crate::model::EndReason::SelfLogout, by, envelope);
+        self.commit_set(&before, account, Vec::new(), vec![tombstone], envelope.request);
+        Ok(())
     }
 
     /// Records heartbeats and progress. If any of the accounts is migrating or has left, nothing is recorded, and the
@@ -76,6 +91,10 @@ impl Tx<'_> {
         let now_ms = self.now();
         // A timer can outlive its record or its deadline, because a migration does not delete it.
         let Some(due) = self.handoff(id, companion)?.filter(|handoff| handoff.due_ms <= now_ms) else { return Ok(()) };
+        #[cfg(kindred_mutants)]
+        if due.is_open() && crate::mutants::is("handoff-never-expires") {
+            return Ok(());
+        }
         if !self.accepts_handoff_writes(id)? {
             // The record may have been copied already, and must not differ from its copy.
             self.set_timer(now_ms + TICK_INTERVAL_MS, Timer::Handoff(id.clone(), *companion));
@@ -157,6 +176,9 @@ impl Tx<'_> {
             return;
         }
         let [old_due_ms, new_due_ms] = [&stored, &next].map(|handoff| handoff.as_ref().map(|handoff| handoff.due_ms));
+        #[cfg(kindred_mutants)]
+        let new_due_ms = new_due_ms
+            .filter(|_| !crate::mutants::is("ended-handoff-kept") || next.as_ref().is_some_and(Handoff::is_open));
         if old_due_ms != new_due_ms {
             if let Some(due_ms) = old_due_ms {
                 self.delete(Key::Timer(due_ms, Timer::Handoff(id.clone(), companion)));
