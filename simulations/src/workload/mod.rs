@@ -106,7 +106,11 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
         match SimAccount::register(clients, "last", home, spec.accounts).await {
             Some(last) => {
                 let handoff = Box::pin(handoffs::check_completion(clients, spec));
-                _ = tokio::join!(Box::pin(outcomes::end_tickets(&last, node)), retired_keys::retire_key(&last), handoff);
+                _ = tokio::join!(
+                    Box::pin(outcomes::end_tickets(&last, node)),
+                    retired_keys::retire_key(&last),
+                    handoff
+                );
             }
             None => run_state.report_violation(Violation::new("liveness", "registration fails after healing")),
         }

@@ -20,9 +20,10 @@ impl RecordingClient<'_> {
         request: RequestId,
     ) -> Result<HandoffStatus, Error> {
         let (account, session) = ids(source);
-        let timeouts = limits.map_or_else(Timeouts::default, |HandoffLimits { first_heartbeat_ms, stall_ms, total_ms }| {
-            Timeouts { first_heartbeat_ms, stall_ms, total_ms }
-        });
+        let timeouts =
+            limits.map_or_else(Timeouts::default, |HandoffLimits { first_heartbeat_ms, stall_ms, total_ms }| {
+                Timeouts { first_heartbeat_ms, stall_ms, total_ms }
+            });
         let limits = limits.unwrap_or_default();
         let op = Operation::BeginHandoff { account, session, companion: companion.to_string(), limits };
         let references = vec![b"opaque to the cluster".to_vec()];

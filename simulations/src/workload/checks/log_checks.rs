@@ -30,7 +30,12 @@ impl LogObserver {
     pub fn new(world: &mut World) -> Self {
         world.record_applied();
         let sessions_max = Some(1 + COMPANION_LIMIT_DEFAULT as usize);
-        Self { check: LogCheck::new(), handoffs: ProgressCheck::default(), next_comparison: Some(Duration::ZERO), sessions_max }
+        Self {
+            check: LogCheck::new(),
+            handoffs: ProgressCheck::default(),
+            next_comparison: Some(Duration::ZERO),
+            sessions_max,
+        }
     }
 
     /// Compares the replicas' final state and records the stored tickets in the history.
@@ -72,7 +77,10 @@ impl StepObserver for LogObserver {
             }
         }
         for found in world.take_handoff_writes().into_iter().flat_map(|writes| self.handoffs.applied(writes)) {
-            run_state.report_violation(Violation { session: Some(found.subject), ..Violation::new(&found.checker, found.text) });
+            run_state.report_violation(Violation {
+                session: Some(found.subject),
+                ..Violation::new(&found.checker, found.text)
+            });
         }
         if self.next_comparison.is_some_and(|at| at <= world.elapsed()) {
             self.compare(world, run_state);

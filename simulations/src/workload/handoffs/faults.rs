@@ -10,8 +10,8 @@ use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::sleep;
 
-use super::transfer::{Absence, Side, Transfer};
 use super::new_pair;
+use super::transfer::{Absence, Side, Transfer};
 use crate::clock;
 use crate::faults::Fault;
 use crate::workload::clients::Clients;

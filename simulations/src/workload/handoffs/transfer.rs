@@ -167,7 +167,8 @@ impl<'a> Transfer<'a> {
             let caller = self.clients.recording(rng.random_range(0..self.clients.node_count()), &actor);
             let (source, request) = (self.device(Side::Source), request_id(&self.clients.env));
             let mut watch = HandoffWatcher::new(caller, &source, &self.companion.session, request);
-            let follow = async { while watch.next().await.is_ok_and(|open| open.is_some_and(|it| !it.state.has_ended())) {} };
+            let follow =
+                async { while watch.next().await.is_ok_and(|open| open.is_some_and(|it| !it.state.has_ended())) {} };
             timeout(Duration::from_millis(rng.random_range(WATCH_LIFETIME_MS)), follow).await.ok();
             sleep(CALL_INTERVAL).await;
         }

@@ -46,7 +46,8 @@ impl World {
                 let since_ms = before.get(&(shard, problem.clone())).copied().unwrap_or(now_ms);
                 // A fault may have damaged one replica's records.
                 let agrees = |node: &usize| {
-                    *node != leader && self.handoff_problems(*node, shard).is_some_and(|(_, all)| all.contains(&problem))
+                    *node != leader
+                        && self.handoff_problems(*node, shard).is_some_and(|(_, all)| all.contains(&problem))
                 };
                 if now_ms > since_ms + DELAY_MS && self.members.iter().any(agrees) {
                     let (account, companion, what) = &problem;

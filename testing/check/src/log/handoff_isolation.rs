@@ -12,7 +12,8 @@ pub(super) fn step(before: &AppliedState, after: &AppliedState) -> Option<String
         return None;
     }
     let is_explained = |session: &&str| after.linked.iter().chain(&after.named).any(|named| named == session);
-    let changed: Vec<_> = ids(before).symmetric_difference(&ids(after)).copied().filter(|id| !is_explained(id)).collect();
+    let changed: Vec<_> =
+        ids(before).symmetric_difference(&ids(after)).copied().filter(|id| !is_explained(id)).collect();
     if !changed.is_empty() {
         return Some(format!("a handoff command added or ended sessions {changed:?} (I12)"));
     }

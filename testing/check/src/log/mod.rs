@@ -150,7 +150,8 @@ impl LogCheck {
                 (true, false) => invariants::first(applied),
                 (_, true) => Vec::new(),
             };
-            problems.extend(handoff_isolation::step(&account.last, applied).map(|text| (handoff_isolation::NAME, text)));
+            problems
+                .extend(handoff_isolation::step(&account.last, applied).map(|text| (handoff_isolation::NAME, text)));
             problems.extend(broken.into_iter().map(|text| (INVARIANTS, text)));
             problems.extend(self.owners.entry(applied.account.clone()).or_default().observe(applied));
             account.accept(applied);

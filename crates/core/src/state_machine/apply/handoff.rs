@@ -45,7 +45,12 @@ impl Tx<'_> {
     }
 
     #[cfg(kindred_mutants)]
-    fn mutant_end_companion(&mut self, envelope: &Envelope, id: &AccountId, companion: &SessionId) -> Result<(), ReadError> {
+    fn mutant_end_companion(
+        &mut self,
+        envelope: &Envelope,
+        id: &AccountId,
+        companion: &SessionId,
+    ) -> Result<(), ReadError> {
         let Ok((before, Some(actor))) = self.authorize(envelope, id, None)? else { return Ok(()) };
         let Some(position) = before.sessions.iter().position(|session| session.id == *companion) else { return Ok(()) };
         let (mut account, by) = (before.clone(), crate::model::Actor::Session(actor.id));
