@@ -116,7 +116,10 @@ fn run_rust_scenario(script: scenarios::Script, args: &Args, history: Option<&Pa
     }
     let violations = match script(args.seed) {
         Ok(()) => Vec::new(),
-        Err(error) => vec![Violation::new("scenario", error.to_string())],
+        Err(error) => {
+            let rule = error.downcast_ref::<scenarios::CheckerViolation>().map_or("scenario", |found| found.rule);
+            vec![Violation::new(rule, error.to_string())]
+        }
     };
     Ok(Summary { violations, ..Summary::default() })
 }

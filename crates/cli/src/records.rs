@@ -1,10 +1,10 @@
-//! Text and JSON rendering of sessions, tombstones and suspensions.
+//! Text and JSON rendering of sessions, tombstones, suspensions and account recoveries.
 
 use kindred_core::id::{PublicKey, hex};
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::{Value, json};
 
-use crate::output::{fields, timestamp};
+use crate::output::{duration, fields, timestamp};
 
 pub fn describe_tombstone(tombstone: &pb::Tombstone) -> String {
     if tombstone.stub {
@@ -101,6 +101,24 @@ pub fn describe_suspension(suspension: &pb::Suspension) -> String {
     let (session, region) = (hex(&suspension.session), printable(&suspension.region));
     let seconds = suspension.since_ms / 1000;
     format!("session {session} is suspended in {region} (for {seconds} s so far) but has not ended")
+}
+
+pub fn recovery_json(recovery: &pb::PendingRecovery) -> Value {
+    json!({
+        "id": hex(&recovery.id),
+        "device": device_json(&recovery.device.clone().unwrap_or_default()),
+        "end_companions": recovery.end_companions,
+        "ready_in_ms": recovery.ready_in_ms,
+        "expires_in_ms": recovery.expires_in_ms,
+        "started_wall_ms": recovery.started_wall_ms,
+    })
+}
+
+pub fn describe_recovery(recovery: &pb::PendingRecovery) -> String {
+    let device = describe_device(&recovery.device.clone().unwrap_or_default());
+    let when = if recovery.ready_in_ms == 0 { "now".into() } else { format!("in {}", duration(recovery.ready_in_ms)) };
+    let companions = if recovery.end_companions { "will be signed out" } else { "stay linked" };
+    format!("account recovery {}: {device} can replace the primary {when}; companions {companions}", hex(&recovery.id))
 }
 
 pub fn tombstone_json(tombstone: &pb::Tombstone) -> Value {

@@ -2,6 +2,7 @@
 
 mod fault_table;
 pub mod file;
+mod lost_phone;
 mod names;
 pub mod owner;
 mod recovery;
@@ -15,6 +16,7 @@ use kindred_client::Client;
 use kindred_core::id::SessionId;
 use kindred_wire::caller::Role;
 
+use self::lost_phone::lost_phone;
 use self::owner::Owner;
 use self::recovery::{lag, recovered, rot, two_wiped, wipe};
 use self::typed_code::code;
@@ -33,7 +35,7 @@ const CLIENT_RNG_STREAM: u64 = 100;
 /// A scenario written in Rust. It takes the seed.
 pub type Script = fn(u64) -> Result<(), SimError>;
 
-pub const SCRIPTS: [(&str, Script); 9] = [
+pub const SCRIPTS: [(&str, Script); 10] = [
     ("link", link),
     ("abroad", cross_region),
     ("crash", crash),
@@ -43,10 +45,19 @@ pub const SCRIPTS: [(&str, Script); 9] = [
     ("two-wiped", two_wiped),
     ("recovered", recovered),
     ("code", code),
+    ("lost-phone", lost_phone),
 ];
 
 pub fn find_script(name: &str) -> Option<Script> {
     SCRIPTS.iter().find(|(known, _)| *known == name).map(|(_, script)| *script)
+}
+
+/// A script's error that comes from a checker, as opposed to a step with an unexpected result.
+#[derive(Debug, thiserror::Error)]
+#[error("{detail}")]
+pub struct CheckerViolation {
+    pub rule: &'static str,
+    detail: String,
 }
 
 /// A step counter that synchronizes the devices with the fault injector.

@@ -31,7 +31,17 @@ impl Owner {
     /// Links one companion. The ticket is opened through `companion`, and scanned and approved through `phone`.
     pub async fn link(&mut self, companion: &Client, phone: &Client) -> Result<Receipt, SimError> {
         let device = Device::new(&self.env.random(), self.phone.device.cluster());
-        let opened = companion.open(&device, &Requester::default(), request_id(&self.env)).await?;
+        self.link_device(&device, companion, phone).await
+    }
+
+    /// Like [`Self::link`], for a device that the caller keeps.
+    pub async fn link_device(
+        &mut self,
+        device: &Device,
+        companion: &Client,
+        phone: &Client,
+    ) -> Result<Receipt, SimError> {
+        let opened = companion.open(device, &Requester::default(), request_id(&self.env)).await?;
         let qr = Qr::parse(&opened.qr_payload).ok_or("QR payload")?;
         let ticket = qr.ticket().ok_or("ticket")?;
         phone.scan(&mut self.phone, &qr.reference, request_id(&self.env)).await?;
@@ -40,7 +50,7 @@ impl Owner {
         let receipt = phone.approve(&self.phone, &approval, request_id(&self.env)).await?;
         line("the phone has its receipt");
         self.sessions.push(receipt.session);
-        let mut watch = companion.watch_ticket_as(&device, &ticket, request_id(&self.env));
+        let mut watch = companion.watch_ticket_as(device, &ticket, request_id(&self.env));
         while let Some(reply) = watch.next().await? {
             if let Some(Event::Linked(linked)) = reply.event {
                 if linked.session != convert::raw(receipt.session.as_bytes()) {

@@ -22,7 +22,7 @@ pub struct Scenario {
     pub file: Option<PathBuf>,
 }
 
-const RUST_SCENARIOS: [(&str, &str); 9] = [
+const RUST_SCENARIOS: [(&str, &str); 10] = [
     ("link", "Three companions link from three regions, without faults."),
     ("abroad", "The account, primary and companion are in three different regions, without faults."),
     ("crash", "Companions link while each node crashes once and loses its unsynced writes."),
@@ -32,6 +32,7 @@ const RUST_SCENARIOS: [(&str, &str); 9] = [
     ("two-wiped", "Two of three nodes lose their data directories at once."),
     ("recovered", "Two of three nodes are destroyed, and the cluster is recovered from the third."),
     ("code", "A companion links with a typed code; the leader that counts wrong codes crashes in between."),
+    ("lost-phone", "Lost primaries are replaced, unless a companion objects, while faults hit the leader."),
 ];
 
 /// All built-in scenarios, with the TOML files first.

@@ -47,7 +47,7 @@ use rand::{RngExt as _, rngs::StdRng};
 
 pub use event::{Event, EventKind};
 pub use network::UNSUPPORTED_OVER_TONIC;
-pub use node::ExitCause;
+pub use node::{ACCOUNT_RECOVERY_WAIT, ExitCause};
 pub use setup::{Network, RaftSettings, Setup};
 
 use crate::faults::{Fault, FaultCounts, Injection};

@@ -27,6 +27,11 @@ fn wrong_code_count_survives_leader_crash() {
 }
 
 #[test]
+fn lost_primary_is_replaced_only_after_an_unopposed_wait() {
+    assert_passes("lost-phone", 1..=2);
+}
+
+#[test]
 fn survivor_without_quorum_gives_no_verdict() {
     assert_passes("two-wiped", 1..=5);
 }

@@ -2,6 +2,7 @@
 //! once.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
+mod account_recovery;
 mod admin;
 mod bad_input;
 mod key_types;

@@ -113,7 +113,10 @@ fn audit_json(change: &pb::RecordChange) -> Value {
     };
     json!({
         "record_version": change.version,
-        "what": change.what().as_str_name(),
+        "what": match change.recovery() {
+            pb::RecoveryChange::Unspecified => change.what().as_str_name(),
+            step => step.as_str_name(),
+        },
         "session": hex(&change.session),
         "value": change.value,
         "actor": actor,
@@ -201,7 +204,13 @@ fn audit_row(change: &pb::RecordChange) -> Row {
         pb::Changed::KeyRotated => format!("key rotated (generation {value})"),
         pb::Changed::IdleWarned => format!("idle warning {value}"),
         pb::Changed::Imported => "imported".to_owned(),
-        pb::Changed::Unspecified => "unknown change".to_owned(),
+        pb::Changed::Unspecified => match change.recovery() {
+            pb::RecoveryChange::Started => format!("recovery started (waits {})", output::duration(value)),
+            pb::RecoveryChange::Objected => "recovery objected to".to_owned(),
+            pb::RecoveryChange::Cancelled => "recovery cancelled".to_owned(),
+            pb::RecoveryChange::Completed => "recovery completed".to_owned(),
+            pb::RecoveryChange::Unspecified => "unknown change".to_owned(),
+        },
     };
     let by = match &change.actor {
         Some(Actor::ActorSession(id)) => format!("session {}", hex(id)),

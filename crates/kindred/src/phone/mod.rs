@@ -1,5 +1,6 @@
 //! `kindred phone`: acts as an account's primary device.
 
+mod account_recovery;
 mod code;
 mod manage;
 mod reconcile;
@@ -32,7 +33,7 @@ use crate::session::why::{self, SessionSelector};
 pub struct Args {
     #[command(flatten)]
     nodes: ClusterArgs,
-    /// Key file of this phone; created by `register`.
+    /// Key file of this phone; created by `register` or `recover`.
     #[arg(long, value_name = "FILE", default_value = "phone.json", global = true)]
     keys: PathBuf,
     /// Type of a new device key: ed25519 or p256.
@@ -168,6 +169,16 @@ enum Command {
         #[arg(long)]
         name: Option<String>,
     },
+    /// Make this phone the primary of an account whose primary is lost.
+    ///
+    /// The first run starts a waiting period in which the account's devices can object. Run it again afterwards to
+    /// finish, or pass --wait.
+    Recover(account_recovery::RecoverArgs),
+    /// Object to a pending account recovery, which cancels it. Works with a companion's key file too.
+    Object {
+        /// Recovery id, as printed by `list`. Defaults to the pending one.
+        recovery: Option<String>,
+    },
     /// Delete the account permanently. All sessions end, and its id can never be reused.
     Delete {
         /// Delete without prompting.
@@ -184,6 +195,9 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if let Command::Register { account, home, name } = &args.command {
         return register(&client, &args, account, home, name.as_deref()).await;
     }
+    if let Command::Recover(recover) = &args.command {
+        return account_recovery::recover(&client, &args, recover).await;
+    }
     if let Command::Watch = args.command {
         signals::install(Hangup::Stops)?;
         let watch = async { Phone::open(client, &args).await?.watch().await };
@@ -191,7 +205,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     }
     let mut phone = Phone::open(client, &args).await?;
     match args.command {
-        Command::Register { .. } | Command::Watch => Ok(()),
+        Command::Register { .. } | Command::Recover(_) | Command::Watch => Ok(()),
         Command::Pair { code: Some(code), number, yes, replacing, .. } => {
             phone.pair_code(&TypedCode::parse(&code, number.as_deref())?, yes, parse_replacing(replacing)?).await
         }
@@ -228,6 +242,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Replace { new_keys, companions, name } => {
             phone.replace(&new_keys, args.key_type, companions, name.as_deref()).await
         }
+        Command::Object { recovery } => phone.object(recovery.as_deref()).await,
         Command::Delete { yes } => phone.delete(yes).await,
         Command::Why(selector) => {
             let own = || Which::Session(raw(phone.member.session.as_bytes()));

@@ -132,6 +132,7 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
             "set_version": reply.set_version,
             "companion_limit": reply.companion_limit,
             "locked": reply.locked,
+            "recovery": reply.recovery.as_ref().map(records::recovery_json),
             "sessions": json_list(&reply.sessions, session_json),
         }));
     }
@@ -162,6 +163,9 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
         reply.companion_limit,
         if reply.locked { "; LOCKED by an operator" } else { "" }
     );
+    if let Some(pending) = &reply.recovery {
+        println!("{}", super::account_recovery::notice(pending));
+    }
     Ok(())
 }
 

@@ -2,13 +2,16 @@
 
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Output};
-use kindred_cli::records::{describe_device, device_json, json_list, printable, session_json, tombstone_json};
+use kindred_cli::records::{
+    describe_device, device_json, json_list, printable, recovery_json, session_json, tombstone_json,
+};
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use serde_json::{Value, json};
 
 use super::Phone;
+use super::account_recovery::notice;
 use super::show::change_lines;
 
 impl Phone {
@@ -23,7 +26,9 @@ impl Phone {
         let account = self.client.account(&self.member.account, &self.member.home_region).await;
         let account = account.rpc_context("get account")?;
         let watch = self.client.watch_account(&self.member.account, from, &self.member.home_region);
-        let mut watch = watch.after_records(account.record_version);
+        // Asking from the previous version makes a recovery that is already pending the first thing shown.
+        let seen = account.record_version.saturating_sub(account.recovery.is_some().into());
+        let mut watch = watch.after_records(seen);
         loop {
             let event = watch.next().await.rpc_context("watch the account")?;
             view.event(&event).map_err(|error| self.chain_error("watch the account", &error))?;
@@ -73,6 +78,7 @@ fn as_json(event: &Event) -> Value {
             "auth_epoch": records.auth_epoch,
             "locked": records.locked,
             "companion_limit": records.companion_limit,
+            "recovery": records.recovery.as_ref().map(recovery_json),
             "sessions": json_list(&records.sessions, session_json),
         }),
         Event::Deleted(end) => {
@@ -89,7 +95,9 @@ fn lines(event: &Event) -> Vec<String> {
         }
         Event::Change(change) => change_lines(change).collect(),
         Event::Heartbeat(_) => Vec::new(),
-        Event::Records(records) => vec![describe_records(records)],
+        Event::Records(records) => {
+            [describe_records(records)].into_iter().chain(records.recovery.as_ref().map(notice)).collect()
+        }
         Event::Deleted(_) => vec!["the account was deleted".into()],
         Event::LinkRequested(request) => {
             let from =

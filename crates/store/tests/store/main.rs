@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod account_migration;
+mod account_recovery;
 mod activity;
 mod audit;
 mod bundles;

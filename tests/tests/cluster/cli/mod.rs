@@ -1,3 +1,4 @@
+mod account_recovery;
 mod accounts;
 mod dev;
 mod import;

@@ -1,5 +1,6 @@
 //! Tests of accounts and session sets.
 
+mod account_recovery;
 mod activity;
 mod audit;
 mod connections;

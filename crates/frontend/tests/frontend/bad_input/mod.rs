@@ -2,6 +2,7 @@
 //! change nothing. If a request is accepted, the table says why.
 
 mod account;
+mod account_recovery;
 mod admin;
 mod calls;
 mod fixture;

@@ -206,6 +206,31 @@ pub const TABLE: &[Row] = &[
         own: &[(C::WrongLength, Field("request_id"))],
     },
     Row {
+        method: "kindred.account.v1.AccountRecovery/CancelRecovery",
+        shared: &[SIGNED, ACCOUNT_READ],
+        own: &[(C::Empty, Field("proof")), (C::Oversized, Field("recovery")), (C::WrongLength, Field("recovery"))],
+    },
+    Row {
+        method: "kindred.account.v1.AccountRecovery/CompleteRecovery",
+        shared: &[SIGNED, ACCOUNT_READ],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("proof.account")),
+            (C::WrongLength, Field("device_key")),
+            (C::Expired, NotApplicable("an expired recovery is a status; covered by the domain tests")),
+        ],
+    },
+    Row {
+        method: "kindred.account.v1.AccountRecovery/StartRecovery",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("device.platform")),
+            (C::WrongLength, Field("device_key")),
+            (C::Expired, NOTHING_EXPIRES),
+        ],
+    },
+    Row {
         method: "kindred.admin.v1.Admin/ExportAccounts",
         shared: &[GATEWAY],
         own: &[

@@ -31,8 +31,9 @@ pub const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
 pub const REGIONS: [&str; 3] = ["north", "east", "west"];
 /// The registered nodes. The first three vote in every shard, and the first leads.
 pub const NODES: [&str; 4] = ["a", "b", "c", "d"];
-/// A node in the east region that has no secret keys. It treats every caller as the operator `root`.
+/// A node in the east region without secret keys or account recovery. It treats every caller as the operator `root`.
 pub const OPS: &str = "ops";
+pub const RECOVERY_WAIT_MS: u64 = 60_000;
 
 /// A manual clock and deterministic entropy.
 pub struct FakeEnv {
@@ -60,7 +61,7 @@ impl Entropy for FakeEnv {
 
 /// The public services, with token signing keys.
 pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> tonic::service::Routes {
-    routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env)
+    routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env, true)
 }
 
 fn routes_with(
@@ -68,10 +69,18 @@ fn routes_with(
     shards: Arc<dyn Shards>,
     failpoints: Arc<FailpointLog>,
     env: &Env,
+    has_account_recovery: bool,
 ) -> tonic::service::Routes {
+    let account_recovery_wait = has_account_recovery.then_some(std::time::Duration::from_millis(RECOVERY_WAIT_MS));
     let issuer = Some("https://kindred.example".to_owned());
     let signing = TokenSigner::new(shards.clone(), env.clone(), vault, issuer, false);
-    services_with(shards, failpoints, env.clone(), signing, ServiceLimits::default())
+    services_with(
+        shards,
+        failpoints,
+        env.clone(),
+        signing,
+        ServiceLimits { account_recovery_wait, ..ServiceLimits::default() },
+    )
 }
 
 #[derive(Default)]
@@ -141,7 +150,7 @@ impl Cluster {
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
             let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)));
             let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(PlaintextVault::default()) };
-            let mut routes = routes_with(vault, shards, failpoints.clone(), &env);
+            let mut routes = routes_with(vault, shards, failpoints.clone(), &env, !is_ops);
             if is_ops {
                 // Stands in for the identity from a client certificate.
                 let caller = Caller { role: Role::Operator, name: "root".into() };

@@ -1,0 +1,124 @@
+//! `kindred phone recover` and `object`: replacing a lost primary without its key, and stopping that.
+
+use std::time::Duration;
+
+use kindred_cli::connect::{self, RpcContext as _};
+use kindred_cli::keys::account_id;
+use kindred_cli::output::Exit;
+use kindred_cli::records::{describe_recovery, recovery_json};
+use kindred_client::{Client, RecoveryProgress, env, request_id};
+use kindred_core::id::RecoveryId;
+use kindred_wire::pasted;
+use kindred_wire::pb::session::v1::PendingRecovery;
+use serde_json::json;
+
+use super::{Args, Phone, finish_request};
+use crate::session::manage::{Companions, open_new_primary};
+
+/// Bounds on the pause between polls. The upper one is how late `--wait` may learn of an objection.
+const POLL_MS_MIN: u64 = 200;
+const POLL_MS_MAX: u64 = 5_000;
+
+#[derive(Debug, clap::Args)]
+pub(super) struct RecoverArgs {
+    /// Account id: text, or hex with a 0x prefix.
+    account: String,
+    /// Whether to keep (the default) or end the companions' sessions. Changing it restarts the waiting period.
+    #[arg(long, value_enum)]
+    companions: Option<Companions>,
+    /// Device name. Defaults to the key file's name.
+    #[arg(long)]
+    name: Option<String>,
+    /// Keep running until the recovery has completed or a device has objected.
+    #[arg(long)]
+    wait: bool,
+}
+
+/// Starts the recovery, or continues the one that the key has. Both calls are idempotent by key, so no request id is
+/// saved.
+pub(super) async fn recover(
+    client: &Client,
+    Args { keys, key_type, output, .. }: &Args,
+    args: &RecoverArgs,
+) -> anyhow::Result<()> {
+    let account = account_id(&args.account).map_err(Exit::usage)?;
+    let (mut file, device) = open_new_primary(client, keys, *key_type).await?;
+    let request = || request_id(&env::real());
+    let poll = async || client.complete_recovery(&device, &account, request()).await.rpc_context("recover");
+    let end_companions = args.companions.map(|choice| choice == Companions::End);
+    // Polling completes a ready recovery, so a changed choice has to be found first.
+    let listed = client.sessions(&account, "").await.rpc_context("recover")?;
+    let is_changed = listed.recovery.zip(end_companions).is_some_and(|(pending, end)| pending.end_companions != end);
+    let mut progress = if is_changed { RecoveryProgress::Absent } else { poll().await? };
+    if matches!(progress, RecoveryProgress::Absent) {
+        let (info, end) = (connect::device_info("phone", args.name.as_deref(), keys), end_companions == Some(true));
+        let started = client.start_recovery(&device, &account, &info, end, request()).await;
+        progress = RecoveryProgress::Waiting(started.rpc_context("recover")?);
+    }
+    if let RecoveryProgress::Waiting(pending) = &progress {
+        let value = json!({ "account": account.to_string(), "status": "waiting", "recovery": recovery_json(pending) });
+        let next = if args.wait { "waiting; Ctrl-C does not cancel it" } else { "run this command again to finish" };
+        output.print(&value, format!("{}\n{next}", describe_recovery(pending)))?;
+    }
+    loop {
+        match progress {
+            RecoveryProgress::Waiting(_) if !args.wait => return Ok(()),
+            RecoveryProgress::Waiting(pending) => {
+                tokio::time::sleep(Duration::from_millis(pending.ready_in_ms.clamp(POLL_MS_MIN, POLL_MS_MAX))).await;
+                progress = poll().await?;
+            }
+            RecoveryProgress::Recovered(primary) => {
+                file.save_session(&account, primary.session)?;
+                let (session, keys) = (primary.session.to_string(), keys.display());
+                let value = json!({ "account": account.to_string(), "status": "recovered", "session": session });
+                let text = format!("{keys} is now the primary of account {account}, with session {session}");
+                return output.print(&value, text);
+            }
+            RecoveryProgress::Objected => {
+                return Err(Exit::refused(
+                    "recover: a device of the account objected; start again with a new --keys file, or ask an \
+                     operator to end that device's session if it is stolen",
+                ));
+            }
+            RecoveryProgress::Absent => {
+                return Err(Exit::refused(
+                    "recover: the recovery expired, was replaced by another, or was cancelled by a lock or a new \
+                     primary; run this command again to start a new one",
+                ));
+            }
+        }
+    }
+}
+
+/// The notice for a device of the account.
+pub(super) fn notice(pending: &PendingRecovery) -> String {
+    format!("{}\n  if this is not your new phone, run `kindred phone object`", describe_recovery(pending))
+}
+
+impl Phone {
+    pub(super) async fn object(&mut self, recovery: Option<&str>) -> anyhow::Result<()> {
+        let id = match recovery {
+            Some(text) => pasted::hex_id(text)
+                .map(RecoveryId)
+                .ok_or_else(|| Exit::usage("a recovery id must be 32 hex digits"))?,
+            None => self.pending_recovery().await?,
+        };
+        let request = self.file.begin(&format!("object {id}"))?;
+        let result = self.client.cancel_recovery(&self.member, &id, request).await;
+        if !finish_request(&mut self.file, "object", result)? {
+            return Err(Exit::refused(format!(
+                "object: account recovery {id} is not pending; `kindred phone list` shows the primary and any newer one"
+            )));
+        }
+        let text = format!("account recovery {id} is cancelled; no session ended");
+        self.output.print(&json!({ "recovery": id.to_string(), "cancelled": true }), text)
+    }
+
+    async fn pending_recovery(&self) -> anyhow::Result<RecoveryId> {
+        let account = &self.member.account;
+        let listed = self.client.sessions(account, &self.member.home_region).await.rpc_context("object")?;
+        listed.recovery.and_then(|pending| RecoveryId::from_slice(&pending.id)).ok_or_else(|| {
+            Exit::refused(format!("object: {account} has no pending recovery; `kindred phone list` shows its primary"))
+        })
+    }
+}
