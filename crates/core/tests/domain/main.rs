@@ -5,6 +5,7 @@ mod account;
 mod bounds;
 mod cluster;
 mod device_keys;
+mod handoff;
 mod migration;
 mod pairing;
 mod recovery;

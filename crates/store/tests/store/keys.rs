@@ -18,7 +18,7 @@ fn key(random: &mut Random) -> Key {
     let number = [0, 1, 255, 256, u64::MAX][random.below(5)];
     let (ticket, request) = (TicketId(id(random)), RequestId(id(random)));
     let account = account(random);
-    match random.below(19) {
+    match random.below(20) {
         0 => Key::Shard,
         1 => Key::Directory(account),
         2 => Key::Account(account),
@@ -30,7 +30,7 @@ fn key(random: &mut Random) -> Key {
         8 => Key::TicketReply(ticket, request),
         9 => Key::Timer(
             number,
-            match random.below(12) {
+            match random.below(13) {
                 0 => Timer::TicketDeadline(ticket),
                 1 => Timer::Saga(ticket),
                 2 => Timer::TicketRemoval(ticket),
@@ -42,6 +42,7 @@ fn key(random: &mut Random) -> Key {
                 8 => Timer::RevokedRemoval(number),
                 9 => Timer::ForgottenRemoval(SessionId(id(random))),
                 10 => Timer::Suspension(account, SessionId(id(random))),
+                11 => Timer::Handoff(account, SessionId(id(random))),
                 _ => Timer::Removals(number),
             },
         ),
@@ -53,6 +54,7 @@ fn key(random: &mut Random) -> Key {
         15 => Key::StagedPayload(account),
         16 => Key::Moved(account),
         17 => Key::Suspensions(account),
+        18 => Key::Handoff(account, SessionId(id(random))),
         _ => Key::KeyIndex(account, Digest(id(random))),
     }
 }

@@ -11,6 +11,7 @@ mod codes;
 mod connections;
 mod fuzz;
 mod golden;
+mod handoff;
 mod key_types;
 mod keys;
 mod log_writer;

@@ -1,4 +1,5 @@
 mod errors;
+mod handoff;
 mod openssl;
 mod python_client;
 mod standard_tools;

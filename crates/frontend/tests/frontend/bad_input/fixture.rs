@@ -9,6 +9,7 @@ use kindred_client::{Approve, Client, Device, LinkedDevice};
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::region_keys::Purpose;
+use kindred_core::handoff::{Manifest, Timeouts};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_core::state_machine::command::Submission;
@@ -32,7 +33,7 @@ use tonic::service::Routes;
 
 use super::calls::call;
 use super::table::Case;
-use super::{account, admin as admin_calls, pairing as pairing_calls, revocations, session as session_calls};
+use super::{account, admin as admin_calls, handoff, pairing as pairing_calls, revocations, session as session_calls};
 use crate::support::{Cluster, FailAt, FailpointLog, MemoryShards, routes};
 
 /// All shard records except the clocks.
@@ -72,6 +73,13 @@ impl Fixture {
         let (unlinked, _) = cluster.link("north", &mut phone).await;
         client.unlink(&phone, &unlinked.session, cluster.request()).await.unwrap();
         client.set_limit(&phone, 6, cluster.request()).await.unwrap();
+        // The first call leaves the companion with a nonce.
+        client.resume_handoffs(&companion, cluster.request()).await.unwrap();
+        let manifest = Manifest { chunks: handoff::CHUNKS, ..Manifest::default() };
+        client
+            .begin_handoff(&phone, &companion.session, &manifest, Timeouts::default(), cluster.request())
+            .await
+            .unwrap();
         let bob = cluster.register("bob", "east").await;
         let scanned = cluster.open_and_scan("north", &mut phone).await;
         let opener = cluster.device();
@@ -129,6 +137,7 @@ impl Fixture {
             "kindred.admin.v1.Admin" => admin_calls::request(self, name, case),
             "kindred.edge.v1.Keys" => edge::v1::GetKeysRequest { version: 1 }.encode_to_vec(),
             "kindred.edge.v1.Revocations" => revocations::request(name, case),
+            "kindred.handoff.v1.Handoff" => handoff::request(self, name, case),
             "kindred.pairing.v1.Pairing" => pairing_calls::request(self, name, case),
             "kindred.session.v1.Session" => session_calls::request(self, name, case),
             _ => panic!("no request builder for {method}"),

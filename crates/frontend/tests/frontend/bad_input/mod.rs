@@ -7,6 +7,7 @@ mod admin;
 mod calls;
 mod fixture;
 mod fuzzing;
+mod handoff;
 mod memory;
 mod pairing;
 mod revocations;

@@ -412,6 +412,61 @@ pub const TABLE: &[Row] = &[
         ],
     },
     Row {
+        method: "kindred.handoff.v1.Handoff/AckChunks",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("chunks_acked")),
+            (C::WrongLength, Field("proof.session")),
+        ],
+    },
+    Row {
+        method: "kindred.handoff.v1.Handoff/BeginHandoff",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("manifest.references")),
+            (C::WrongLength, Field("companion")),
+        ],
+    },
+    Row {
+        method: "kindred.handoff.v1.Handoff/FailHandoff",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[(C::Empty, Field("proof")), (C::Oversized, Field("failure")), (C::WrongLength, Field("companion"))],
+    },
+    Row {
+        method: "kindred.handoff.v1.Handoff/Heartbeat",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[(C::Empty, Field("proof")), (C::Oversized, Field("chunks_sent")), (C::WrongLength, Field("companion"))],
+    },
+    Row {
+        method: "kindred.handoff.v1.Handoff/ResumeHandoffs",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("proof.account")),
+            (C::WrongLength, Field("proof.session")),
+        ],
+    },
+    Row {
+        method: "kindred.handoff.v1.Handoff/SkipHandoff",
+        shared: &[SIGNED, ACCOUNT_WRITE],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("proof.account")),
+            (C::WrongLength, Field("proof.session")),
+        ],
+    },
+    Row {
+        method: "kindred.handoff.v1.Handoff/WatchHandoff",
+        shared: &[SIGNED, ACCOUNT_READ],
+        own: &[
+            (C::Empty, Field("proof")),
+            (C::Oversized, Field("proof.account")),
+            (C::WrongLength, Field("proof.session")),
+        ],
+    },
+    Row {
         method: "kindred.pairing.v1.Pairing/ApproveStream",
         shared: &[],
         own: &[
