@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use kindred_client::{Client, Error, HandoffWatch, LinkedDevice, Operator};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::handoff::request_hash::{self, METHOD_BEGIN};
 use kindred_core::handoff::{Manifest, Timeouts};
 use kindred_core::id::{SessionId, ShardId};
@@ -316,4 +317,23 @@ async fn stored_reply_reveals_the_status_only_to_a_fresh_proof() {
     assert_eq!(send(unsigned).await, Err(Some(Reason::ProofInvalid)));
     cluster.advance(NONCE_TTL_MS + 1);
     assert_eq!(send(request).await, Err(Some(Reason::NonceStale)));
+}
+
+#[tokio::test(start_paused = true)]
+async fn calls_are_refused_until_the_upgrade_is_finalized() {
+    let fixture = Fixture::new().await;
+    let (Fixture { client, phone, laptop, .. }, request) = (&fixture, || fixture.cluster.request());
+    *fixture.cluster.groups.cluster_version.lock() = ClusterVersion::INITIAL;
+    let before = fixture.log_index();
+    let refusals = [
+        client.begin_handoff(phone, &laptop.session, &manifest(), Timeouts::default(), request()).await.map(drop),
+        client.skip_handoff(laptop, request()).await.map(drop),
+        client.resume_handoffs(laptop, request()).await.map(drop),
+        fixture.send(1).await.map(drop),
+        fixture.watch("east").next().await.map(drop),
+    ];
+    for refusal in refusals.map(Result::unwrap_err) {
+        assert!(refusal.to_string().contains("kindred ctl upgrade finalize"), "{refusal}");
+    }
+    assert_eq!(fixture.log_index(), before + 1);
 }

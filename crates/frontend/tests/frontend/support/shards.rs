@@ -61,6 +61,8 @@ pub struct Groups {
     auto_deliver: Mutex<bool>,
     /// Remaining budget of account migration steps.
     migration_steps: Mutex<usize>,
+    /// The cluster version that the nodes have reached.
+    pub cluster_version: Mutex<ClusterVersion>,
 }
 
 impl Groups {
@@ -73,6 +75,7 @@ impl Groups {
             changed: watch::Sender::new(0),
             auto_deliver: Mutex::new(true),
             migration_steps: Mutex::new(usize::MAX),
+            cluster_version: Mutex::new(ClusterVersion::LATEST),
         })
     }
 
@@ -402,6 +405,9 @@ impl Shards for MemoryShards {
     }
     fn region(&self) -> RegionIndex {
         self.region
+    }
+    fn cluster_version(&self) -> ClusterVersion {
+        *self.groups.cluster_version.lock()
     }
 
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
