@@ -209,9 +209,9 @@ export class Kindred {
 
   /** Like the global `fetch`, with the session's token and a DPoP proof. It may be passed around unbound. */
   readonly fetch = async (input: string | URL | Request, init?: RequestInit): Promise<Response> => {
-    const request = new Request(input, init);
-    const me = new Identity(this.#ctx);
-    return authorizedFetch(me, this.#tokens, request, (work) => this.#ctx.run({ signal: request.signal }, work));
+    // The caller's own signal, because a copy stops following it once its Request is garbage-collected.
+    const signal = init?.signal ?? (input instanceof Request ? input.signal : undefined);
+    return authorizedFetch(new Identity(this.#ctx), this.#tokens, new Request(input, init), signal);
   };
 
   /** Signs the app's own bytes with the device key. `verify` needs the same purpose. */

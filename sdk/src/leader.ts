@@ -1,5 +1,5 @@
 // The background work of a device. One tab does it for all, and the next takes over when that tab closes.
-import { firstOf } from './concurrency/abort.js';
+import { firstOf, forever } from './concurrency/abort.js';
 import { share } from './concurrency/share.js';
 import type { Context, LiveState, Publish } from './context.js';
 import { runPairing } from './enrollment/pairing.js';
@@ -50,7 +50,7 @@ async function keepRunning(ctx: Context, tokens: Tokens, publish: Publish, signa
       if (phase.kind === 'pairing') await runPairing(ctx, phase, publish, observer, signal);
       else if (phase.kind === 'recovering') await runRecovery(ctx, phase, observer, signal);
       else if (phase.kind === 'linked') await runSession(new Identity(ctx), tokens, publish, observer, signal);
-      else await ctx.store.record.until(() => false, signal);
+      else await forever(signal);
     } catch (thrown) {
       signal.throwIfAborted();
       const error = thrown instanceof KindredError ? thrown : new KindredError('UNSUPPORTED', messageOf(thrown));

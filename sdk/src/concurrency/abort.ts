@@ -78,6 +78,11 @@ export function sleep(ms: number, signal: AbortSignal): Promise<void> {
   });
 }
 
+/** Rejects when the signal aborts. */
+export function forever(signal: AbortSignal): Promise<never> {
+  return waitFor(signal, () => () => {});
+}
+
 /** Runs the tasks until one of them ends, and returns its result. The others are aborted. */
 export function firstOf<T>(signal: AbortSignal, tasks: ((signal: AbortSignal) => Promise<T>)[]): Promise<T> {
   return new Scope([signal]).run((scoped) => Promise.race(tasks.map((task) => task(scoped))));

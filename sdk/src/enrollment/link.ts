@@ -1,10 +1,12 @@
 // Starts, joins and cancels a pairing, from any tab.
+import { firstOf, forever, sleep } from '../concurrency/abort.js';
 import { notify } from '../concurrency/observable.js';
 import type { Context, LiveState } from '../context.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { fromHex, hex, randomId, utf8 } from '../encoding/bytes.js';
 import { hasReason, KindredError } from '../errors.js';
 import { Pairing as PairingService } from '../gen/kindred/pairing/v1/pairing_pb.js';
+import { unreachable } from '../rpc/status.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { LinkOptions, Pairing } from '../types.js';
 import { alreadyLinked, checkAccount, describeDevice, enroll, fail, outcomeOf, withKey } from './common.js';
@@ -37,7 +39,15 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
     const unsubscribe = ctx.live.subscribe(show);
     try {
       show(ctx.live.value);
-      return await outcomeOf(ctx, phase.id, cancelled(), signal);
+      return await firstOf(signal, [
+        (signal) => outcomeOf(ctx, phase.id, cancelled(), signal),
+        async (signal) => {
+          // Only the wait for the owner is exempt from the default deadline.
+          await sleep(options.timeoutMs ?? ctx.timeoutMs, signal);
+          if (!shown) throw unreachable(ctx.gateway.url, 'it has not opened a ticket yet');
+          return forever(signal);
+        },
+      ]);
     } catch (error) {
       // A pairing left over from an earlier run may have expired long ago. The caller wants one to display.
       if (phase.id === id || shown || !hasReason(error, 'TICKET_EXPIRED')) throw error;

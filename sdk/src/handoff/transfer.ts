@@ -1,5 +1,5 @@
 // What both sides of a handoff do: follow its status, move chunks and report progress.
-import { firstOf, sleep } from '../concurrency/abort.js';
+import { firstOf, forever, sleep } from '../concurrency/abort.js';
 import { notify, Observable } from '../concurrency/observable.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { fromHex } from '../encoding/bytes.js';
@@ -50,39 +50,46 @@ export class Transfer {
 
   /** Does this device's part of the current attempt. Returns when that has ended or been replaced. */
   runAttempt(moveChunk: ChunkCallback, signal: AbortSignal): Promise<HandoffStatus> {
-    const { attempt, chunksAcked, manifest } = this.status.value;
+    const { attempt, manifest } = this.status.value;
     const isSource = this.companion !== this.me.id;
-    const moved = new Observable(chunksAcked);
     const isOver = (status: HandoffStatus) => status.attempt !== attempt || hasEnded(status);
+    const moved = new Observable(0);
+    const report = async (count: number, signal: AbortSignal) => {
+      const reply = await this.#report(isSource, attempt, count, signal);
+      // A later attempt has to come from the watch, which has its references. So do stalls, or two nodes could make
+      // them flicker.
+      if (reply.attempt !== attempt || this.status.value.attempt !== attempt) return;
+      this.update(hasEnded(reply) ? reply : { ...reply, stall: this.status.value.stall });
+    };
+    const keepReporting = async (signal: AbortSignal) => {
+      let reported = moved.value;
+      for (;;) {
+        await sleep(REPORT_GAP_MS, signal);
+        await firstOf<unknown>(signal, [
+          (signal) => moved.until((count) => count > reported, signal),
+          (signal) => sleep(this.status.value.heartbeatEveryMs - REPORT_GAP_MS, signal),
+        ]);
+        reported = moved.value;
+        await report(reported, signal);
+      }
+    };
     const move = async (signal: AbortSignal) => {
       for (let index = moved.value; index < manifest.chunks; index++) {
-        const status = await this.status.until(
-          (status) => isOver(status) || isSource || status.chunksSent > index,
-          signal,
-        );
+        const isReady = (status: HandoffStatus) => isOver(status) || isSource || status.chunksSent > index;
+        const status = await this.status.until(isReady, signal);
         if (isOver(status)) break;
         await moveChunk(index, status, signal);
         moved.set(index + 1);
       }
-      return this.status.until(isOver, signal);
+      return forever(signal);
     };
-    const report = async (signal: AbortSignal) => {
-      for (;;) {
-        const count = moved.value;
-        const reply = await this.#report(isSource, attempt, count, signal);
-        // A later attempt has to come from the watch, which has its references. So do stalls, or two nodes could make
-        // them flicker.
-        if (reply.attempt === attempt && this.status.value.attempt === attempt) {
-          this.update(hasEnded(reply) ? reply : { ...reply, stall: this.status.value.stall });
-        }
-        await sleep(REPORT_GAP_MS, signal);
-        await firstOf<unknown>(signal, [
-          (signal) => moved.until((now) => now > count, signal),
-          (signal) => sleep(this.status.value.heartbeatEveryMs - REPORT_GAP_MS, signal),
-        ]);
-      }
+    const work = async (signal: AbortSignal) => {
+      // The first heartbeat also tells how far another tab got, which the watch may not have reported yet.
+      await report(0, signal);
+      moved.set(this.status.value.chunksAcked);
+      return firstOf(signal, [keepReporting, move]);
     };
-    return firstOf(signal, [(signal) => this.status.until(isOver, signal), report, move]);
+    return firstOf(signal, [(signal) => this.status.until(isOver, signal), work]);
   }
 
   async #report(isSource: boolean, attemptNumber: number, count: number, signal: AbortSignal): Promise<HandoffStatus> {

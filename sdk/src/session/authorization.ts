@@ -51,24 +51,24 @@ export function readCall<M extends DescMethod>(
 
 /**
  * Sends a request with the token and a proof. After a 401, repeats it with the server's nonce or a renewed token.
- * `limited` applies the call's deadline to obtaining a token; the request itself follows only its own signal.
+ * The default deadline applies only to obtaining a token.
  */
 export async function authorizedFetch(
   me: Identity,
   tokens: Tokens,
   request: Request,
-  limited: (work: (signal: AbortSignal) => Promise<Token>) => Promise<Token>,
+  signal: AbortSignal | undefined,
 ): Promise<Response> {
   const url = new URL(request.url);
   const { dpopNonces } = me.ctx;
-  let token = await limited((signal) => tokens.get(me, signal));
+  let token = await me.ctx.run({ signal }, (signal) => tokens.get(me, signal));
   let isRenewed = false;
   for (let retries = 0; ; retries++) {
     const attempt = request.clone();
     const sentNonce = dpopNonces.get(url.origin);
     const headers = await authorize(me, token, request.method, url);
     for (const [name, value] of Object.entries(headers)) attempt.headers.set(name, value);
-    const response = await fetch(attempt, { signal: request.signal });
+    const response = await fetch(attempt, { signal });
     const nonce = response.headers.get('dpop-nonce');
     // After a redirect, the nonce and the refusal may be another server's.
     if (response.url && new URL(response.url).origin !== url.origin) return response;
@@ -83,7 +83,7 @@ export async function authorizedFetch(
       isRenewed = true;
       try {
         const outdated = token.jwt;
-        token = await limited((signal) => tokens.renew(me, outdated, signal));
+        token = await me.ctx.run({ signal }, (signal) => tokens.renew(me, outdated, signal));
       } catch (error) {
         if (error instanceof KindredError && error.retryable) return response;
         await response.body?.cancel();

@@ -75,9 +75,11 @@ export class Store {
 /** An unreadable record is an error. Starting afresh would overwrite the key of a live session. */
 function decode(value: unknown): DeviceRecord {
   if (value === undefined) return NEW_RECORD;
-  const record = value as Partial<DeviceRecord> | null;
-  if (record?.format !== 1 || !record.phase?.kind) throw new Error('the record is damaged or from a newer SDK');
-  return record as DeviceRecord;
+  const { format, phase, key } = Object(value) as Partial<DeviceRecord>;
+  const isKeyless = phase?.kind === 'unlinked' || phase?.kind === 'signed-out';
+  const isUsable = isKeyless || (['pairing', 'recovering', 'linked'].includes(phase?.kind ?? '') && key?.privateKey);
+  if (format !== 1 || !isUsable) throw new Error('the record is damaged or from a newer SDK');
+  return value as DeviceRecord;
 }
 
 async function guard<T>(storage: KindredStorage, verb: string, access: () => Promise<T>): Promise<T> {

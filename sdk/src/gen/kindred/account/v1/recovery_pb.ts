@@ -142,7 +142,7 @@ export type CompleteRecoveryReply = Message<"kindred.account.v1.CompleteRecovery
     case: "recovered";
   } | {
     /**
-     * The waiting period is not over. Call again, with a new request id, after `ready_in_ms`.
+     * The waiting period is not over. Call again after `ready_in_ms`.
      *
      * @generated from field: kindred.session.v1.PendingRecovery waiting = 2;
      */
@@ -150,7 +150,8 @@ export type CompleteRecoveryReply = Message<"kindred.account.v1.CompleteRecovery
     case: "waiting";
   } | {
     /**
-     * This key has no pending recovery: a device objected, or the recovery expired, was replaced or never started.
+     * This key has no pending recovery: a device objected, or the recovery expired, was replaced by another, was
+     * cancelled by a lock or a ReplacePrimary, or never started.
      *
      * @generated from field: kindred.account.v1.NoRecovery none = 3;
      */
@@ -229,7 +230,7 @@ export const NoRecoverySchema: GenMessage<NoRecovery> = /*@__PURE__*/
  */
 export type CancelRecoveryRequest = Message<"kindred.account.v1.CancelRecoveryRequest"> & {
   /**
-   * Proof signed by a live session.
+   * Proof signed by a live session. Its auth_epoch is ignored.
    *
    * @generated from field: kindred.session.v1.DeviceProof proof = 1;
    */
@@ -264,7 +265,7 @@ export const CancelRecoveryRequestSchema: GenMessage<CancelRecoveryRequest> = /*
  */
 export type CancelRecoveryReply = Message<"kindred.account.v1.CancelRecoveryReply"> & {
   /**
-   * False if it had already completed, expired or been replaced.
+   * True if this or an earlier objection ended it. False if it had already completed, expired or been replaced.
    *
    * @generated from field: bool cancelled = 1;
    */

@@ -33,7 +33,8 @@ export type Requester = Message<"kindred.pairing.v1.Requester"> & {
   device?: Device | undefined;
 
   /**
-   * Coarse location as seen by the companion's gateway; at most 64 bytes.
+   * Coarse location as seen by the companion's gateway; at most 64 bytes. A gateway replaces the value that the device
+   * signed by sending its own, in UTF-8, in the request metadata `kindred-location-bin`.
    *
    * @generated from field: string location = 2;
    */
@@ -61,7 +62,7 @@ export type OpenTicketRequest = Message<"kindred.pairing.v1.OpenTicketRequest"> 
   proof?: DeviceProof | undefined;
 
   /**
-   * Ed25519 public key of the companion, 32 bytes.
+   * Public key of the companion: 32 bytes for Ed25519, or a SEC1 point of 33 or 65 bytes for P-256.
    *
    * @generated from field: bytes device_key = 2;
    */
@@ -553,8 +554,8 @@ export type ScanTicketReply = Message<"kindred.pairing.v1.ScanTicketReply"> & {
   ticket: Uint8Array;
 
   /**
-   * The companion's key as stored on the server, 32 bytes. For a QR ticket, approve the key from the QR code instead.
-   * For a CODE ticket, approve this key once the owner has compared the number.
+   * The companion's key as stored on the server: 32 bytes for Ed25519, 33 for P-256. For a QR ticket, approve the key
+   * from the QR code instead. For a CODE ticket, approve this key once the owner has compared the number.
    *
    * @generated from field: bytes device_key = 2;
    */
@@ -688,7 +689,7 @@ export type Approval = Message<"kindred.pairing.v1.Approval"> & {
   lifetimeMs: bigint;
 
   /**
-   * Ed25519 signature by the approver's device key, 64 bytes.
+   * Signature by the approver's device key: 64 bytes, or DER if the key is P-256.
    *
    * @generated from field: bytes signature = 9;
    */

@@ -16,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/session/v1/model.proto.
  */
 export const file_kindred_session_v1_model: GenFile = /*@__PURE__*/
-  fileDesc("Ch5raW5kcmVkL3Nlc3Npb24vdjEvbW9kZWwucHJvdG8SEmtpbmRyZWQuc2Vzc2lvbi52MSJFCgZEZXZpY2USEAoIcGxhdGZvcm0YASABKAkSEwoLYXBwX3ZlcnNpb24YAiABKAkSFAoMZGlzcGxheV9uYW1lGAMgASgMIu8DCg1TZXNzaW9uUmVjb3JkEg8KB3Nlc3Npb24YASABKAwSCwoDc2VxGAIgASgEEhIKCmRldmljZV9rZXkYAyABKAwSJgoEcm9sZRgEIAEoDjIYLmtpbmRyZWQuc2Vzc2lvbi52MS5Sb2xlEioKBmRldmljZRgFIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USFgoObGlua2VkX3dhbGxfbXMYBiABKAQSEQoJbGlua2VkX2J5GAcgASgMEg4KBnRpY2tldBgIIAEoDBIWCg5wb2xpY3lfdmVyc2lvbhgJIAEoBBIWCg5rZXlfZ2VuZXJhdGlvbhgKIAEoBBIWCg5yZWNvcmRfdmVyc2lvbhgLIAEoBBIbChNxdWFyYW50aW5lX3VudGlsX21zGAwgASgEEhQKDGxpbmtlZF9hdF9tcxgNIAEoBBIOCgZwaW5uZWQYKCABKAgSFQoMc2Vlbl93YWxsX21zGJYBIAEoBBIWCg1pZGxlX3dhcm5pbmdzGJcBIAEoDRIVCgxzZWVuX2lkbGVfbXMYmAEgASgEEhcKDndhcm5lZF9pZGxlX21zGJkBIAEoBBIzCgpjb25uZWN0aW9uGKABIAEoCzIeLmtpbmRyZWQuc2Vzc2lvbi52MS5Db25uZWN0aW9uIkQKCkNvbm5lY3Rpb24SDgoGbnVtYmVyGAEgASgEEg8KB2dhdGV3YXkYAiABKAkSFQoNc2luY2Vfd2FsbF9tcxgDIAEoBCK5AgoJVG9tYnN0b25lEjIKB3Nlc3Npb24YASABKAsyIS5raW5kcmVkLnNlc3Npb24udjEuU2Vzc2lvblJlY29yZBItCgZyZWFzb24YAiABKA4yHS5raW5kcmVkLnNlc3Npb24udjEuRW5kUmVhc29uEhcKDWFjdG9yX3Nlc3Npb24YAyABKAxIABIYCg5hY3Rvcl9vcGVyYXRvchgEIAEoCUgAEg8KB2NvbW1hbmQYBSABKAwSEQoJbG9nX2luZGV4GAYgASgEEhMKC3NldF92ZXJzaW9uGAcgASgEEg8KB3dhbGxfbXMYCCABKAQSDgoGcmVnaW9uGAkgASgNEhYKDnBvbGljeV92ZXJzaW9uGAogASgEEg0KBWF0X21zGAsgASgEEgwKBHN0dWIYKCABKAhCBwoFYWN0b3Ii8wEKDFJlY29yZENoYW5nZRIPCgd2ZXJzaW9uGAEgASgEEikKBHdoYXQYAiABKA4yGy5raW5kcmVkLnNlc3Npb24udjEuQ2hhbmdlZBIPCgdzZXNzaW9uGAMgASgMEg0KBXZhbHVlGAQgASgEEhcKDWFjdG9yX3Nlc3Npb24YBSABKAxIABIYCg5hY3Rvcl9vcGVyYXRvchgGIAEoCUgAEg8KB2NvbW1hbmQYByABKAwSEQoJbG9nX2luZGV4GAggASgEEg8KB3dhbGxfbXMYCSABKAQSFgoOcG9saWN5X3ZlcnNpb24YCiABKARCBwoFYWN0b3IiUwoKU3VzcGVuc2lvbhIPCgdzZXNzaW9uGAEgASgMEhAKCHNpbmNlX21zGAIgASgEEg4KBnJlZ2lvbhgDIAEoCRISCgpyZXF1ZXN0X2lkGAQgASgMIkYKBVRva2VuEgsKA2p3dBgBIAEoCRIWCg5yZW5ld19hZnRlcl9tcxgCIAEoBBIYChBleHBpcmVzX2FmdGVyX21zGAMgASgEIkIKCFBvc2l0aW9uEhMKC2luY2FybmF0aW9uGAEgASgEEhEKCWxvZ19pbmRleBgCIAEoBBIOCgZvZmZzZXQYAyABKA0iTgoNU2hhcmRQb3NpdGlvbhINCgVzaGFyZBgBIAEoDRIuCghwb3NpdGlvbhgCIAEoCzIcLmtpbmRyZWQuc2Vzc2lvbi52MS5Qb3NpdGlvbiKNAQoLRGV2aWNlUHJvb2YSDwoHYWNjb3VudBgBIAEoDBIPCgdzZXNzaW9uGAIgASgMEhIKCnJlcXVlc3RfaWQYAyABKAwSEgoKYXV0aF9lcG9jaBgEIAEoBBINCgVub25jZRgFIAEoDBIRCglzaWduYXR1cmUYBiABKAwSEgoKZGV2aWNlX2tleRgHIAEoDCKmAQoPUGVuZGluZ1JlY292ZXJ5EgoKAmlkGAEgASgMEioKBmRldmljZRgCIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USFgoOZW5kX2NvbXBhbmlvbnMYAyABKAgSEwoLcmVhZHlfaW5fbXMYBCABKAQSFQoNZXhwaXJlc19pbl9tcxgFIAEoBBIXCg9zdGFydGVkX3dhbGxfbXMYBiABKAQqOAoEUm9sZRIUChBST0xFX1VOU1BFQ0lGSUVEEAASCwoHUFJJTUFSWRABEg0KCUNPTVBBTklPThACKo8CCglFbmRSZWFzb24SGgoWRU5EX1JFQVNPTl9VTlNQRUNJRklFRBAAEh4KGlVTRVJfVU5MSU5LRURfRlJPTV9QUklNQVJZEAESHgoaVVNFUl9VTkxJTktFRF9GUk9NX1NJQkxJTkcQAhIPCgtTRUxGX0xPR09VVBADEhEKDUxPR09VVF9PVEhFUlMQBBIUChBSRVBMQUNFRF9CWV9MSU5LEAUSFAoQUFJJTUFSWV9SRVBMQUNFRBAGEhIKDkNPTVBBTklPTl9JRExFEAgSEQoNQURNSU5fUkVWT0tFRBAJEhMKD0FDQ09VTlRfREVMRVRFRBAKEhoKFkNSRURFTlRJQUxfQ09NUFJPTUlTRUQQCyrRAQoHQ2hhbmdlZBIXChNDSEFOR0VEX1VOU1BFQ0lGSUVEEAASEgoOQ0hBTkdFRF9MT0NLRUQQARIUChBDSEFOR0VEX1VOTE9DS0VEEAISEQoNQ0hBTkdFRF9MSU1JVBADEhIKDkNIQU5HRURfUElOTkVEEAQSFAoQQ0hBTkdFRF9VTlBJTk5FRBAFEhcKE0NIQU5HRURfS0VZX1JPVEFURUQQBhIXChNDSEFOR0VEX0lETEVfV0FSTkVEEAcSFAoQQ0hBTkdFRF9JTVBPUlRFRBAIKtcBCgxUb2tlblByb2JsZW0SHQoZVE9LRU5fUFJPQkxFTV9VTlNQRUNJRklFRBAAEhQKEFRPS0VOX1VOUkVBREFCTEUQARITCg9UT0tFTl9TSUdOQVRVUkUQAhIQCgxUT0tFTl9JU1NVRVIQAxISCg5UT0tFTl9BVURJRU5DRRAEEhAKDFRPS0VOX1JFR0lPThAFEhAKDFRPS0VOX0hPTERFUhAGEhEKDVRPS0VOX0VYUElSRUQQBxINCglUT0tFTl9LRVkQCBIRCg1UT0tFTl9ST1RBVEVEEAlCYgoVaW8ua2luZHJlZC5zZXNzaW9uLnYxQgpNb2RlbFByb3RvUAFaO2V4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3Nlc3Npb24vdjE7c2Vzc2lvbnYxYgZwcm90bzM");
+  fileDesc("Ch5raW5kcmVkL3Nlc3Npb24vdjEvbW9kZWwucHJvdG8SEmtpbmRyZWQuc2Vzc2lvbi52MSJFCgZEZXZpY2USEAoIcGxhdGZvcm0YASABKAkSEwoLYXBwX3ZlcnNpb24YAiABKAkSFAoMZGlzcGxheV9uYW1lGAMgASgMIu8DCg1TZXNzaW9uUmVjb3JkEg8KB3Nlc3Npb24YASABKAwSCwoDc2VxGAIgASgEEhIKCmRldmljZV9rZXkYAyABKAwSJgoEcm9sZRgEIAEoDjIYLmtpbmRyZWQuc2Vzc2lvbi52MS5Sb2xlEioKBmRldmljZRgFIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USFgoObGlua2VkX3dhbGxfbXMYBiABKAQSEQoJbGlua2VkX2J5GAcgASgMEg4KBnRpY2tldBgIIAEoDBIWCg5wb2xpY3lfdmVyc2lvbhgJIAEoBBIWCg5rZXlfZ2VuZXJhdGlvbhgKIAEoBBIWCg5yZWNvcmRfdmVyc2lvbhgLIAEoBBIbChNxdWFyYW50aW5lX3VudGlsX21zGAwgASgEEhQKDGxpbmtlZF9hdF9tcxgNIAEoBBIOCgZwaW5uZWQYKCABKAgSFQoMc2Vlbl93YWxsX21zGJYBIAEoBBIWCg1pZGxlX3dhcm5pbmdzGJcBIAEoDRIVCgxzZWVuX2lkbGVfbXMYmAEgASgEEhcKDndhcm5lZF9pZGxlX21zGJkBIAEoBBIzCgpjb25uZWN0aW9uGKABIAEoCzIeLmtpbmRyZWQuc2Vzc2lvbi52MS5Db25uZWN0aW9uIkQKCkNvbm5lY3Rpb24SDgoGbnVtYmVyGAEgASgEEg8KB2dhdGV3YXkYAiABKAkSFQoNc2luY2Vfd2FsbF9tcxgDIAEoBCK5AgoJVG9tYnN0b25lEjIKB3Nlc3Npb24YASABKAsyIS5raW5kcmVkLnNlc3Npb24udjEuU2Vzc2lvblJlY29yZBItCgZyZWFzb24YAiABKA4yHS5raW5kcmVkLnNlc3Npb24udjEuRW5kUmVhc29uEhcKDWFjdG9yX3Nlc3Npb24YAyABKAxIABIYCg5hY3Rvcl9vcGVyYXRvchgEIAEoCUgAEg8KB2NvbW1hbmQYBSABKAwSEQoJbG9nX2luZGV4GAYgASgEEhMKC3NldF92ZXJzaW9uGAcgASgEEg8KB3dhbGxfbXMYCCABKAQSDgoGcmVnaW9uGAkgASgNEhYKDnBvbGljeV92ZXJzaW9uGAogASgEEg0KBWF0X21zGAsgASgEEgwKBHN0dWIYKCABKAhCBwoFYWN0b3IiqgIKDFJlY29yZENoYW5nZRIPCgd2ZXJzaW9uGAEgASgEEikKBHdoYXQYAiABKA4yGy5raW5kcmVkLnNlc3Npb24udjEuQ2hhbmdlZBIPCgdzZXNzaW9uGAMgASgMEg0KBXZhbHVlGAQgASgEEhcKDWFjdG9yX3Nlc3Npb24YBSABKAxIABIYCg5hY3Rvcl9vcGVyYXRvchgGIAEoCUgAEg8KB2NvbW1hbmQYByABKAwSEQoJbG9nX2luZGV4GAggASgEEg8KB3dhbGxfbXMYCSABKAQSFgoOcG9saWN5X3ZlcnNpb24YCiABKAQSNQoIcmVjb3ZlcnkY1AIgASgOMiIua2luZHJlZC5zZXNzaW9uLnYxLlJlY292ZXJ5Q2hhbmdlQgcKBWFjdG9yIlMKClN1c3BlbnNpb24SDwoHc2Vzc2lvbhgBIAEoDBIQCghzaW5jZV9tcxgCIAEoBBIOCgZyZWdpb24YAyABKAkSEgoKcmVxdWVzdF9pZBgEIAEoDCJGCgVUb2tlbhILCgNqd3QYASABKAkSFgoOcmVuZXdfYWZ0ZXJfbXMYAiABKAQSGAoQZXhwaXJlc19hZnRlcl9tcxgDIAEoBCJCCghQb3NpdGlvbhITCgtpbmNhcm5hdGlvbhgBIAEoBBIRCglsb2dfaW5kZXgYAiABKAQSDgoGb2Zmc2V0GAMgASgNIk4KDVNoYXJkUG9zaXRpb24SDQoFc2hhcmQYASABKA0SLgoIcG9zaXRpb24YAiABKAsyHC5raW5kcmVkLnNlc3Npb24udjEuUG9zaXRpb24ijQEKC0RldmljZVByb29mEg8KB2FjY291bnQYASABKAwSDwoHc2Vzc2lvbhgCIAEoDBISCgpyZXF1ZXN0X2lkGAMgASgMEhIKCmF1dGhfZXBvY2gYBCABKAQSDQoFbm9uY2UYBSABKAwSEQoJc2lnbmF0dXJlGAYgASgMEhIKCmRldmljZV9rZXkYByABKAwipgEKD1BlbmRpbmdSZWNvdmVyeRIKCgJpZBgBIAEoDBIqCgZkZXZpY2UYAiABKAsyGi5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlEhYKDmVuZF9jb21wYW5pb25zGAMgASgIEhMKC3JlYWR5X2luX21zGAQgASgEEhUKDWV4cGlyZXNfaW5fbXMYBSABKAQSFwoPc3RhcnRlZF93YWxsX21zGAYgASgEKjgKBFJvbGUSFAoQUk9MRV9VTlNQRUNJRklFRBAAEgsKB1BSSU1BUlkQARINCglDT01QQU5JT04QAiqPAgoJRW5kUmVhc29uEhoKFkVORF9SRUFTT05fVU5TUEVDSUZJRUQQABIeChpVU0VSX1VOTElOS0VEX0ZST01fUFJJTUFSWRABEh4KGlVTRVJfVU5MSU5LRURfRlJPTV9TSUJMSU5HEAISDwoLU0VMRl9MT0dPVVQQAxIRCg1MT0dPVVRfT1RIRVJTEAQSFAoQUkVQTEFDRURfQllfTElOSxAFEhQKEFBSSU1BUllfUkVQTEFDRUQQBhISCg5DT01QQU5JT05fSURMRRAIEhEKDUFETUlOX1JFVk9LRUQQCRITCg9BQ0NPVU5UX0RFTEVURUQQChIaChZDUkVERU5USUFMX0NPTVBST01JU0VEEAsq0QEKB0NoYW5nZWQSFwoTQ0hBTkdFRF9VTlNQRUNJRklFRBAAEhIKDkNIQU5HRURfTE9DS0VEEAESFAoQQ0hBTkdFRF9VTkxPQ0tFRBACEhEKDUNIQU5HRURfTElNSVQQAxISCg5DSEFOR0VEX1BJTk5FRBAEEhQKEENIQU5HRURfVU5QSU5ORUQQBRIXChNDSEFOR0VEX0tFWV9ST1RBVEVEEAYSFwoTQ0hBTkdFRF9JRExFX1dBUk5FRBAHEhQKEENIQU5HRURfSU1QT1JURUQQCCqqAQoOUmVjb3ZlcnlDaGFuZ2USHwobUkVDT1ZFUllfQ0hBTkdFX1VOU1BFQ0lGSUVEEAASGwoXUkVDT1ZFUllfQ0hBTkdFX1NUQVJURUQQARIcChhSRUNPVkVSWV9DSEFOR0VfT0JKRUNURUQQAhIdChlSRUNPVkVSWV9DSEFOR0VfQ0FOQ0VMTEVEEAMSHQoZUkVDT1ZFUllfQ0hBTkdFX0NPTVBMRVRFRBAEKtcBCgxUb2tlblByb2JsZW0SHQoZVE9LRU5fUFJPQkxFTV9VTlNQRUNJRklFRBAAEhQKEFRPS0VOX1VOUkVBREFCTEUQARITCg9UT0tFTl9TSUdOQVRVUkUQAhIQCgxUT0tFTl9JU1NVRVIQAxISCg5UT0tFTl9BVURJRU5DRRAEEhAKDFRPS0VOX1JFR0lPThAFEhAKDFRPS0VOX0hPTERFUhAGEhEKDVRPS0VOX0VYUElSRUQQBxINCglUT0tFTl9LRVkQCBIRCg1UT0tFTl9ST1RBVEVEEAlCYgoVaW8ua2luZHJlZC5zZXNzaW9uLnYxQgpNb2RlbFByb3RvUAFaO2V4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3Nlc3Npb24vdjE7c2Vzc2lvbnYxYgZwcm90bzM");
 
 /**
  * A device's self-reported description.
@@ -74,7 +74,7 @@ export type SessionRecord = Message<"kindred.session.v1.SessionRecord"> & {
   seq: bigint;
 
   /**
-   * Ed25519 public key of the installation, 32 bytes.
+   * Public key of the installation: 32 bytes for Ed25519, or a compressed SEC1 point of 33 bytes for P-256.
    *
    * @generated from field: bytes device_key = 3;
    */
@@ -430,6 +430,13 @@ export type RecordChange = Message<"kindred.session.v1.RecordChange"> & {
    * @generated from field: uint64 policy_version = 10;
    */
   policyVersion: bigint;
+
+  /**
+   * Set, instead of `what`, for a step of an account recovery.
+   *
+   * @generated from field: kindred.session.v1.RecoveryChange recovery = 340;
+   */
+  recovery: RecoveryChange;
 };
 
 /**
@@ -625,15 +632,16 @@ export type DeviceProof = Message<"kindred.session.v1.DeviceProof"> & {
   nonce: Uint8Array;
 
   /**
-   * Ed25519 signature, 64 bytes.
+   * 64 bytes, or DER if `device_key` is a P-256 key.
    *
    * @generated from field: bytes signature = 6;
    */
   signature: Uint8Array;
 
   /**
-   * The signer's public key, 32 bytes; not covered by the signature. In a proof of possession it must equal the
-   * request's `device_key`. Otherwise the server verifies with the key stored in the ticket or account.
+   * The signer's public key: 32 bytes for Ed25519, or a SEC1 point of 33 or 65 bytes for P-256. It is not covered by
+   * the signature. In a proof of possession it must be the request's `device_key`. Otherwise the server verifies with
+   * the key stored in the ticket or account.
    *
    * @generated from field: bytes device_key = 7;
    */
@@ -834,7 +842,7 @@ export const EndReasonSchema: GenEnum<EndReason> = /*@__PURE__*/
  */
 export enum Changed {
   /**
-   * Never sent.
+   * The event is a step of an account recovery; see `RecordChange.recovery`.
    *
    * @generated from enum value: CHANGED_UNSPECIFIED = 0;
    */
@@ -902,6 +910,54 @@ export enum Changed {
  */
 export const ChangedSchema: GenEnum<Changed> = /*@__PURE__*/
   enumDesc(file_kindred_session_v1_model, 2);
+
+/**
+ * Kind of audit event in an account recovery.
+ *
+ * @generated from enum kindred.session.v1.RecoveryChange
+ */
+export enum RecoveryChange {
+  /**
+   * The event is not part of an account recovery.
+   *
+   * @generated from enum value: RECOVERY_CHANGE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * The waiting period started. `value` is its length in ms.
+   *
+   * @generated from enum value: RECOVERY_CHANGE_STARTED = 1;
+   */
+  STARTED = 1,
+
+  /**
+   * A device objected.
+   *
+   * @generated from enum value: RECOVERY_CHANGE_OBJECTED = 2;
+   */
+  OBJECTED = 2,
+
+  /**
+   * A lock or a ReplacePrimary ended the recovery.
+   *
+   * @generated from enum value: RECOVERY_CHANGE_CANCELLED = 3;
+   */
+  CANCELLED = 3,
+
+  /**
+   * The new device became the primary, as `session`.
+   *
+   * @generated from enum value: RECOVERY_CHANGE_COMPLETED = 4;
+   */
+  COMPLETED = 4,
+}
+
+/**
+ * Describes the enum kindred.session.v1.RecoveryChange.
+ */
+export const RecoveryChangeSchema: GenEnum<RecoveryChange> = /*@__PURE__*/
+  enumDesc(file_kindred_session_v1_model, 3);
 
 /**
  * Why a token was rejected. Each value's comment starts with its verdict. None implies that the session has ended.
@@ -985,5 +1041,5 @@ export enum TokenProblem {
  * Describes the enum kindred.session.v1.TokenProblem.
  */
 export const TokenProblemSchema: GenEnum<TokenProblem> = /*@__PURE__*/
-  enumDesc(file_kindred_session_v1_model, 3);
+  enumDesc(file_kindred_session_v1_model, 4);
 

@@ -67,7 +67,8 @@ export type ValidateRequest = Message<"kindred.session.v1.ValidateRequest"> & {
   token: string;
 
   /**
-   * With a token: the device key of which the device has proved possession to the gateway, 32 bytes; empty if none.
+   * With a token: the device key of which the device has proved possession to the gateway; empty if none.
+   * 32 bytes for Ed25519, or a SEC1 point of 33 or 65 bytes for P-256.
    *
    * @generated from field: bytes holder = 131;
    */
@@ -1114,7 +1115,7 @@ export type RotateDeviceKeyRequest = Message<"kindred.session.v1.RotateDeviceKey
   possession?: DeviceProof | undefined;
 
   /**
-   * The new Ed25519 public key, 32 bytes.
+   * The new public key, of either type: 32 bytes for Ed25519, or a SEC1 point of 33 or 65 bytes for P-256.
    *
    * @generated from field: bytes device_key = 3;
    */
@@ -1198,7 +1199,8 @@ export type WhySignedOutRequest = Message<"kindred.session.v1.WhySignedOutReques
     case: "session";
   } | {
     /**
-     * Device key, 32 bytes. Selects the latest session with that key.
+     * Device key: 32 bytes for Ed25519, or a SEC1 point of 33 or 65 bytes for P-256.
+     * Selects the latest session with that key.
      *
      * @generated from field: bytes device_key = 3;
      */

@@ -1,0 +1,139 @@
+import { describe, expect, test, vi } from 'vitest';
+import { Account } from '../src/gen/kindred/account/v1/account_pb.js';
+import { Pairing } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
+import type { DeviceProof } from '../src/gen/kindred/session/v1/model_pb.js';
+import { Session } from '../src/gen/kindred/session/v1/session_pb.js';
+import { memoryStorage } from '../src/index.js';
+import { BACKOFF_MAX_MS } from '../src/limits.js';
+import { Backoff } from '../src/rpc/backoff.js';
+import { ALGORITHMS, ctl, link, names, newAccount, newPhone, open, pair } from './support/devices.js';
+import { Proxy } from './support/proxy.js';
+
+// The real limit would make the test of a silent stream take 40 s.
+vi.mock('../src/limits.js', async (original) => ({ ...(await original<object>()), STREAM_IDLE_MS: 2_000 }));
+
+function expectOneRequestId(attempts: { proof?: DeviceProof }[]) {
+  expect(attempts.filter(({ proof }) => proof!.nonce.length > 0).length).toBeGreaterThan(1);
+  expect(new Set(attempts.map(({ proof }) => String(proof!.requestId))).size).toBe(1);
+}
+
+describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
+  test('lost replies are retried with the same request id', async () => {
+    const [phoneProxy, laptopProxy] = [await Proxy.start(), await Proxy.start()];
+    const [, phone] = await Promise.all([
+      phoneProxy.loseReply('Register'),
+      newPhone({ algorithm, url: phoneProxy.url }),
+    ]);
+    const laptop = await open('laptop', { algorithm, url: laptopProxy.url });
+    const lost = [phoneProxy.loseReply('ApproveTicket'), laptopProxy.loseReply('OpenTicket')];
+    await Promise.all([link(phone, laptop), ...lost]);
+    expect(await phone.listDevices()).toHaveLength(2);
+    await Promise.all([laptopProxy.loseReply('Unlink'), laptop.signOut()]);
+    expect(laptop.state.signedOut?.reason).toBe('SELF_LOGOUT');
+    expectOneRequestId(phoneProxy.requests(Account.method.register));
+    expectOneRequestId(phoneProxy.requests(Pairing.method.approveTicket));
+    expectOneRequestId(laptopProxy.requests(Pairing.method.openTicket));
+  });
+
+  test.each(['before the request', 'after the commit', 'after the stored reply expired'])(
+    'a key rotation survives a crash %s',
+    async (moment) => {
+      const [proxy, storage] = [await Proxy.start(), memoryStorage()];
+      const { phone, laptop } = await pair({ algorithm, storage, url: proxy.url });
+      const oldKey = laptop.deviceKey;
+      const stored = async () => (await storage.get('device')) as { phase: { rotation?: { requestId: string } } };
+      const lost =
+        moment === 'before the request' ? proxy.goDown() : proxy.loseReply('RotateDeviceKey', { thenGoDown: true });
+      const rotation = laptop.rotateKey().catch((error) => error.reason);
+      await expect.poll(async () => (await stored()).phase.rotation).toBeDefined();
+      await lost;
+      await laptop.close();
+      expect(await rotation).toBe('CLOSED');
+      if (moment.endsWith('expired')) (await stored()).phase.rotation!.requestId = '77'.repeat(16);
+
+      const restarted = await open('laptop', { algorithm, storage });
+      expect(await restarted.listDevices()).toHaveLength(2);
+      await expect.poll(() => restarted.deviceKey).not.toEqual(oldKey);
+      expect((await phone.listDevices())[1].deviceKey).toEqual(restarted.deviceKey);
+    },
+  );
+});
+
+test('a registration whose reply was lost in a crash is finished by the next call', async () => {
+  const [proxy, storage, account] = [await Proxy.start(), memoryStorage(), newAccount()];
+  const first = await open('phone', { storage, url: proxy.url });
+  first.register({ account }).catch(() => {});
+  await proxy.loseReply('Register', { thenGoDown: true });
+  await first.close();
+  expect(await (await open('renamed', { storage })).register({ account })).toMatchObject({ account, role: 'primary' });
+});
+
+test('an outage keeps the session, and the watch resumes with what it missed', async () => {
+  const proxy = await Proxy.start();
+  const { phone, laptop, id } = await pair({ url: proxy.url });
+  const events: string[] = [];
+  laptop.on('connection', (connection) => events.push(connection));
+  await expect.poll(() => proxy.streams('WatchAccount')).toBe(1);
+  proxy.goDown();
+  await link(phone, await open('tablet'));
+  await expect(laptop.signOut({ timeoutMs: 300 })).rejects.toMatchObject({ reason: 'UNREACHABLE', retryable: true });
+  const controller = new AbortController();
+  const aborted = laptop.listDevices({ signal: controller.signal });
+  controller.abort(new Error('stop'));
+  await expect(aborted).rejects.toBe(controller.signal.reason);
+  await expect.poll(() => events).toEqual(['reconnecting']);
+  expect(laptop.state.session?.id).toBe(id);
+
+  proxy.comeBack();
+  await expect.poll(() => names(laptop)).toEqual(['phone', 'laptop', 'tablet']);
+  expect(events).toEqual(['reconnecting', 'online']);
+  expect(proxy.requests(Session.method.watchAccount).map(({ fromSetVersion }) => fromSetVersion)).not.toContain(0n);
+});
+
+test('link reports an unreachable gateway, and its pairing starts once that is back', async () => {
+  const proxy = await Proxy.start();
+  proxy.goDown();
+  const laptop = await open('laptop', { url: proxy.url, timeoutMs: 300 });
+  await expect(laptop.link()).rejects.toMatchObject({
+    reason: 'UNREACHABLE',
+    advice: expect.stringContaining(proxy.url),
+  });
+  proxy.comeBack();
+  await expect.poll(() => laptop.state).toMatchObject({ connection: 'online', pairing: { step: 'offered' } });
+});
+
+test('a stream that falls silent is replaced', async () => {
+  const proxy = await Proxy.start();
+  const { phone, laptop, id } = await pair({ url: proxy.url });
+  await expect.poll(() => proxy.streams('WatchAccount')).toBe(1);
+  proxy.silenceStreams();
+  await phone.unlink(id);
+  await expect.poll(() => laptop.state.status).toBe('signed-out');
+});
+
+test('a call with an old epoch is signed again under a new request id', async () => {
+  const proxy = await Proxy.start();
+  proxy.blocks = (method) => method === 'WatchAccount' || method === 'ListSessions';
+  const phone = await newPhone({ url: proxy.url });
+  for (const verb of ['lock', 'unlock']) await ctl('account', verb, phone.state.session!.account);
+  await phone.setLimit(2);
+  const proofs = proxy.requests(Account.method.setLimit).map(({ proof }) => proof!);
+  expect(proofs.at(-1)!.authEpoch).toBeGreaterThan(proofs[0].authEpoch);
+  expect(proofs.at(-1)!.requestId).not.toEqual(proofs[0].requestId);
+});
+
+test('delays grow up to a limit, vary, and respect the server', () => {
+  const delays = (random: number) => {
+    vi.spyOn(Math, 'random').mockReturnValue(random);
+    const backoff = new Backoff();
+    return [
+      backoff.nextMs(),
+      backoff.nextMs(),
+      backoff.nextMs(60_000),
+      ...Array.from({ length: 2_000 }, () => backoff.nextMs()),
+    ];
+  };
+  expect(delays(0).slice(0, 4)).toEqual([50, 100, 60_000, 400]);
+  expect(delays(0.5).slice(0, 4)).toEqual([75, 150, 90_000, 600]);
+  expect(delays(1).at(-1)).toBe(BACKOFF_MAX_MS);
+});

@@ -1,0 +1,124 @@
+import { describe, expect, test } from 'vitest';
+import { memoryStorage, type SignedOut } from '../src/index.js';
+import { ALGORITHMS, ctl, link, names, newPhone, open, pair } from './support/devices.js';
+
+describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
+  test('an unlinked device learns why, when and by whom, also after a restart', async () => {
+    const storage = memoryStorage();
+    const { phone, laptop, id, account } = await pair({ algorithm, storage });
+    const oldKey = laptop.deviceKey;
+    const events: SignedOut[] = [];
+    laptop.on('signed-out', (signedOut) => events.push(signedOut));
+    expect(await phone.unlink(id)).toBe('ended');
+    const by = { kind: 'device', id: phone.state.session!.id, name: 'phone' };
+    const expected = { account, reason: 'USER_UNLINKED_FROM_PRIMARY', by, endedAt: expect.any(Number) };
+    await expect.poll(() => events).toMatchObject([expected]);
+    await expect(laptop.token()).rejects.toMatchObject({ reason: 'SIGNED_OUT' });
+    await laptop.close();
+
+    const restarted = await open('laptop', { algorithm, storage });
+    expect(restarted.state).toMatchObject({ status: 'signed-out', signedOut: events[0], devices: [] });
+    expect(restarted.deviceKey).toBeUndefined();
+    expect((await link(phone, restarted)).id).not.toBe(id);
+    expect(restarted.deviceKey).not.toEqual(oldKey);
+  });
+
+  test('a key rotation keeps the session and does not fail concurrent calls', async () => {
+    const { phone, laptop, id } = await pair({ algorithm });
+    const oldKey = phone.deviceKey;
+    const other = ALGORITHMS.find((each) => each !== algorithm);
+    await Promise.all([phone.rotateKey({ algorithm: other }), phone.listDevices(), phone.pin(id), laptop.rotateKey()]);
+    expect(phone.deviceKey).not.toHaveLength(oldKey!.length);
+    const keys = [phone.deviceKey, laptop.deviceKey];
+    await expect.poll(() => laptop.state.devices.map(({ deviceKey }) => deviceKey)).toEqual(keys);
+    expect(await laptop.listDevices()).toMatchObject([{ pinned: false }, { pinned: true }]);
+    await link(phone, await open('tablet'));
+    await expect.poll(() => names(phone)).toHaveLength(3);
+  });
+
+  test('a new phone recovers the account across a restart, and companions stay', async () => {
+    const { phone, laptop, account } = await pair({ algorithm });
+    const options = { algorithm, storage: memoryStorage() };
+    const first = await open('new phone', options);
+    const interrupted = first.recover({ account }).catch((error) => error.reason);
+    await expect.poll(() => first.state.status).toBe('recovering');
+    await first.close();
+    expect(await interrupted).toBe('CLOSED');
+    await expect
+      .poll(() => laptop.state.recovery)
+      .toMatchObject({ device: { name: 'new phone' }, endCompanions: false });
+
+    const second = await open('new phone', options);
+    await expect.poll(() => second.state.session).toMatchObject({ account, role: 'primary' });
+    await expect.poll(() => phone.state.signedOut?.reason).toBe('PRIMARY_REPLACED');
+    await expect.poll(() => [names(laptop), laptop.state.recovery]).toEqual([['laptop', 'new phone'], undefined]);
+    await link(second, await open('tablet'));
+  });
+});
+
+test('an objection ends a recovery', async () => {
+  const { phone, laptop, account } = await pair();
+  expect(await laptop.objectToRecovery()).toBe(false);
+  const outcome = (await open('stranger')).recover({ account, endCompanions: true }).catch((error) => error.reason);
+  await expect.poll(() => laptop.state.recovery?.endCompanions).toBe(true);
+  expect(await laptop.objectToRecovery()).toBe(true);
+  expect(await outcome).toBe('RECOVERY_OBJECTED');
+  expect(await phone.listDevices()).toHaveLength(2);
+});
+
+test('a device that was offline when it was signed out learns of it from its next call', async () => {
+  const storage = memoryStorage();
+  const { phone, laptop } = await pair({ storage });
+  await laptop.close();
+  await phone.unlinkOthers();
+  const restarted = await open('laptop', { storage });
+  await expect.poll(() => restarted.state.signedOut).toMatchObject({ reason: 'LOGOUT_OTHERS', by: { name: 'phone' } });
+});
+
+test('refusals and an account lock keep the credentials', async () => {
+  const { phone, laptop, account } = await pair();
+  await expect(laptop.unlinkOthers()).rejects.toMatchObject({ reason: 'QUARANTINED_ACTOR' });
+  await expect(phone.signOut()).rejects.toMatchObject({ reason: 'CALLER_NOT_ALLOWED' });
+  await expect(phone.unlink('00'.repeat(16))).rejects.toMatchObject({ reason: 'SESSION_UNKNOWN' });
+  await expect(phone.unlink('laptop')).rejects.toMatchObject({ reason: 'INVALID_REQUEST', metadata: { field: 'id' } });
+  await ctl('account', 'lock', account);
+  await expect.poll(() => laptop.state.locked).toBe(true);
+  const key = laptop.deviceKey;
+  await expect(laptop.rotateKey()).rejects.toMatchObject({ reason: 'ACCOUNT_LOCKED' });
+  await ctl('account', 'unlock', account);
+  await expect.poll(() => laptop.state.locked).toBe(false);
+  expect(laptop.deviceKey).toEqual(key);
+  await laptop.signOut();
+  expect(laptop.state.signedOut).toMatchObject({ reason: 'SELF_LOGOUT', by: { kind: 'self' } });
+});
+
+test('deleting the account signs out all devices', async () => {
+  const { phone, laptop } = await pair();
+  await phone.deleteAccount();
+  expect(phone.state.signedOut?.reason).toBe('ACCOUNT_DELETED');
+  await expect.poll(() => laptop.state.signedOut?.reason).toBe('ACCOUNT_DELETED');
+});
+
+test('an account has one primary, and a device one session', async () => {
+  const phone = await newPhone();
+  const { account, id } = phone.state.session!;
+  expect(await phone.register({ account })).toMatchObject({ id });
+  await expect(phone.register({ account: 'other' })).rejects.toMatchObject({ reason: 'ALREADY_LINKED' });
+  const other = await open('other');
+  await expect(other.register({ account })).rejects.toMatchObject({ reason: 'ACCOUNT_EXISTS' });
+  await expect(other.register({ account: 'é'.repeat(33) })).rejects.toThrow('invalid account');
+  await expect(other.link({ device: { name: 'é'.repeat(65) } })).rejects.toThrow('invalid device.name');
+  await expect(other.listDevices()).rejects.toMatchObject({ reason: 'NOT_LINKED' });
+});
+
+test('a device signs only for its pinned cluster, until it is reset', async () => {
+  const storage = memoryStorage();
+  const first = await open('phone', { storage, clusterId: 'c1'.repeat(16) });
+  await expect(first.register({ account: 'pinned' })).rejects.toMatchObject({ reason: 'CLUSTER_MISMATCH' });
+  await first.close();
+  await expect(open('phone', { storage, clusterId: 'c2'.repeat(16) })).rejects.toThrow('CLUSTER_MISMATCH');
+  const second = await open('phone', { storage });
+  await expect(second.link()).rejects.toMatchObject({ reason: 'CLUSTER_MISMATCH' });
+  await second.reset();
+  expect(await link(await newPhone(), second)).toMatchObject({ role: 'companion' });
+});

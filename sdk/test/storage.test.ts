@@ -1,0 +1,45 @@
+import { readFileSync, statSync, writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, test } from 'vitest';
+import { Kindred, memoryStorage } from '../src/index.js';
+import { fileStorage } from '../src/node.js';
+import { ALGORITHMS, cluster, newPhone, open, temporaryDirectory } from './support/devices.js';
+
+test.each(ALGORITHMS)('a %s device in a directory survives a restart and a damaged token file', async (algorithm) => {
+  const directory = join(temporaryDirectory(), 'not', 'yet there');
+  const first = await newPhone({ algorithm, storage: fileStorage(directory) });
+  await first.close();
+  expect(statSync(join(directory, 'device.json')).mode & 0o777).toBe(0o600);
+  writeFileSync(join(directory, 'token.json'), '{"jwt');
+  const second = await open('phone', { storage: fileStorage(directory) });
+  expect(await second.listDevices()).toMatchObject([{ id: first.state.session!.id, deviceKey: first.deviceKey }]);
+});
+
+test('a damaged record is reported and left alone', async () => {
+  const directory = temporaryDirectory();
+  for (const damaged of ['', '{"format":1,"key":"secret', '[]', 'null', '{"format":1,"phase":{"kind":"linked"}}']) {
+    writeFileSync(join(directory, 'device.json'), damaged);
+    const error = await open('phone', { storage: fileStorage(directory) }).catch((error) => error);
+    expect(error).toMatchObject({ reason: 'STORAGE_FAILED', advice: expect.not.stringContaining('secret') });
+    expect(readFileSync(join(directory, 'device.json'), 'utf8')).toBe(damaged);
+  }
+});
+
+test('a directory that another process holds is refused', async () => {
+  const directory = temporaryDirectory();
+  writeFileSync(join(directory, 'lock'), String(process.ppid));
+  await expect(open('phone', { storage: fileStorage(directory) })).rejects.toThrow(`process ${process.ppid} holds`);
+});
+
+test('a storage that can hold a CryptoKey gets a non-extractable one', async () => {
+  const storage = memoryStorage();
+  await newPhone({ storage });
+  expect(await storage.get('device')).toMatchObject({ key: { privateKey: { extractable: false } } });
+});
+
+test('bad options are named', async () => {
+  await expect(Kindred.open({ url: cluster.url })).rejects.toThrow('fileStorage');
+  await expect(open('phone', { url: 'localhost:7480' })).rejects.toThrow('invalid url');
+  await expect(open('phone', { algorithm: 'RSA' as never })).rejects.toThrow('invalid algorithm');
+  await expect(open('phone', { timeoutMs: NaN })).rejects.toThrow('invalid timeoutMs');
+});

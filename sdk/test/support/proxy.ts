@@ -1,0 +1,94 @@
+import { once } from 'node:events';
+import { createServer, type IncomingMessage, request, type Server, type ServerResponse } from 'node:http';
+import type { AddressInfo } from 'node:net';
+import { buffer } from 'node:stream/consumers';
+import { type DescMethod, fromBinary, type MessageShape } from '@bufbuild/protobuf';
+import { onTestFinished } from 'vitest';
+import { cluster } from './devices.js';
+
+const FRAME_HEADER_BYTES = 5;
+
+/** Listens on a free loopback port until the test ends, and returns the URL. */
+export async function listen(server: Server): Promise<string> {
+  await once(server.listen(0, '127.0.0.1'), 'listening');
+  onTestFinished(() => server.close().closeAllConnections());
+  return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+/** The network between a client and the real gateway, with faults. */
+export class Proxy {
+  url = '';
+  /** Decides the fate of a request, by its method's name. */
+  blocks: (method: string) => boolean = () => false;
+  readonly #requests: { method: string; body: Buffer }[] = [];
+  readonly #open = new Map<ServerResponse, { method: string; reply: IncomingMessage }>();
+  #toLose?: { method: string; done: () => void };
+
+  static async start(): Promise<Proxy> {
+    const proxy = new Proxy();
+    const server = createServer((from, to) => void proxy.#forward(from, to).catch(() => to.destroy()));
+    proxy.url = await listen(server);
+    return proxy;
+  }
+
+  /** Drops the next successful reply to a method, after the cluster has acted on the request. */
+  loseReply(method: string, { thenGoDown = false } = {}): Promise<void> {
+    return new Promise((resolve) => {
+      const done = () => {
+        if (thenGoDown) this.goDown();
+        resolve();
+      };
+      this.#toLose = { method, done };
+    });
+  }
+
+  goDown(): void {
+    this.blocks = () => true;
+    for (const response of this.#open.keys()) response.destroy();
+  }
+
+  comeBack(): void {
+    this.blocks = () => false;
+  }
+
+  /** Leaves the open streams connected but silent, as when a NAT forgets them. */
+  silenceStreams(): void {
+    for (const [response, { reply }] of this.#open) reply.unpipe(response);
+  }
+
+  streams(method: string): number {
+    return [...this.#open.values()].filter((open) => open.method === method).length;
+  }
+
+  requests<M extends DescMethod>(method: M): MessageShape<M['input']>[] {
+    const matching = this.#requests.filter((request) => request.method === method.name);
+    return matching.map(({ body }) => fromBinary(method.input, body.subarray(FRAME_HEADER_BYTES)) as never);
+  }
+
+  async #forward(from: IncomingMessage, to: ServerResponse): Promise<void> {
+    const method = from.url!.split('/').at(-1)!;
+    const body = await buffer(from);
+    if (this.blocks(method)) return void to.destroy();
+    this.#requests.push({ method, body });
+    // Host is passed on, because DPoP proofs name the proxy's URL.
+    const upstream = request(cluster.url + from.url, { method: from.method, headers: from.headers });
+    upstream.on('error', () => to.destroy()).end(body);
+    to.on('close', () => {
+      this.#open.delete(to);
+      upstream.destroy();
+    });
+    const [reply] = (await once(upstream, 'response')) as [IncomingMessage];
+    reply.on('error', () => to.destroy());
+    const toLose = this.#toLose;
+    // A refusal has its status in the headers.
+    if (toLose?.method === method && !reply.headers['grpc-status']) {
+      this.#toLose = undefined;
+      to.destroy();
+      return toLose.done();
+    }
+    if (this.blocks(method)) return void to.destroy();
+    this.#open.set(to, { method, reply });
+    to.writeHead(reply.statusCode!, reply.headers).flushHeaders();
+    reply.pipe(to);
+  }
+}
