@@ -115,7 +115,7 @@ test('a call with an old epoch is signed again under a new request id', async ()
   const proxy = await Proxy.start();
   proxy.blocks = (method) => method === 'WatchAccount' || method === 'ListSessions';
   const phone = await newPhone({ url: proxy.url });
-  for (const verb of ['lock', 'unlock']) await ctl('account', verb, phone.state.session!.account);
+  for (const verb of ['lock', 'unlock']) await ctl('account', phone.state.session!.account, verb);
   await phone.setLimit(2);
   const proofs = proxy.requests(Account.method.setLimit).map(({ proof }) => proof!);
   expect(proofs.at(-1)!.authEpoch).toBeGreaterThan(proofs[0].authEpoch);

@@ -81,11 +81,11 @@ test('refusals and an account lock keep the credentials', async () => {
   await expect(phone.signOut()).rejects.toMatchObject({ reason: 'CALLER_NOT_ALLOWED' });
   await expect(phone.unlink('00'.repeat(16))).rejects.toMatchObject({ reason: 'SESSION_UNKNOWN' });
   await expect(phone.unlink('laptop')).rejects.toMatchObject({ reason: 'INVALID_REQUEST', metadata: { field: 'id' } });
-  await ctl('account', 'lock', account);
+  await ctl('account', account, 'lock');
   await expect.poll(() => laptop.state.locked).toBe(true);
   const key = laptop.deviceKey;
   await expect(laptop.rotateKey()).rejects.toMatchObject({ reason: 'ACCOUNT_LOCKED' });
-  await ctl('account', 'unlock', account);
+  await ctl('account', account, 'unlock');
   await expect.poll(() => laptop.state.locked).toBe(false);
   expect(laptop.deviceKey).toEqual(key);
   await laptop.signOut();

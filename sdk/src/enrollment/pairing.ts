@@ -95,6 +95,8 @@ async function watchTicket(
   for await (const { event, ticketTtlMs } of ctx.gateway.watch(call, signal, observer)) {
     if (event.case === 'linked') return event.value;
     if (event.case === 'refused') throw fromRefusal(event.value);
+    // The ticket is past its deadline, and its refusal follows.
+    if (event.case === 'offered' && ticketTtlMs === 0n) continue;
     if (event.case === 'contested') {
       pairing = { ...pairing, contested: true };
     } else if (event.case === 'offered') {
