@@ -1,7 +1,7 @@
 import { describe, expect, test } from 'vitest';
 import { type HandoffStatus, memoryStorage, type Stall } from '../src/index.js';
 import { ALGORITHMS, bytes, open, pair } from './support/devices.js';
-import { Proxy } from './support/proxy.js';
+import { Proxy } from './support/servers.js';
 
 const manifest = { chunks: 4, totalBytes: 4_000, references: [bytes('relay/1'), bytes('relay/2')] };
 const timeouts = { firstHeartbeatMs: 3_000, stallMs: 3_000 };

@@ -7,7 +7,7 @@ import { memoryStorage } from '../src/index.js';
 import { BACKOFF_MAX_MS } from '../src/limits.js';
 import { Backoff } from '../src/rpc/backoff.js';
 import { ALGORITHMS, ctl, link, names, newAccount, newPhone, open, pair } from './support/devices.js';
-import { Proxy } from './support/proxy.js';
+import { Proxy } from './support/servers.js';
 
 // The real limit would make the test of a silent stream take 40 s.
 vi.mock('../src/limits.js', async (original) => ({ ...(await original<object>()), STREAM_IDLE_MS: 2_000 }));

@@ -2,7 +2,7 @@ import { describe, expect, test } from 'vitest';
 import { Pairing } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
 import { KindredError, memoryStorage, parseQr, verify } from '../src/index.js';
 import { ALGORITHMS, bytes, link, names, newAccount, newPhone, offer, open, pair } from './support/devices.js';
-import { Proxy } from './support/proxy.js';
+import { Proxy } from './support/servers.js';
 
 describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
   test('a QR code links a companion, which can prove its key before the approval', async () => {

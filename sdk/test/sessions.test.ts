@@ -1,6 +1,20 @@
+import { generateKeyPairSync, sign } from 'node:crypto';
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
 import { describe, expect, test } from 'vitest';
 import { memoryStorage, type SignedOut } from '../src/index.js';
-import { ALGORITHMS, ctl, link, names, newPhone, open, pair } from './support/devices.js';
+import {
+  ALGORITHMS,
+  ctl,
+  link,
+  names,
+  newAccount,
+  newPhone,
+  open,
+  pair,
+  temporaryDirectory,
+} from './support/devices.js';
+import { startServer } from './support/servers.js';
 
 describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
   test('an unlinked device learns why, when and by whom, also after a restart', async () => {
@@ -54,6 +68,30 @@ describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
     await expect.poll(() => [names(laptop), laptop.state.recovery]).toEqual([['laptop', 'new phone'], undefined]);
     await link(second, await open('tablet'));
   });
+});
+
+test("registration and recovery carry the identity provider's JWT", async () => {
+  const { publicKey, privateKey } = generateKeyPairSync('ed25519');
+  const jwks = join(temporaryDirectory(), 'jwks.json');
+  writeFileSync(jwks, JSON.stringify({ keys: [{ ...publicKey.export({ format: 'jwk' }), kid: 'one' }] }));
+  const [iss, aud, account, iat] = ['https://id.example', 'kindred', newAccount(), Math.floor(Date.now() / 1000)];
+  const parts = [
+    { alg: 'EdDSA', kid: 'one' },
+    { iss, aud, sub: account, iat, exp: iat + 600 },
+  ];
+  const input = parts.map((part) => Buffer.from(JSON.stringify(part)).toString('base64url')).join('.');
+  const ownerToken = `${input}.${sign(null, Buffer.from(input), privateKey).toString('base64url')}\n`;
+  const url = await startServer('gateway', '--jwks', jwks, '--jwt-issuer', iss, '--jwt-audience', aud);
+
+  const [phone, next] = [await open('phone', { url }), await open('new phone', { url })];
+  const refusal = { reason: 'PROOF_INVALID', metadata: { credential: 'owner_token' } };
+  await expect(phone.register({ account })).rejects.toMatchObject(refusal);
+  await phone.register({ account, ownerToken });
+  await expect(next.recover({ account })).rejects.toMatchObject(refusal);
+  const outcome = next.recover({ account, ownerToken }).catch((error) => error.reason);
+  await expect.poll(() => [phone.state.recovery?.device.name, next.state.status]).toEqual(['new phone', 'recovering']);
+  await next.abandonRecovery();
+  expect(await outcome).toBe('RECOVERY_ENDED');
 });
 
 test('an objection ends a recovery', async () => {

@@ -1,13 +1,12 @@
 import { createServer } from 'node:http';
 import { text } from 'node:stream/consumers';
 import * as oauth from 'oauth4webapi';
-import { describe, expect, onTestFinished, test, vi } from 'vitest';
+import { describe, expect, test, vi } from 'vitest';
 import { generateKey } from '../src/crypto/keys.js';
 import { dpopProof } from '../src/crypto/dpop.js';
 import { memoryStorage } from '../src/index.js';
-import { ALGORITHMS, cluster, newPhone, nodeFlags, open, pair } from './support/devices.js';
-import { kindredBin, start } from './support/process.js';
-import { listen, Proxy } from './support/proxy.js';
+import { ALGORITHMS, cluster, newPhone, open, pair } from './support/devices.js';
+import { listen, Proxy, startServer } from './support/servers.js';
 
 const DAY_MS = 86_400_000;
 const API = 'https://api.example/chats';
@@ -19,23 +18,6 @@ async function validate(url: string, init: RequestInit) {
   const options = { requireDPoP: true, [oauth.allowInsecureRequests]: true };
   const server = { issuer, jwks_uri: `${web}/jwks.json` };
   return oauth.validateJwtAccessToken(server, new Request(url, init), 'kindred-edge', options);
-}
-
-async function startSidecar(...flags: string[]): Promise<string> {
-  const probe = createServer();
-  const url = await listen(probe);
-  await new Promise((resolve) => probe.close(resolve));
-  const sidecar = start(kindredBin(), [
-    'edge',
-    ...nodeFlags,
-    '--listen',
-    new URL(url).host,
-    '--require-dpop',
-    ...flags,
-  ]);
-  onTestFinished(() => sidecar.stop());
-  await expect.poll(async () => (await fetch(url)).status).toBe(401);
-  return url;
 }
 
 /** Sets the device's clock. Returns a function that corrects it. */
@@ -66,7 +48,7 @@ describe.each(ALGORITHMS)('with %s keys', (algorithm) => {
   });
 
   test("the sidecar accepts the SDK's requests, and neither a copied token nor a replay", async () => {
-    const url = await startSidecar();
+    const url = await startServer('edge', '--require-dpop');
     const { phone, laptop, id } = await pair({ algorithm });
     const post = () => laptop.fetch(`${url}/chats`, { method: 'POST', body: 'hello' });
     // The sidecar answers 503 until it has the keys and the revocations.

@@ -3,8 +3,9 @@ import { createServer, type IncomingMessage, request, type Server, type ServerRe
 import type { AddressInfo } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { type DescMethod, fromBinary, type MessageShape } from '@bufbuild/protobuf';
-import { onTestFinished } from 'vitest';
-import { cluster } from './devices.js';
+import { expect, onTestFinished } from 'vitest';
+import { cluster, nodeFlags } from './devices.js';
+import { kindredBin, start } from './process.js';
 
 const FRAME_HEADER_BYTES = 5;
 
@@ -13,6 +14,17 @@ export async function listen(server: Server): Promise<string> {
   await once(server.listen(0, '127.0.0.1'), 'listening');
   onTestFinished(() => server.close().closeAllConnections());
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
+}
+
+/** Runs `kindred edge` or `kindred gateway` on a free port until the test ends, and returns its URL. */
+export async function startServer(command: string, ...flags: string[]): Promise<string> {
+  const probe = createServer();
+  const url = await listen(probe);
+  await new Promise((resolve) => probe.close(resolve));
+  const server = start(kindredBin(), [command, ...nodeFlags, '--listen', new URL(url).host, ...flags]);
+  onTestFinished(() => server.stop());
+  await expect.poll(() => fetch(url)).toBeInstanceOf(Response);
+  return url;
 }
 
 /** The network between a client and the real gateway, with faults. */
