@@ -1,4 +1,5 @@
-//! Removes operators' names from what devices receive. That an operator acted stays visible, as an empty name.
+//! Removes operators' names, and tombstones' request ids, from what devices receive. That an operator acted stays
+//! visible, as an empty name.
 
 use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1 as pb;
@@ -22,6 +23,9 @@ pub(super) fn error(error: Status) -> Status {
 
 impl Redact for pb::Tombstone {
     fn redact(&mut self) {
+        // A node returns a stored reply without checking the proof. With this id, a signed-out device could repeat the
+        // UnlinkOthers that ended its session, and read the other devices' tombstones.
+        self.command.clear();
         if let Some(pb::tombstone::Actor::ActorOperator(name)) = &mut self.actor {
             name.clear();
         }

@@ -60,6 +60,7 @@ fn assert_ended_by_unnamed_operator(tombstone: Option<pb::Tombstone>, device: &L
     let tombstone = tombstone.unwrap();
     assert_eq!(tombstone.session.unwrap().session, raw(device.session.as_bytes()));
     assert_eq!(tombstone.actor, Some(Actor::ActorOperator(String::new())));
+    assert!(tombstone.command.is_empty(), "the request id would let the device fetch the command's stored reply");
 }
 
 #[tokio::test]
