@@ -59,7 +59,7 @@ impl AccountRecoveryService {
     async fn start(&self, request: pb::StartRecoveryRequest) -> NonceResult<pb::StartRecoveryReply> {
         let device = convert::decode_device(request.device)?;
         let (signed, account, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
-        self.check_version()?;
+        self.check_version().await?;
         let wait_ms = u64::try_from(self.enabled_wait()?.as_millis()).unwrap_or(u64::MAX);
         let step = AccountRecoveryStep::Start { device_key, device, end_companions: request.end_companions, wait_ms };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
@@ -75,7 +75,7 @@ impl AccountRecoveryService {
     /// Answers from a linearizable read unless the recovery is ready, so that polling adds nothing to the log.
     async fn complete(&self, request: pb::CompleteRecoveryRequest) -> NonceResult<Progress> {
         let (signed, id, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
-        self.check_version()?;
+        self.check_version().await?;
         if !self.ctx.is_valid_proof(&device_key, METHOD_COMPLETE, &signed.proof, &complete_hash(&id, &device_key)) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
@@ -130,7 +130,7 @@ impl AccountRecoveryService {
         signed.session()?;
         let recovery = RecoveryId::from_slice(&request.recovery)
             .ok_or_else(|| invalid("recovery").expecting(format!("exactly {} bytes", RecoveryId::LEN)))?;
-        self.check_version()?;
+        self.check_version().await?;
         let step = AccountRecoveryStep::Cancel { recovery };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
         match self.ctx.submit_account(&account, &request.home_region, submission).await? {
@@ -141,14 +141,8 @@ impl AccountRecoveryService {
         }
     }
 
-    fn check_version(&self) -> Result<(), Failure> {
-        // A node that has not joined a cluster knows neither its version nor the id that proofs cover.
-        self.ctx.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
-        if self.ctx.shards().cluster_version() < ClusterVersion::ACCOUNT_RECOVERY {
-            let why = "account recovery is available only after an operator runs `kindred ctl upgrade finalize`";
-            return Err(invalid("cluster_version").with(WHY, why));
-        }
-        Ok(())
+    async fn check_version(&self) -> Result<(), Failure> {
+        self.ctx.require_version(ClusterVersion::ACCOUNT_RECOVERY, "account recovery").await
     }
 
     fn enabled_wait(&self) -> Result<Duration, Failure> {

@@ -2,8 +2,8 @@
 
 mod activity_tracker;
 mod home_cache;
-mod key_types;
 mod unreachable_shards;
+mod version_gates;
 
 use std::sync::Arc;
 use std::time::Duration;

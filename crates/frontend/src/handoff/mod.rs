@@ -112,7 +112,7 @@ impl HandoffService {
         if let Some(field) = step.invalid_field() {
             return Err(invalid(field));
         }
-        self.check_version()?;
+        self.check_version().await?;
         let (method, arguments) = request_hash::of_step(&caller.account, &companion, &step);
         let submission =
             caller.signed.submission(Command::Handoff { account: caller.account.clone(), companion, step });
@@ -131,7 +131,7 @@ impl HandoffService {
         companion: SessionId,
         (attempt, chunks): (u64, u32),
     ) -> NonceResult<HandoffStatus> {
-        self.check_version()?;
+        self.check_version().await?;
         let arguments = request_hash::progress(&caller.account, &companion, attempt, chunks);
         let call = Call { caller, method, arguments, selector: Selector::To(companion) };
         let (mut reading, nonce) = self.authenticate(&call).await?;
@@ -158,7 +158,7 @@ impl HandoffService {
     }
 
     async fn resume(&self, caller: Caller) -> NonceResult<pb::ResumeHandoffsReply> {
-        self.check_version()?;
+        self.check_version().await?;
         let (arguments, session) = (request_hash::of_session(&caller.account, &caller.session), caller.session);
         let call = Call { caller, method: METHOD_RESUME, arguments, selector: Selector::OpenFor(session) };
         let (reading, nonce) = self.authenticate(&call).await?;

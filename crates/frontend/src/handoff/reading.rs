@@ -10,10 +10,10 @@ use kindred_wire::nonce;
 use kindred_wire::pb::session::v1::DeviceProof;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
-use kindred_wire::status::{Failure, WHY};
+use kindred_wire::status::Failure;
 
 use super::HandoffService;
-use crate::context::{NonceResult, SignedRequest, invalid, unexpected};
+use crate::context::{NonceResult, SignedRequest, unexpected};
 
 /// The session that a request claims to come from.
 pub(super) struct Caller {
@@ -62,14 +62,8 @@ pub(super) struct Reading {
 }
 
 impl HandoffService {
-    pub(super) fn check_version(&self) -> Result<(), Failure> {
-        // A node that has not joined a cluster knows neither its version nor the id that proofs cover.
-        self.ctx.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
-        if self.ctx.shards().cluster_version() < ClusterVersion::HANDOFFS {
-            let why = "history handoff is available only after an operator runs `kindred ctl upgrade finalize`";
-            return Err(invalid("cluster_version").with(WHY, why));
-        }
-        Ok(())
+    pub(super) async fn check_version(&self) -> Result<(), Failure> {
+        self.ctx.require_version(ClusterVersion::HANDOFFS, "history handoff").await
     }
 
     /// Reads the call's handoffs, and checks its proof and nonce like `RenewToken`.

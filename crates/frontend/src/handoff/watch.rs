@@ -44,7 +44,7 @@ struct HandoffWatch {
 }
 
 pub(super) async fn start(service: HandoffService, caller: Caller, companion: SessionId) -> NonceResult<StatusStream> {
-    service.check_version()?;
+    service.check_version().await?;
     let (arguments, now_ms) =
         (request_hash::of_session(&caller.account, &companion), service.ctx.env().clock.monotonic_ms());
     let subscription = service.buffer.subscribe(&caller.account, companion);

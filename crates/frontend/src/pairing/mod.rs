@@ -8,6 +8,7 @@ mod scan_input;
 mod superseded_code;
 mod watch_ticket;
 
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::request_hash::METHOD_SCAN;
 use kindred_core::id::{RequestId, Slot, TicketId};
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
@@ -37,7 +38,7 @@ impl pb::pairing_server::Pairing for ServiceContext {
         &self,
         request: Request<pb::OpenTicketRequest>,
     ) -> Result<Response<pb::OpenTicketReply>, Status> {
-        let location = location::from_gateway(request.metadata(), self.shards().cluster_version())?;
+        let location = location::from_gateway(request.metadata())?;
         reply(self.open(request.into_inner(), location).await)
     }
 
@@ -89,6 +90,10 @@ impl ServiceContext {
         let (proof, key) = convert::decode_proof(request.proof)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
         let mut requester = convert::decode_requester(request.requester)?;
+        if location.is_some() {
+            // An older leader would verify the proof against the gateway's location and report it as invalid.
+            self.require_version(ClusterVersion::GATEWAY_LOCATION, "linking through a public gateway").await?;
+        }
         let signed_location = location.map(|location| std::mem::replace(&mut requester.location, location));
         if proof.account.is_some() || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
@@ -159,12 +164,17 @@ impl ServiceContext {
         let Some(session) = found.sessions.iter().find(|s| s.id == approver) else {
             return Err(self.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments()).await);
         };
+        // The ticket's leader verifies the proof. An earlier refusal describes the account, so it is checked here.
+        let refuse = |failure| match self.is_valid_proof(&session.device_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
+            true => failure,
+            false => Failure::new(Reason::ProofInvalid),
+        };
         if signed.proof.auth_epoch != found.auth_epoch {
-            return Err(Failure::from(&Rejection::EpochChanged { auth_epoch: found.auth_epoch }));
+            return Err(refuse(Failure::from(&Rejection::EpochChanged { auth_epoch: found.auth_epoch })));
         }
         // The link would be refused, so fail before the owner is asked to approve.
         if found.locked_at_ms.is_some() {
-            return Err(Failure::new(Reason::AccountLocked));
+            return Err(refuse(Failure::new(Reason::AccountLocked)));
         }
         let scan = Scan {
             account,

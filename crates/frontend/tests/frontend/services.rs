@@ -341,6 +341,12 @@ async fn unlink_others_voids_earlier_approvals() {
     assert_eq!(client.unlink_others(&mut phone.clone(), request).await.unwrap(), reply);
     let error = client.approve(&phone, &stale, cluster.request()).await.unwrap_err();
     assert_eq!((error.reason(), error.number("auth_epoch")), (Some(Reason::EpochChanged), Some(reply.auth_epoch)));
+    // Only the session itself can learn the new epoch from a scan.
+    let mut forged = phone.sign_scan(cluster.request(), &[0; 34]);
+    forged.signature = raw(&[0; 64]);
+    let scan = kindred_wire::pb::pairing::v1::ScanTicketRequest { proof: Some(forged), reference: raw(&[0; 34]), ..Default::default() };
+    let mut pairing = kindred_wire::pb::pairing::v1::pairing_client::PairingClient::new(cluster.channel("north"));
+    assert_eq!(Reason::of(&pairing.scan_ticket(scan).await.unwrap_err()), Some(Reason::ProofInvalid));
     // The client picks up the new epoch on its next scan.
     assert_eq!(phone.auth_epoch, reply.auth_epoch - 1);
     cluster.link("north", &mut phone).await;
