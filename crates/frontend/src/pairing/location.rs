@@ -10,5 +10,7 @@ pub(super) fn from_gateway(metadata: &MetadataMap) -> Result<Option<String>, Fai
     let Some(value) = metadata.get_bin(LOCATION_METADATA) else { return Ok(None) };
     let bytes = value.to_bytes().ok().filter(|bytes| bytes.len() <= LABEL_BYTES_MAX);
     let location = bytes.and_then(|bytes| String::from_utf8(bytes.into()).ok());
-    location.map(Some).ok_or_else(|| Failure::from(Invalid(LOCATION_METADATA)).expecting(format!("at most {LABEL_BYTES_MAX} bytes of UTF-8")))
+    location.map(Some).ok_or_else(|| {
+        Failure::from(Invalid(LOCATION_METADATA)).expecting(format!("at most {LABEL_BYTES_MAX} bytes of UTF-8"))
+    })
 }

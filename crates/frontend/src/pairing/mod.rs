@@ -165,10 +165,11 @@ impl ServiceContext {
             return Err(self.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments()).await);
         };
         // The ticket's leader verifies the proof. An earlier refusal describes the account, so it is checked here.
-        let refuse = |failure| match self.is_valid_proof(&session.device_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
-            true => failure,
-            false => Failure::new(Reason::ProofInvalid),
-        };
+        let refuse =
+            |failure| match self.is_valid_proof(&session.device_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
+                true => failure,
+                false => Failure::new(Reason::ProofInvalid),
+            };
         if signed.proof.auth_epoch != found.auth_epoch {
             return Err(refuse(Failure::from(&Rejection::EpochChanged { auth_epoch: found.auth_epoch })));
         }

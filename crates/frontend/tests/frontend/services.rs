@@ -344,7 +344,11 @@ async fn unlink_others_voids_earlier_approvals() {
     // Only the session itself can learn the new epoch from a scan.
     let mut forged = phone.sign_scan(cluster.request(), &[0; 34]);
     forged.signature = raw(&[0; 64]);
-    let scan = kindred_wire::pb::pairing::v1::ScanTicketRequest { proof: Some(forged), reference: raw(&[0; 34]), ..Default::default() };
+    let scan = kindred_wire::pb::pairing::v1::ScanTicketRequest {
+        proof: Some(forged),
+        reference: raw(&[0; 34]),
+        ..Default::default()
+    };
     let mut pairing = kindred_wire::pb::pairing::v1::pairing_client::PairingClient::new(cluster.channel("north"));
     assert_eq!(Reason::of(&pairing.scan_ticket(scan).await.unwrap_err()), Some(Reason::ProofInvalid));
     // The client picks up the new epoch on its next scan.
