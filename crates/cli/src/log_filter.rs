@@ -17,6 +17,7 @@ const CRATES: [&str; 17] = [
     "kindred_client",
     "kindred_core",
     "kindred_frontend",
+    "kindred_gateway",
     "kindred_node",
     "kindred_replica",
     "kindred_rocks",

@@ -156,7 +156,8 @@ impl KeyCache {
         match result {
             Ok(keys) => *self.keys.lock() = Some((keys, Instant::now())),
             Err(error) => {
-                tracing::warn!(jwks = %self.source, error = describe(&*error), "cannot load the identity provider's keys");
+                let error = describe(&*error);
+                tracing::warn!(jwks = %self.source, %error, "cannot load the identity provider's keys");
             }
         }
         is_ok

@@ -108,7 +108,9 @@ impl IdentityProvider {
             candidates.ok_or_else(|| unavailable("the gateway cannot load the identity provider's keys"))?;
         for key in &candidates {
             match self.decode(jwt, header.alg, key) {
-                Ok(claims) => return Ok(claims),
+                Ok(claims) if claims["iss"].is_string() => return Ok(claims),
+                // The library also accepts a list that contains the issuer.
+                Ok(_) => return Err(invalid("has no valid `iss` claim")),
                 Err(ErrorKind::InvalidSignature) => {}
                 Err(ErrorKind::ExpiredSignature) => return Err(expired()),
                 Err(ErrorKind::ImmatureSignature) => return Err(invalid("is not valid yet")),

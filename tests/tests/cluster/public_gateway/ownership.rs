@@ -114,6 +114,7 @@ fn invalid_jwts(key: &SigningKey) -> Vec<(&'static str, String)> {
         ("foreign audience", key.jwt(json!({ "aud": "other" }))),
         ("no audience", key.jwt(json!({ "aud": null }))),
         ("foreign issuer", key.jwt(json!({ "iss": "https://other.example" }))),
+        ("several issuers", key.jwt(json!({ "iss": ["https://login.example", "https://other.example"] }))),
         ("no issuer", key.jwt(json!({ "iss": null }))),
         ("no subject", key.jwt(json!({ "sub": null }))),
         ("alg none", format!("{none}.{}.", good.split('.').nth(1).unwrap())),
