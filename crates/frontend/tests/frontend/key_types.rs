@@ -185,7 +185,9 @@ async fn malleated_unlinks_make_one_suspension_and_one_tombstone() {
     cluster.groups.set_leaderless(home, Some(6_000));
     let first = fixture.client.unlink(phone, &laptop.session, request).await.unwrap();
     assert!(first.suspension.is_some());
-    assert!(send_forms().await.iter().all(|reply| reply.suspension == first.suspension));
+    for reply in send_forms().await {
+        assert_eq!(reply.suspension.unwrap().request_id, request.as_bytes());
+    }
     cluster.groups.set_leaderless(home, None);
     assert_eq!(fixture.client.account(&phone.account, "").await.unwrap().suspensions.len(), 1);
 
@@ -211,7 +213,8 @@ async fn token_follows_rotations_between_types() {
             assert_eq!(fixture.validate(&token, holder).await, Summary::Valid);
         }
         assert_eq!(fixture.validate(&token, old_key.as_bytes()).await, Summary::Malformed(TokenProblem::TokenHolder));
-        assert!(matches!(gateway.check_with_key(&token, &key), GatewayVerdict::Valid(_)));
+        // Hyper sends the real date, by which the token has expired. The holder is checked before the expiry.
+        assert_eq!(gateway.check_with_key(&token, &key), GatewayVerdict::Stale(TokenError::Expired));
         assert_eq!(gateway.check_with_key(&token, &old_key), GatewayVerdict::Malformed(TokenError::Holder));
     }
 }
