@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use kindred_client::{Client, Error, HandoffWatch, LinkedDevice, Operator};
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::handoff::request_hash::{self, METHOD_BEGIN};
 use kindred_core::handoff::{Manifest, Timeouts};
 use kindred_core::id::{SessionId, ShardId};
@@ -323,7 +322,7 @@ async fn stored_reply_reveals_the_status_only_to_a_fresh_proof() {
 async fn calls_are_refused_until_the_upgrade_is_finalized() {
     let fixture = Fixture::new().await;
     let (Fixture { client, phone, laptop, .. }, request) = (&fixture, || fixture.cluster.request());
-    *fixture.cluster.groups.cluster_version.lock() = ClusterVersion::INITIAL;
+    fixture.cluster.groups.undo_finalization();
     let before = fixture.log_index();
     let refusals = [
         client.begin_handoff(phone, &laptop.session, &manifest(), Timeouts::default(), request()).await.map(drop),

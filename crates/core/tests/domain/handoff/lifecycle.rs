@@ -217,7 +217,7 @@ proptest! {
 
     /// I12 and I13 under any order of commands: the account never changes, and a record has exactly its one timer.
     #[test]
-    fn any_history_keeps_the_account_and_one_timer(steps in prop::collection::vec((0..6u8, 0..3usize, 0..12u32), 1..40)) {
+    fn history_keeps_account_and_one_timer(steps in prop::collection::vec((0..6u8, 0..3usize, 0..12u32), 1..40)) {
         let mut world = World::new();
         let account = world.shard.account(&world.ann);
         for (kind, actor, number) in steps {

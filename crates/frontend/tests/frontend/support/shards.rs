@@ -62,7 +62,7 @@ pub struct Groups {
     /// Remaining budget of account migration steps.
     migration_steps: Mutex<usize>,
     /// The cluster version that the nodes have reached.
-    pub cluster_version: Mutex<ClusterVersion>,
+    cluster_version: Mutex<ClusterVersion>,
 }
 
 impl Groups {
@@ -102,6 +102,15 @@ impl Groups {
         let settings = Settings::of_map(&self.map).with(ISSUER, "");
         let step = RegistryStep::Finalize { version: ClusterVersion::LATEST, settings };
         self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
+    }
+
+    /// Puts the nodes and the registry at the first cluster version, as during an upgrade.
+    pub fn undo_finalization(&self) {
+        *self.cluster_version.lock() = ClusterVersion::INITIAL;
+        let mut groups = self.groups.lock();
+        let records = &mut groups.get_mut(&self.map.directory[0]).unwrap().memory.records;
+        let Some(Record::Registry(registry)) = records.get_mut(&Key::Registry) else { panic!("no registry") };
+        registry.cluster_version = ClusterVersion::INITIAL;
     }
 
     pub fn region_keys(&self) -> RegionKeys {
