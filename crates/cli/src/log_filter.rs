@@ -11,7 +11,7 @@ use tracing_subscriber::filter::{Directive, LevelFilter};
 pub const DEFAULT: &str = "info,openraft=error";
 const LEVELS: &str = "off, error, warn, info, debug and trace";
 /// The crates that log. A target is a module path in one of them, or a prefix of one.
-const CRATES: [&str; 17] = [
+const CRATES: [&str; 18] = [
     "kindred",
     "kindred_cli",
     "kindred_client",
