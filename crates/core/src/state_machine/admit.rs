@@ -308,7 +308,11 @@ fn signing_key(
             step: AccountRecoveryStep::Start { device_key, .. } | AccountRecoveryStep::Complete { device_key, .. },
         } => {
             let has_session = submission.proof.as_ref().is_some_and(|proof| proof.session.is_some());
-            if proof_account == Some(account) && !has_session { Ok(*device_key) } else { Err(Rejection::ProofInvalid) }
+            if proof_account != Some(account) || has_session {
+                return Ok(Err(Rejection::ProofInvalid));
+            }
+            // Reported before the nonce, so that a request with a wrong home region is sent on to the right one.
+            view.get(&Key::Account(account.clone()))?.map(|_| *device_key).ok_or(Rejection::AccountNotFound)
         }
         // The stored unlink must be the proof that is verified.
         Command::Suspend { account, key, unlink, .. } if submission.proof == Some(unlink.proof(account)) => Ok(*key),

@@ -118,7 +118,8 @@ async fn lost_reply_after_a_move_creates_one_session() {
     f.cluster.advance(RECOVERY_WAIT_MS / 2);
     let (client, account) = (&f.cluster.client(&[OPS]), &f.phone.account);
     Operator { client, account, request: f.cluster.request() }.move_to("east").await.unwrap();
-    assert_eq!(f.listed().await.unwrap().ready_in_ms, RECOVERY_WAIT_MS / 2);
+    // In these shards, the MoveHome command itself takes 1 ms.
+    assert_eq!(f.listed().await.unwrap().ready_in_ms, RECOVERY_WAIT_MS / 2 - 1);
     f.cluster.advance(RECOVERY_WAIT_MS / 2);
     let shard = f.cluster.groups.account_shard("east", account);
     f.cluster.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);

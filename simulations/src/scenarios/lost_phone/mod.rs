@@ -29,8 +29,8 @@ const HOME: ShardId = ShardId(200);
 const FAULT_RNG_STREAM: u64 = CLIENT_RNG_STREAM + 50;
 const FAULT_INTERVAL: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(400);
-/// How long a refused phone keeps asking. Shard time stands still without a leader, so it is well past the period.
-const PERSISTENCE: Duration = ACCOUNT_RECOVERY_WAIT.saturating_mul(2);
+/// Each leader change costs an idle shard seconds of shard time, so endless faults could keep the period from ending.
+const FAULTS_UNTIL: Duration = Duration::from_secs(35);
 
 /// What happens to an account during its waiting period.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,9 @@ pub(super) fn lost_phone(seed: u64) -> Result<(), SimError> {
     };
     let (mut rng, mut next_at, mut has_jumped) = (clock::rng(seed, FAULT_RNG_STREAM), Duration::ZERO, false);
     let faults = |world: &mut World, progress: &Progress| {
-        let Some((leader, _)) = world.leader(HOME).filter(|_| progress.current() == 1 && world.elapsed() >= next_at)
+        let Some((leader, _)) = world
+            .leader(HOME)
+            .filter(|_| progress.current() == 1 && (next_at..FAULTS_UNTIL).contains(&world.elapsed()))
         else {
             return Ok(());
         };
@@ -132,7 +134,12 @@ impl Account {
     /// Tries to complete from the first moment on, and even after a refusal. Returns the time of success.
     async fn poll(&self) -> Result<Option<Duration>, SimError> {
         let complete = || self.client.complete_recovery(&self.new_phone, &self.companion.account, self.request());
-        let give_up_at = clock::now() + PERSISTENCE;
+        let shard_time = async || {
+            let account = self.client.account(&self.companion.account, "").await?;
+            Ok::<_, SimError>(Duration::from_millis(account.shard_time_ms))
+        };
+        // In shard time, which falls behind true time during faults. Accounts with an objection do not move.
+        let give_up_at = shard_time().await? + ACCOUNT_RECOVERY_WAIT * 3 / 2;
         loop {
             match complete().await? {
                 RecoveryProgress::Recovered(primary) => {
@@ -144,9 +151,14 @@ impl Account {
                         _ => Err("a repeated CompleteRecovery did not return the same session".into()),
                     };
                 }
-                RecoveryProgress::Objected | RecoveryProgress::Absent if clock::now() >= give_up_at => return Ok(None),
-                _ => sleep(POLL_INTERVAL).await,
+                RecoveryProgress::Waiting(_) => {}
+                RecoveryProgress::Objected | RecoveryProgress::Absent => {
+                    if shard_time().await? >= give_up_at {
+                        return Ok(None);
+                    }
+                }
             }
+            sleep(POLL_INTERVAL).await;
         }
     }
 

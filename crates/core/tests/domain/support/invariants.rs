@@ -120,7 +120,9 @@ impl InvariantChecker {
                 .iter()
                 .position(|s| s.id == tombstone.session.id)
                 .expect("I2, I3: ended a session that was not live");
-            let actor = actor_of(tombstone, live, after);
+            // In an account recovery, the actor is the primary that the same change adds.
+            let is_recovering = |s: &&Session| s.role == Role::Primary && tombstone.actor == Actor::Session(s.id);
+            let actor = change.added.iter().find(is_recovering).cloned().or_else(|| actor_of(tombstone, live, after));
             check_session_update(&live.remove(at), &tombstone.session);
             if let Some(actor) = actor {
                 let quarantined = actor.role == Role::Companion && tombstone.at_ms < actor.quarantine_until_ms;
