@@ -28,6 +28,5 @@ export default defineConfig(({ mode }) => ({
     maxConcurrency: 3,
     testTimeout: 180_000,
     hookTimeout: 180_000,
-    expect: { poll: { timeout: 60_000, interval: 100 } },
   },
 }));

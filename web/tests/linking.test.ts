@@ -6,6 +6,7 @@ import { PNG } from 'pngjs';
 import { describe, expect } from 'vitest';
 import { MOBILE, capture, launch, test } from './support/browser';
 import { ctl } from './support/cluster';
+import { WAIT_MS, eventually } from './support/eventually';
 import * as ui from './support/pages';
 
 describe.concurrent('linking', () => {
@@ -23,13 +24,13 @@ describe.concurrent('linking', () => {
     await capture(phone, 'phone-home');
     await tabTo(phone, ui.button(phone, 'Scan the code in the other window'));
     await ui.heading(companion, 'Approve on your phone');
-    await expect.poll(() => phone.locator(':focus').textContent()).toBe('Link this device?');
+    await eventually(async () => expect(await phone.locator(':focus').textContent()).toBe('Link this device?'));
     await capture(companion, 'scanned');
     await capture(phone, 'phone-approval');
     await tabTo(phone, ui.button(phone, 'Approve'));
 
     await ui.hasHistory(companion);
-    await expect.poll(() => companion.locator(':focus').textContent()).toBe('Your chats');
+    await eventually(async () => expect(await companion.locator(':focus').textContent()).toBe('Your chats'));
     await ui.shows(phone, 'History sent');
     await capture(companion, 'chats');
     await capture(phone, 'phone-linked');
@@ -177,7 +178,7 @@ describe.concurrent('linking', () => {
       .getByRole('timer')
       .getByText(/^0:[0-4]/)
       .waitFor();
-    await expect.poll(() => ui.qrText(companion), { timeout: 120_000, interval: 1_000 }).not.toBe(first);
+    await eventually(async () => expect(await ui.qrText(companion)).not.toBe(first), 2 * WAIT_MS);
     expect(await companion.getByRole('timer').innerText()).toMatch(/^0:(0[1-9]|1\d|20)$/);
     await ui.enter(phone, ui.decodeScreenshot(await companion.screenshot()) ?? 'no QR code');
     await ui.approve(phone, companion);

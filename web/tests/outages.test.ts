@@ -1,6 +1,7 @@
 import { afterAll, beforeEach, expect } from 'vitest';
 import { capture, test } from './support/browser';
 import { killAll, kill, leaderOf, restartStopped } from './support/cluster';
+import { eventually } from './support/eventually';
 import * as ui from './support/pages';
 
 beforeEach(restartStopped);
@@ -45,7 +46,7 @@ test('a browser stays signed in while all nodes are down', async ({ newProfile }
   await ui.shows(loading, /You are still signed in/);
 
   restartStopped();
-  await expect.poll(() => companion.getByText('Reconnecting').count()).toBe(0);
+  await eventually(async () => expect(await companion.getByText('Reconnecting').count()).toBe(0));
   await ui.shows(phone, 'History skipped');
   await ui.button(phone, 'Unlink Tablet').click();
   await ui.confirm(phone, 'Unlink');

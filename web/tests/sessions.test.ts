@@ -2,6 +2,7 @@ import type { Page, Request } from 'playwright-core';
 import { describe, expect } from 'vitest';
 import { capture, test, type NewProfile } from './support/browser';
 import { ctl } from './support/cluster';
+import { eventually } from './support/eventually';
 import * as ui from './support/pages';
 import { database, storedSession, storedToken, type Database } from './support/storage';
 
@@ -67,10 +68,10 @@ describe.concurrent('sessions', () => {
     const { phone, companion } = await linkedPair(newProfile);
     const session = await storedSession(companion);
     for (const [damage, apply] of Object.entries(TOKEN_DAMAGE)) {
-      await expect.poll(() => storedToken(companion)).toMatch(JWT);
+      await eventually(async () => expect(await storedToken(companion)).toMatch(JWT));
       await (await database(companion)).evaluate(apply);
       await companion.reload();
-      await expect.poll(() => storedToken(companion), { message: damage }).toMatch(JWT);
+      await eventually(async () => expect(await storedToken(companion), damage).toMatch(JWT));
     }
     // Only a watch with a working token can learn of this.
     await ui.link(phone, await ui.openCompanion(await newProfile(), 'Tablet'));

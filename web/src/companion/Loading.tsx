@@ -1,6 +1,6 @@
 import type { Stall } from '@kindred/sdk';
 import { skipHistory, type Inbox } from '../history/receive';
-import { Button } from '../ui/actions';
+import { Button, ProblemNotice } from '../ui/actions';
 import { Heading } from '../ui/Heading';
 import { Emblem, Icon } from '../ui/Icon';
 import { OpenPhone } from './OpenPhone';
@@ -12,7 +12,7 @@ const STALLS: Record<Stall['owner'], string> = {
 };
 
 export function Loading({ session, inbox }: { session: string; inbox: Inbox | undefined }) {
-  const { chats = [], expected, stall } = inbox ?? {};
+  const { chats = [], expected, stall, error } = inbox ?? {};
   return (
     <section class="card stack centered loading">
       <Emblem name={stall ? 'clock' : 'chat'} />
@@ -33,6 +33,7 @@ export function Loading({ session, inbox }: { session: string; inbox: Inbox | un
           </div>
         )}
       </div>
+      <ProblemNotice problem={error && !stall ? { advice: error } : undefined} />
       <div class="row">
         {stall?.owner === 'source' && <OpenPhone />}
         <Button onClick={() => void skipHistory(session)}>Skip history</Button>

@@ -1,6 +1,6 @@
 // The companion's side of the history transfer.
 
-import type { HandoffStatus, Kindred, Session, Stall } from '@kindred/sdk';
+import { KindredError, type HandoffStatus, type Kindred, type Session, type Stall } from '@kindred/sdk';
 import { Stored } from '../stored';
 import { decryptChunk, deriveHistoryKey, hex } from './crypto';
 import { createOffer, type Offer } from './offer';
@@ -15,6 +15,8 @@ export interface Inbox {
   /** Number of chats in the manifest, once the phone has begun. */
   expected?: number;
   stall?: Stall;
+  /** Why the last try failed, while it is being retried. */
+  error?: string;
   /** A state in which the handoff ended, or `not-offered` if the approving device agreed on no key. */
   outcome?: HandoffStatus['state'] | 'not-offered';
   failure?: string;
@@ -42,7 +44,7 @@ export async function receiveHistory(kindred: Kindred, signal: AbortSignal): Pro
   const report = (change: Partial<Inbox>) => {
     if (!signal.aborted) void updateInbox(session.id, () => change);
   };
-  const status = await kindred.handoff.receive({
+  const receiving = kindred.handoff.receive({
     signal,
     onProgress: ({ manifest }) => report({ expected: manifest?.chunks }),
     onStall: (stall) => report({ stall }),
@@ -50,11 +52,19 @@ export async function receiveHistory(kindred: Kindred, signal: AbortSignal): Pro
       const chat = await download(key, index, status, chunkSignal);
       if (typeof chat === 'string') {
         await kindred.handoff.fail(session.id, chat, { signal });
+        // Returning would acknowledge the chunk.
         throw new Error(chat);
       }
       signal.throwIfAborted();
-      await updateInbox(session.id, ({ chats }) => ({ chats: Object.assign([...chats], { [index]: chat }) }));
+      await updateInbox(session.id, ({ chats }) => ({
+        chats: Object.assign([...chats], { [index]: chat }),
+        error: undefined,
+      }));
     },
+  });
+  const status = await receiving.catch((error: unknown) => {
+    report({ error: error instanceof KindredError ? error.advice : (error as Error).message });
+    throw error;
   });
   await updateInbox(session.id, () => ({ outcome: status.state, failure: status.failure, stall: undefined }));
 }

@@ -6,8 +6,8 @@ import { delimiter, join } from 'node:path';
 import { chromium, type Browser, type BrowserContext, type Page } from 'playwright-core';
 import { test as base, expect } from 'vitest';
 import { cluster } from './cluster';
+import { WAIT_MS } from './eventually';
 
-const WAIT_MS = 60_000;
 const OFFLINE_FLAGS = ['--disable-gpu', '--disable-quic', '--disable-background-networking', '--disable-sync'];
 export const DESKTOP = { width: 1100, height: 720 };
 export const MOBILE = { width: 390, height: 720 };
@@ -37,7 +37,7 @@ export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
     const profiles: BrowserContext[] = [];
     const problems: string[] = [];
     await use(async (browser = shared) => {
-      const profile = await browser.newContext({ baseURL: cluster.url, viewport: DESKTOP, locale: 'en-GB' });
+      const profile = await browser.newContext({ baseURL: cluster.url, viewport: DESKTOP, locale: 'en-GB', reducedMotion: 'reduce' });
       profile.setDefaultTimeout(WAIT_MS);
       await monitor(profile, problems);
       profiles.push(profile);

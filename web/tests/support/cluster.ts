@@ -3,7 +3,8 @@
 import { execFile, spawn } from 'node:child_process';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { expect, inject } from 'vitest';
+import { inject } from 'vitest';
+import { eventually } from './eventually';
 
 export const cluster = inject('cluster');
 
@@ -19,15 +20,14 @@ export async function ctl(...args: string[]) {
 }
 
 /** The leader of the region's only shard. */
-export async function leaderOf(region: string): Promise<Node> {
-  const find = async () => {
+export function leaderOf(region: string): Promise<Node> {
+  return eventually(async () => {
     const { shards } = await ctl('shard', 'list');
     const { leader } = shards.find((shard: { region: string }) => shard.region === region);
-    return cluster.nodes.find((node) => node.name === leader && !stopped.has(node));
-  };
-  let leader: Node | undefined;
-  await expect.poll(async () => (leader = await find())).toBeDefined();
-  return leader as Node;
+    const node = cluster.nodes.find((node) => node.name === leader && !stopped.has(node));
+    if (!node) throw new Error(`the shard of ${region} has no leader`);
+    return node;
+  });
 }
 
 export function kill(node: Node): void {

@@ -6,6 +6,7 @@ import type { BrowserContext, Page } from 'playwright-core';
 import { PNG } from 'pngjs';
 import { expect } from 'vitest';
 import { MOBILE } from './browser';
+import { eventually } from './eventually';
 
 export const button = (page: Page, name: string) => page.getByRole('button', { name, exact: true });
 export const heading = (page: Page, name: string) => page.getByRole('heading', { name, exact: true }).waitFor();
@@ -42,7 +43,7 @@ export async function openCompanion(profile: BrowserContext, name?: string): Pro
   await button(page, 'Rename').click();
   await page.getByLabel('Device name').fill(name);
   await confirm(page, 'Save');
-  await expect.poll(() => qrText(page)).not.toBe(first);
+  await eventually(async () => expect(await qrText(page)).not.toBe(first));
   return page;
 }
 
@@ -69,7 +70,7 @@ export async function link(phone: Page, companion: Page): Promise<void> {
 
 export async function listsDevices(page: Page, names: string[]): Promise<void> {
   const list = page.getByRole('list', { name: 'Your devices' }).locator('strong');
-  await expect.poll(() => list.allTextContents()).toEqual(names);
+  await eventually(async () => expect(await list.allTextContents()).toEqual(names));
 }
 
 /** Decodes with another library than the app's. */
