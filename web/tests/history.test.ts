@@ -87,6 +87,20 @@ describe.concurrent('history', () => {
     await capture(companion, 'failed');
   });
 
+  test('a phone that returns after the transfer failed does not start again', async ({ newProfile }) => {
+    const profile = await newProfile();
+    const { phone } = await ui.register(profile);
+    const companion = await ui.openCompanion(await newProfile());
+    await companion.route('**/dev/relay/chunk-*', async (route) => {
+      await phone.close();
+      await route.fulfill({ status: 204 });
+    });
+    await ui.scan(phone, companion);
+    await ui.button(phone, 'Approve').click();
+    await ui.shows(companion, 'chat 1 is no longer in the relay');
+    await ui.shows(await ui.openTab(profile, '/phone'), 'History could not be sent');
+  });
+
   test('the phone does not encrypt to a key that the scanned device has not signed', async ({ newProfile }) => {
     const { phone } = await ui.register(await newProfile());
     const companion = await ui.openCompanion(await newProfile());

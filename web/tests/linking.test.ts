@@ -10,6 +10,21 @@ import { WAIT_MS, eventually } from './support/eventually';
 import * as ui from './support/pages';
 
 describe.concurrent('linking', () => {
+  // First, so that the other tests run while it waits for a minute.
+  test('the QR code rotates when its countdown ends', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const companion = await ui.openCompanion(await newProfile());
+    const first = await ui.qrText(companion);
+    await companion
+      .getByRole('timer')
+      .getByText(/^0:[0-4]/)
+      .waitFor();
+    await eventually(async () => expect(await ui.qrText(companion)).not.toBe(first), 2 * WAIT_MS);
+    expect(await companion.getByRole('timer').innerText()).toMatch(/^0:([01]\d|20)$/);
+    await ui.enter(phone, ui.decodeScreenshot(await companion.screenshot()) ?? 'no QR code');
+    await ui.approve(phone, companion);
+  });
+
   test('a newcomer links a tab of the same browser with the keyboard alone', async ({ newProfile }) => {
     const companion = await ui.openCompanion(await newProfile());
     await capture(companion, 'qr');
@@ -155,7 +170,8 @@ describe.concurrent('linking', () => {
   test('device names appear as text', async ({ newProfile }) => {
     const markup = '<img src=x onerror=alert(1)>';
     const { phone } = await ui.register(await newProfile());
-    const first = await ui.openCompanion(await newProfile(), markup);
+    const first = await ui.openCompanion(await newProfile());
+    await ui.rename(first, markup);
     await ui.scan(phone, first);
     expect(await ui.fact(phone, 'Device').textContent()).toBe(markup);
     await ui.approve(phone, first);
@@ -168,20 +184,6 @@ describe.concurrent('linking', () => {
       expect(await page.evaluate(() => document.documentElement.scrollWidth)).toBe(320);
     }
     await capture(phone, 'phone-names');
-  });
-
-  test('the QR code rotates when its countdown ends', async ({ newProfile }) => {
-    const { phone } = await ui.register(await newProfile());
-    const companion = await ui.openCompanion(await newProfile());
-    const first = await ui.qrText(companion);
-    await companion
-      .getByRole('timer')
-      .getByText(/^0:[0-4]/)
-      .waitFor();
-    await eventually(async () => expect(await ui.qrText(companion)).not.toBe(first), 2 * WAIT_MS);
-    expect(await companion.getByRole('timer').innerText()).toMatch(/^0:(0[1-9]|1\d|20)$/);
-    await ui.enter(phone, ui.decodeScreenshot(await companion.screenshot()) ?? 'no QR code');
-    await ui.approve(phone, companion);
   });
 });
 

@@ -3,6 +3,7 @@ import { skipHistory, type Inbox } from '../history/receive';
 import { Button, ProblemNotice } from '../ui/actions';
 import { Heading } from '../ui/Heading';
 import { Emblem, Icon } from '../ui/Icon';
+import { sentence } from '../ui/text';
 import { OpenPhone } from './OpenPhone';
 
 const STALLS: Record<Stall['owner'], string> = {
@@ -28,7 +29,7 @@ export function Loading({ session, inbox }: { session: string; inbox: Inbox | un
           <div class="notice warning">
             <Icon name="clock" />
             <p>
-              <strong>{STALLS[stall.owner]}.</strong> {stall.advice}
+              <strong>{STALLS[stall.owner]}.</strong> {sentence(stall.advice)}
             </p>
           </div>
         )}

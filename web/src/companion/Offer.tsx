@@ -22,7 +22,7 @@ export function Offer({ pairing, link }: { pairing: Pairing | undefined; link: L
       <section class="card offer">
         <div class="stack">
           <Heading>Link this browser</Heading>
-          <p class="muted">Use your account here, too. Your other devices stay signed in.</p>
+          <p class="muted">Your other devices stay signed in.</p>
           <ol class="instructions">
             <li>
               <p>Open Kindred on your phone. For this demo, a second window plays the phone.</p>
@@ -32,7 +32,7 @@ export function Offer({ pairing, link }: { pairing: Pairing | undefined; link: L
             <li>{isTyped ? 'Check that both screens show the same number, and approve.' : 'Approve the link.'}</li>
           </ol>
           <p class="muted">
-            Your phone will see this browser as <Name>{savedName('companion')}</Name>.{' '}
+            Device name: <Name>{savedName('companion')}</Name>{' '}
             <Button kind="quiet" onClick={() => setDialog('name')}>
               Rename
             </Button>

@@ -29,6 +29,7 @@ export const storedInbox = new Stored<Inbox>('companion/inbox');
 export async function publishOffer(kindred: Kindred, ticket: string, signal: AbortSignal): Promise<void> {
   const stored = await storedOffer.get();
   const offer = stored?.ticket === ticket ? stored : await createOffer(kindred, ticket);
+  signal.throwIfAborted();
   await storedOffer.update(() => offer);
   await relay.put(relay.offerId(ticket), offer.published, signal);
 }

@@ -63,6 +63,10 @@ export async function sendHistory(kindred: Kindred, ticket: string, companion: s
   const update = (change: Partial<Transfer>) =>
     storedTransfers.update((all) => all?.map((one) => (one.ticket === ticket ? { ...one, ...change } : one)));
 
+  // `send` would begin a new attempt after a failed or expired one, but the companion has stopped listening.
+  const earlier = transfer.status && (await currentStatus(kindred, companion, signal));
+  if (earlier?.state === 'failed' || earlier?.state === 'expired') return update({ status: earlier, key: undefined });
+
   const count = SAMPLE_CHUNKS.length;
   const totalBytes = SAMPLE_CHUNKS.reduce((sum, chunk) => sum + chunk.length, 0);
   let due: number | undefined;
@@ -82,4 +86,10 @@ export async function sendHistory(kindred: Kindred, ticket: string, companion: s
     },
   });
   await update({ status, key: undefined });
+}
+
+async function currentStatus(kindred: Kindred, companion: string, signal: AbortSignal) {
+  for await (const status of kindred.handoff.watch(companion, { signal })) {
+    if (status.state !== 'unknown') return status;
+  }
 }

@@ -65,7 +65,7 @@ export function Scanner({ kindred, account, waiting, onScanned }: Props) {
         <div class="inline">
           <Field
             label="Code, or text of the QR code"
-            placeholder="XXXX-XXXX or kindred://link/…"
+            placeholder="XXXX-XXXX"
             value={text}
             onInput={setText}
             bytesMax={TEXT_BYTES_MAX}

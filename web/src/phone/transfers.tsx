@@ -46,7 +46,7 @@ export function TransferProgress({ transfer }: { transfer: Transfer | undefined 
   if (OUTCOMES[state]) return <small>{OUTCOMES[state]}</small>;
   return (
     <div class="transfer">
-      <small>{stall ? STALLS[stall.owner] : 'Sending history'}. Keep this page open.</small>
+      <small>{stall ? STALLS[stall.owner] : 'Sending history'}…</small>
       <progress aria-label="Chats delivered" max={manifest?.chunks ?? 1} value={chunksAcked} />
     </div>
   );

@@ -24,8 +24,8 @@ export function Devices({ devices, action, detail }: Props) {
               <strong>
                 <Name>{device.name}</Name>
               </strong>
+              {device.current && <small class="current">This device</small>}
               <small>
-                {device.current && <span class="current">This device · </span>}
                 {device.role === 'primary' ? 'Primary since' : 'Linked'} <Time at={device.linkedAt} />
               </small>
               {detail?.(device)}

@@ -28,7 +28,7 @@ export function SignedOut({ details, next, onNext }: { details: Details; next: s
         <dt>When</dt>
         <dd>{details.endedAt ? <Time at={details.endedAt} /> : 'No longer on record'}</dd>
         <dt>By</dt>
-        <dd>{actor(details.by)}</dd>
+        <dd>{actor(details)}</dd>
         <dt>Account</dt>
         <dd>
           <Name>{details.account}</Name>
@@ -41,12 +41,13 @@ export function SignedOut({ details, next, onNext }: { details: Details; next: s
   );
 }
 
-function actor({ kind, name }: Details['by']) {
+function actor({ reason, by: { kind, name } }: Details) {
   switch (kind) {
     case 'self':
       return 'This device';
     case 'device':
-      return name === undefined ? 'Another of your devices' : <Name>{name}</Name>;
+      if (name !== undefined) return <Name>{name}</Name>;
+      return reason === 'PRIMARY_REPLACED' ? 'The new phone' : 'Another of your devices';
     case 'operator':
       return <>An operator {name && <Name>{name}</Name>}</>;
     default:

@@ -37,7 +37,12 @@ export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
     const profiles: BrowserContext[] = [];
     const problems: string[] = [];
     await use(async (browser = shared) => {
-      const profile = await browser.newContext({ baseURL: cluster.url, viewport: DESKTOP, locale: 'en-GB', reducedMotion: 'reduce' });
+      const profile = await browser.newContext({
+        baseURL: cluster.url,
+        viewport: DESKTOP,
+        locale: 'en-GB',
+        reducedMotion: 'reduce',
+      });
       profile.setDefaultTimeout(WAIT_MS);
       await monitor(profile, problems);
       profiles.push(profile);

@@ -37,14 +37,24 @@ export async function register(profile: BrowserContext): Promise<{ phone: Page; 
 
 /** A companion that shows a QR code. */
 export async function openCompanion(profile: BrowserContext, name?: string): Promise<Page> {
+  // Cheaper than `rename`, which needs a second ticket.
+  if (name) await profile.addInitScript(saveName, name);
   const page = await openTab(profile, '/');
-  const first = await qrText(page);
-  if (name === undefined) return page;
-  await button(page, 'Rename').click();
-  await page.getByLabel('Device name').fill(name);
-  await confirm(page, 'Save');
-  await eventually(async () => expect(await qrText(page)).not.toBe(first));
+  await qrText(page);
   return page;
+}
+
+function saveName(name: string): void {
+  // A new tab starts at about:blank, which has no storage.
+  if (location.protocol === 'http:') localStorage.setItem('kindred-demo/companion/name', name);
+}
+
+export async function rename(companion: Page, name: string): Promise<void> {
+  const before = await qrText(companion);
+  await button(companion, 'Rename').click();
+  await companion.getByLabel('Device name').fill(name);
+  await confirm(companion, 'Save');
+  await eventually(async () => expect(await qrText(companion)).not.toBe(before));
 }
 
 export async function enter(phone: Page, text: string): Promise<void> {

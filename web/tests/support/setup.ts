@@ -8,7 +8,7 @@ import type { TestProject } from 'vitest/node';
 
 const START_TIMEOUT_MS = 120_000;
 /** Long enough to object on a busy machine, and short enough to wait for. */
-const RECOVERY_WAIT = '15s';
+const RECOVERY_WAIT = '20s';
 
 export interface DevCluster {
   binary: string;
