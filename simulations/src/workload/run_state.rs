@@ -115,8 +115,12 @@ impl RunState {
         *self.rollout.lock()
     }
 
+    /// A finalized rollout stays so, even while a wiped node does not know the version.
     pub fn set_rollout(&self, rollout: Rollout) {
-        *self.rollout.lock() = rollout;
+        let mut current = self.rollout.lock();
+        if *current != Rollout::Finalized {
+            *current = rollout;
+        }
     }
 
     /// Records a violation, at the current time unless it has one.

@@ -55,6 +55,23 @@ fn every_scripted_scenario_passes() {
 }
 
 #[test]
+fn handoff_faults_all_take_effect() {
+    let (summary, history, out) = run("handoff-faults", 1, &[]);
+    assert_eq!(summary["ok"], true, "{summary:#}");
+    let kinds =
+        ["source_gone", "companion_gone", "handoff_skipped", "handoff_failed", "handoff_unlinked", "handoff_moved"];
+    for kind in kinds {
+        assert!(summary["faults"][kind].as_u64() > Some(0), "{kind}: {summary:#}");
+    }
+    for reached in
+        [r#""stalled_by":"SOURCE""#, r#""stalled_by":"COMPANION""#, "EXPIRED", "SKIPPED", "FAILED", "COMPLETED"]
+    {
+        assert!(history.contains(reached), "the history has no {reached}");
+    }
+    std::fs::remove_dir_all(out).unwrap();
+}
+
+#[test]
 fn node_wiped_during_catch_up_becomes_ready() {
     let summary = assert_passes("wiped-twice", 1, &[]);
     assert_eq!((&summary["points"]["snapshot.mid"], &summary["faults"]["wipe"]), (&1.into(), &2.into()), "{summary:#}");

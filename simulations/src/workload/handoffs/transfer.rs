@@ -13,7 +13,6 @@ use tokio::time::{sleep, timeout};
 
 use crate::workload::clients::Clients;
 use crate::workload::operations::version_gate::check_gated;
-use crate::workload::run_state::Rollout;
 
 /// The delay between two calls of one side. Several fit in the shortest stall limit that a run draws.
 const CALL_INTERVAL: Duration = Duration::from_millis(700);
@@ -87,15 +86,13 @@ impl<'a> Transfer<'a> {
     /// Returns the status if the handoff is now transferring.
     pub async fn begin(&self, rng: &mut StdRng) -> Option<HandoffStatus> {
         let (source, request) = (self.device(Side::Source), request_id(&self.clients.env));
-        let (actor, was_gated) = (self.account.actor("source"), self.clients.run_state.rollout() == Rollout::Mixed);
+        let (actor, rollout) = (self.account.actor("source"), self.clients.run_state.rollout());
         let route = Route::write(rng.random_range(0..self.clients.node_count()));
         let begin = async |caller: RecordingClient<'_>| {
             caller.begin_handoff(&source, &self.companion.session, (self.chunks, self.limits), request).await
         };
         let reply = self.clients.retry(&actor, route, begin).await;
-        if was_gated {
-            check_gated(&self.clients.run_state, "BeginHandoff", &reply);
-        }
+        check_gated(&self.clients.run_state, ("BeginHandoff", rollout), &reply);
         reply.ok().filter(|status| status.state == HandoffState::Transferring)
     }
 

@@ -1,6 +1,6 @@
-//! Requests that need the current cluster version, sent while a node still runs the first release (I25).
+//! Requests that need the current cluster version, which are refused while a node runs the first release (I25).
 
-use kindred_client::request_id;
+use kindred_client::{Error, request_id};
 use kindred_core::model::Requester;
 use kindred_recorder::driver::{Reply, Route, device_info};
 use kindred_wire::reason::Reason;
@@ -18,22 +18,26 @@ impl SimAccount {
         let open = self
             .clients
             .retry(&actor, Route::write(node), async |caller| caller.open(&device, &requester, request).await);
-        check_gated(&self.clients.run_state, "OpenTicket with a P-256 key", &open.await);
+        check_gated(&self.clients.run_state, ("OpenTicket with a P-256 key", Rollout::Mixed), &open.await);
     }
 }
 
-/// Checks the reply to a request that was sent during [`Rollout::Mixed`]: it is a refusal that names the next step.
-pub fn check_gated<T>(run_state: &RunState, what: &str, reply: &Reply<T>) {
-    let problem = match reply {
-        _ if run_state.rollout() != Rollout::Mixed => return,
-        Reply::Ok(_) => "succeeded".to_owned(),
-        Reply::Refused(error)
-            if error.reason() == Some(Reason::InvalidRequest) && !error.to_string().contains("upgrade finalize") =>
+/// Checks the reply to a request that was sent during `rollout`. In a mixed cluster it is a refusal that names the next
+/// step, and in a finalized one it is not.
+pub fn check_gated<T>(run_state: &RunState, (what, rollout): (&str, Rollout), reply: &Reply<T>) {
+    let names_step = |error: &Error| error.to_string().contains("kindred ctl upgrade finalize");
+    let problem = match (rollout, reply) {
+        _ if run_state.rollout() != rollout => return,
+        (Rollout::Mixed, Reply::Ok(_)) => "succeeded while a node ran the first release".to_owned(),
+        (Rollout::Mixed, Reply::Refused(error))
+            if error.reason() == Some(Reason::InvalidRequest) && !names_step(error) =>
         {
-            format!("was refused without the next step ({error})")
+            format!("was refused without the next step: {error}")
         }
-        Reply::Refused(_) | Reply::Unknown => return,
+        (Rollout::Finalized, Reply::Refused(error)) if names_step(error) => {
+            format!("was refused after the upgrade was finalized: {error}")
+        }
+        _ => return,
     };
-    let text = format!("{what} {problem} while a node ran the first release");
-    run_state.report_violation(Violation::new("cluster_version", text));
+    run_state.report_violation(Violation::new("cluster_version", format!("{what} {problem}")));
 }
