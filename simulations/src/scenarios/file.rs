@@ -42,6 +42,7 @@ built_in! {
     "full-account",
     "grow-and-shrink",
     "handed-over",
+    "handoff-deadlines",
     "handoff-faults",
     "handoff-stalls",
     "hour-without-nodes",

@@ -26,6 +26,8 @@ use crate::summary::Violation;
 const RNG_STREAM: u64 = 1_400;
 /// Share of links that a handoff follows, unless the account already has one under way.
 const HANDOFF_RATIO: f64 = 0.3;
+/// Share of those that both sides abandon at once, so that only the timer can end them.
+const ABANDON_RATIO: f64 = 0.15;
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Bound on a whole handoff after healing, in simulated time.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -55,7 +57,12 @@ async fn follow_links(account: &SimAccount, mut rng: StdRng) {
         if rng.random_bool(HANDOFF_RATIO) {
             let sibling = older.choose(&mut rng).filter(|_| rng.random_bool(0.2)).cloned();
             let source = sibling.unwrap_or_else(|| account.primary());
-            Transfer::draw(&account.clients, account, (source, newest.clone()), &mut rng).run(&mut rng).await;
+            let transfer = Transfer::draw(&account.clients, account, (source, newest.clone()), &mut rng);
+            if let Some(status) = transfer.begin(&mut rng).await
+                && !rng.random_bool(ABANDON_RATIO)
+            {
+                transfer.continue_from(&status, &mut rng).await;
+            }
         }
     }
 }
