@@ -1,3 +1,5 @@
+import { setFlagsFromString } from 'node:v8';
+import { runInNewContext } from 'node:vm';
 import { describe, expect, test, vi } from 'vitest';
 import { Account } from '../src/gen/kindred/account/v1/account_pb.js';
 import { Pairing } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
@@ -120,6 +122,33 @@ test('a call with an old epoch is signed again under a new request id', async ()
   const proofs = proxy.requests(Account.method.setLimit).map(({ proof }) => proof!);
   expect(proofs.at(-1)!.authEpoch).toBeGreaterThan(proofs[0].authEpoch);
   expect(proofs.at(-1)!.requestId).not.toEqual(proofs[0].requestId);
+});
+
+test('closing a client ends its streams, even after a garbage collection', async () => {
+  const proxy = await Proxy.start();
+  const phone = await newPhone({ url: proxy.url });
+  await expect.poll(() => proxy.streams('WatchAccount')).toBe(1);
+  setFlagsFromString('--expose-gc');
+  for (let round = 0; round < 2; round++) {
+    await phone.listDevices();
+    runInNewContext('gc')();
+  }
+  await phone.close();
+  await expect.poll(() => proxy.streams('WatchAccount')).toBe(0);
+});
+
+test('a phone that became the primary without learning of it gets its session from recover', async () => {
+  const [proxy, account, controller] = [await Proxy.start(), newAccount(), new AbortController()];
+  const phone = await open('phone', { url: proxy.url });
+  const lost = proxy.loseReply('Register', { thenGoDown: true });
+  const registering = phone.register({ account, signal: controller.signal }).catch(String);
+  await lost;
+  controller.abort('gave up');
+  expect(await registering).toBe('gave up');
+  proxy.comeBack();
+  const { id, role } = await phone.recover({ account });
+  expect(role).toBe('primary');
+  expect(await phone.listDevices()).toMatchObject([{ id }]);
 });
 
 test('delays grow up to a limit, vary, and respect the server', () => {

@@ -1,4 +1,4 @@
-import { readFileSync, statSync, writeFileSync } from 'node:fs';
+import { existsSync, readFileSync, statSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { Kindred, memoryStorage } from '../src/index.js';
@@ -23,6 +23,24 @@ test('a damaged record is reported and left alone', async () => {
     expect(error).toMatchObject({ reason: 'STORAGE_FAILED', advice: expect.not.stringContaining('secret') });
     expect(readFileSync(join(directory, 'device.json'), 'utf8')).toBe(damaged);
   }
+});
+
+test('a record that lacks a field is reported, and its directory is released', async () => {
+  const directory = temporaryDirectory();
+  await (await newPhone({ storage: fileStorage(directory) })).close();
+  const record = JSON.parse(readFileSync(join(directory, 'device.json'), 'utf8'));
+  for (const change of [{ devices: undefined }, { devices: [null] }, { account: 7 }, { kind: 'signed-out' }]) {
+    writeFileSync(join(directory, 'device.json'), JSON.stringify({ ...record, phase: { ...record.phase, ...change } }));
+    await expect(open('phone', { storage: fileStorage(directory) })).rejects.toThrow('STORAGE_FAILED');
+    expect(existsSync(join(directory, 'lock'))).toBe(false);
+  }
+});
+
+test('a failed write does not advise deleting the credentials', async () => {
+  const storage = memoryStorage();
+  const phone = await newPhone({ storage });
+  storage.set = () => Promise.reject(new Error('disk full'));
+  await expect(phone.rotateKey()).rejects.toThrow('(disk full); check its free space and permissions');
 });
 
 test('a directory that another process holds is refused', async () => {

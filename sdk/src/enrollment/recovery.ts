@@ -6,7 +6,7 @@ import { publicKeyOf } from '../crypto/keys.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { hex, randomId, utf8 } from '../encoding/bytes.js';
 import { hasReason, KindredError } from '../errors.js';
-import { AccountRecovery } from '../gen/kindred/account/v1/recovery_pb.js';
+import { AccountRecovery, type Recovered } from '../gen/kindred/account/v1/recovery_pb.js';
 import type { CallObserver } from '../rpc/gateway.js';
 import type { SignedRequest } from '../rpc/proofs.js';
 import { required } from '../rpc/status.js';
@@ -65,11 +65,32 @@ function start(ctx: Context, options: RecoverOptions, signal: AbortSignal): Prom
       message: (proof) => ({ proof, deviceKey, device: fromDescription(device), endCompanions }),
       headers,
     });
-    const recovery = toRecovery(required((await ctx.gateway.unary(call, signal)).recovery, 'recovery'));
-    const started: RecoveringPhase = { kind: 'recovering', id: hex(randomId()), account: options.account, recovery };
-    await ctx.store.update((record) => ({ ...record, phase: started }));
-    return started;
+    let next: LinkedPhase | RecoveringPhase;
+    try {
+      const recovery = toRecovery(required((await ctx.gateway.unary(call, signal)).recovery, 'recovery'));
+      next = { kind: 'recovering', id: hex(randomId()), account: options.account, recovery };
+    } catch (error) {
+      if (!hasReason(error, 'DEVICE_KEY_ALREADY_LINKED')) throw error;
+      // An earlier recovery or registration may have made this key the primary, although its reply was lost.
+      const { outcome } = await ctx.gateway.unary(completeCall(ctx, account), signal);
+      if (outcome.case !== 'recovered') throw error;
+      next = asPrimary(account, outcome.value);
+    }
+    await ctx.store.update((record) => ({ ...record, phase: next }));
+    return next;
   });
+}
+
+function completeCall(ctx: Context, account: Uint8Array) {
+  const deviceKey = publicKeyOf(ctx.key);
+  return recoveryCall(ctx, AccountRecovery.method.completeRecovery, account, {
+    args: argumentsOf.completeRecovery(account, deviceKey),
+    message: (proof) => ({ proof, deviceKey }),
+  });
+}
+
+function asPrimary(account: Uint8Array, { session, homeRegion, authEpoch }: Recovered): LinkedPhase {
+  return linked({ id: hex(session), account: hex(account), role: 'primary', homeRegion, authEpoch: String(authEpoch) });
 }
 
 export function abandonRecovery(ctx: Context, signal: AbortSignal): Promise<void> {
@@ -95,11 +116,8 @@ export async function runRecovery(ctx: Context, phase: RecoveringPhase, observer
 
 /** Returns the time left to wait, or undefined if the recovery is over. */
 async function complete(ctx: Context, phase: RecoveringPhase, observer: CallObserver, signal: AbortSignal) {
-  const [account, deviceKey] = [utf8(phase.account), publicKeyOf(ctx.key)];
-  const call = recoveryCall(ctx, AccountRecovery.method.completeRecovery, account, {
-    args: argumentsOf.completeRecovery(account, deviceKey),
-    message: (proof) => ({ proof, deviceKey }),
-  });
+  const account = utf8(phase.account);
+  const call = completeCall(ctx, account);
   const reply = await ctx.gateway.unary(call, signal, observer).catch(async (error: KindredError) => {
     // Other refusals, such as a locked account, may pass before the recovery expires.
     if (hasReason(error, 'ACCOUNT_NOT_FOUND', 'CLUSTER_MISMATCH')) await fail(ctx, phase, error);
@@ -111,9 +129,7 @@ async function complete(ctx: Context, phase: RecoveringPhase, observer: CallObse
     return Number(outcome.value.readyInMs);
   }
   if (outcome.case === 'recovered') {
-    const { session, homeRegion, authEpoch } = outcome.value;
-    const primary = { id: hex(session), account: hex(account), homeRegion, authEpoch: String(authEpoch) };
-    await ctx.store.updatePhase(phase, () => linked({ ...primary, role: 'primary' }));
+    await ctx.store.updatePhase(phase, () => asPrimary(account, outcome.value));
   } else {
     const objected = new KindredError('RECOVERY_OBJECTED', 'a device of the account objected to the recovery');
     await fail(ctx, phase, required(outcome.value, 'outcome').objected ? objected : ended());

@@ -30,6 +30,16 @@ export function methodName(method: DescMethod): string {
   return `${method.parent.typeName}/${method.name}`;
 }
 
+/**
+ * Node 20's `fetch` can stop following its signal after a garbage collection, which would leave an aborted stream's
+ * connection open and the process alive. A pipe that follows the signal cancels the body in any case.
+ */
+async function abortableFetch(input: RequestInfo | URL, init?: RequestInit): Promise<Response> {
+  const response = await fetch(input, init);
+  if (response.status !== 200 || !response.body || !init?.signal) return response;
+  return new Response(response.body.pipeThrough(new TransformStream(), { signal: init.signal }), response);
+}
+
 /** Sends calls over gRPC-Web and retries them until their signal aborts. */
 export class Gateway {
   readonly url: string;
@@ -37,7 +47,7 @@ export class Gateway {
 
   constructor(url: URL) {
     this.url = url.origin + url.pathname.replace(/\/$/, '');
-    this.#transport = createGrpcWebTransport({ baseUrl: this.url });
+    this.#transport = createGrpcWebTransport({ baseUrl: this.url, fetch: abortableFetch });
   }
 
   async unary<I extends DescMessage, O extends DescMessage>(

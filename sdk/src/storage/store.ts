@@ -75,11 +75,30 @@ export class Store {
 /** An unreadable record is an error. Starting afresh would overwrite the key of a live session. */
 function decode(value: unknown): DeviceRecord {
   if (value === undefined) return NEW_RECORD;
-  const { format, phase, key } = Object(value) as Partial<DeviceRecord>;
-  const isKeyless = phase?.kind === 'unlinked' || phase?.kind === 'signed-out';
-  const isUsable = isKeyless || (['pairing', 'recovering', 'linked'].includes(phase?.kind ?? '') && key?.privateKey);
-  if (format !== 1 || !isUsable) throw new Error('the record is damaged or from a newer SDK');
+  const record = Object(value) as Partial<DeviceRecord>;
+  if (record.format !== 1 || !isUsable(record)) throw new Error('the record is damaged or from a newer SDK');
   return value as DeviceRecord;
+}
+
+function isUsable({ phase, key }: Partial<DeviceRecord>): boolean {
+  const areText = (...values: unknown[]) => values.every((value) => typeof value === 'string');
+  const hasKey = Boolean(key?.privateKey) && areText(key?.publicKey);
+  switch (phase?.kind) {
+    case 'unlinked':
+      return true;
+    case 'signed-out':
+      return areText(phase.signedOut?.message);
+    case 'pairing':
+      return hasKey && areText(phase.id, phase.requestId);
+    case 'recovering':
+      return hasKey && areText(phase.id, phase.account);
+    case 'linked': {
+      const hasDevices = Array.isArray(phase.devices) && phase.devices.every((device) => areText(device?.deviceKey));
+      return hasKey && hasDevices && areText(phase.id, phase.account);
+    }
+    default:
+      return false;
+  }
 }
 
 async function guard<T>(storage: KindredStorage, verb: string, access: () => Promise<T>): Promise<T> {
@@ -87,7 +106,9 @@ async function guard<T>(storage: KindredStorage, verb: string, access: () => Pro
     return await access();
   } catch (cause) {
     if (cause instanceof KindredError) throw cause;
-    const advice = `cannot ${verb} ${storage.name} (${messageOf(cause)}); repair it, or delete it and link again`;
+    // After a failed write the credentials are intact, so deleting them would lose a working session.
+    const remedy = verb === 'read' ? 'repair it, or delete it and link again' : 'check its free space and permissions';
+    const advice = `cannot ${verb} ${storage.name} (${messageOf(cause)}); ${remedy}`;
     throw new KindredError('STORAGE_FAILED', advice, { cause });
   }
 }
