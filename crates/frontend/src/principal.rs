@@ -14,6 +14,7 @@ use crate::context::{SignedRequest, trusted_submission};
 
 /// The requester of a mutation. The shard leader verifies a device's proof. An operator's certificate was verified in
 /// the TLS handshake.
+#[allow(clippy::large_enum_variant)] // values are short-lived
 pub(crate) enum RequestPrincipal {
     Device {
         signed: SignedRequest,

@@ -36,8 +36,8 @@ pub(super) struct Claims {
 }
 
 impl Device {
-    /// Signs the `DPoP` header for one HTTP request that carries `token`. `nonce` is the latest `DPoP-Nonce` header from
-    /// that server, if any. If the server answers `use_dpop_nonce`, sign again with its nonce and repeat the request.
+    /// Signs the `DPoP` header for one HTTP request that carries `token`. `nonce` is the latest `DPoP-Nonce` header
+    /// from that server, if any. If it answers `use_dpop_nonce`, sign again with its nonce and repeat the request.
     pub fn sign_dpop(&self, env: &Env, method: &str, url: &str, token: &str, nonce: Option<&str>) -> String {
         let key = self.key();
         let algorithm = match key.key_type() {

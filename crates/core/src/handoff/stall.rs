@@ -42,10 +42,10 @@ impl Handoff {
         }
     }
 
-    /// The interval between heartbeats that leaves room for lost ones.
+    /// The interval between heartbeats that leaves room for lost ones. It is half the interval between writes.
     pub fn heartbeat_every_ms(&self) -> u64 {
         let is_started = self.source_liveness.has_responded && self.companion_liveness.has_responded;
-        let every_ms = self.timeouts.stall_ms / 4;
+        let every_ms = self.timeouts.stall_ms / 8;
         if is_started { every_ms } else { every_ms.min(self.timeouts.first_heartbeat_ms / 2) }
     }
 

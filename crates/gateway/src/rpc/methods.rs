@@ -35,7 +35,7 @@ pub(crate) enum Access {
     Session(Query),
 }
 
-/// The reads that a node answers for whoever names the account.
+/// The reads that a node answers for any caller that names the account.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Query {
     GetAccount,

@@ -58,7 +58,7 @@ impl Call {
         if request.token.is_empty() {
             require_proof(&message)?;
         } else if self.state.dpop.is_required() && session::authenticate(self).await?.token != request.token {
-            // The node would end the session for whoever holds the token.
+            // The node would end the session for any holder of the token.
             return Err(Credential::Dpop.invalid("the DPoP proof must be for the token that is to be revoked"));
         }
         self.forward(message).await.map(redacted::<UnlinkReply>)

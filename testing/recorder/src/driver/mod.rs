@@ -218,7 +218,7 @@ impl Driver {
     /// A new device. Where the nodes accept them, one in four has a P-256 key; more would slow a simulation down.
     pub fn device(&self) -> Device {
         let seed: [u8; 32] = self.env.random();
-        let is_p256 = seed[0] % 4 == 0 && self.selector.accepts_p256();
+        let is_p256 = seed[0].is_multiple_of(4) && self.selector.accepts_p256();
         Device::with_key_type(if is_p256 { KeyType::P256 } else { KeyType::Ed25519 }, &seed, self.cluster)
     }
 

@@ -1,4 +1,4 @@
-//! What the gateway refuses whoever calls: methods, origins, forged headers and excess. Also its protocols and TLS.
+//! What the gateway refuses from any caller: methods, origins, forged headers and excess. Also its protocols and TLS.
 
 use std::io::Write as _;
 use std::sync::Arc;

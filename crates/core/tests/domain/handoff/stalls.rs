@@ -16,7 +16,7 @@ fn each_side_owes_a_first_heartbeat() {
         world.shard.sleep(1);
         assert_eq!(world.stall_owner(), Some(owner));
         assert_eq!((world.report(owner, 0), world.stall_owner()), (DONE, None));
-        assert_eq!(world.handoff().heartbeat_every_ms(), HANDOFF_STALL_MS / 4);
+        assert_eq!(world.handoff().heartbeat_every_ms(), HANDOFF_STALL_MS / 8);
     }
 }
 

@@ -13,7 +13,7 @@ pub(crate) trait Action {
     type Reply;
     const METHOD: &'static str;
 
-    /// Returns `None` if a device signed the request: it is then the device's action, whoever relays it.
+    /// Returns `None` if a device signed the request: it is then the device's action, whichever caller relays it.
     fn subject(&self) -> Option<Subject>;
 
     /// Summarizes a bulk call, which is logged once and not per item.
