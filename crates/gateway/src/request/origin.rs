@@ -20,8 +20,9 @@ impl Origin {
     fn split(url: &str) -> Option<(Self, String)> {
         let uri: Uri = url.parse().ok().filter(|_| !url.contains(['@', '?', '#', '*']))?;
         let (scheme, host, port) = (uri.scheme_str()?.to_ascii_lowercase(), uri.host()?, uri.port_u16());
-        // `Uri` ignores a port that it cannot parse.
-        if host.is_empty() || (port.is_none() && uri.authority()?.as_str() != host) {
+        // `Uri` ignores a port that it cannot parse, and any text between the host and the port.
+        let authority = port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
+        if host.is_empty() || uri.authority()?.as_str() != authority {
             return None;
         }
         let port = port.filter(|port| !matches!((&*scheme, port), ("http", 80) | ("https", 443)));
