@@ -89,7 +89,7 @@ test-crate: ## run the tests of one crate: CRATE=core [FILTER=name]
 	@cargo test --package $(if $(filter kindred,$(CRATE)),kindred,kindred-$(or $(CRATE),$(error set CRATE, as in CRATE=core))) $(FILTER)
 
 test-web: export KINDRED_BIN := $(KINDRED)
-test-web: kindred $(NPM_PACKAGES) ## test the SDK in Node, and the demo app in Chromium
+test-web: build $(NPM_PACKAGES) ## test the SDK in Node, and the demo app in Chromium
 	@npm --prefix sdk test
 	@npm --prefix web test
 
