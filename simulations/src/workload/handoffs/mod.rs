@@ -24,7 +24,7 @@ use super::spec::WorkloadSpec;
 use crate::summary::Violation;
 
 const RNG_STREAM: u64 = 1_400;
-/// Share of links that a handoff follows, unless the account already has one under way.
+/// Share of links that a handoff follows, unless the account already has an open one.
 const HANDOFF_RATIO: f64 = 0.3;
 /// Share of those that both sides abandon at once, so that only the timer can end them.
 const ABANDON_RATIO: f64 = 0.15;

@@ -2,7 +2,7 @@
 //!
 //! Silence is the time between two of its successful heartbeats. A node may lose the heartbeats that it has buffered,
 //! which cover up to half of the stall limit. Time in which no shard had a quorum does not count.
-//! Shard time runs no faster than real time, except after a `clock_jump`, which excuses the handoffs under way.
+//! Shard time runs no faster than real time, except after a `clock_jump`, which excuses the open handoffs.
 
 use super::{DELAY_MAX_US, Handoff, handoffs, heartbeat_of, outages, session_of};
 use crate::Violation;
