@@ -1,0 +1,1 @@
+//! Rate limits, adaptive concurrency and fair queues.

@@ -1,0 +1,1 @@
+//! The pairing funnel, diagnosis and the rollout guardrail.
