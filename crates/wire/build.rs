@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 13] = [
+const FILES: [&str; 15] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/session.proto",
@@ -16,7 +16,9 @@ const FILES: [&str; 13] = [
     "kindred/admin/v1/admin.proto",
     "kindred/admin/v1/cluster.proto",
     "kindred/admin/v1/homes.proto",
+    "kindred/admin/v1/linking.proto",
     "kindred/admin/v1/nodes.proto",
+    "kindred/status/v1/status.proto",
     "kindred/edge/v1/keys.proto",
     "kindred/edge/v1/revocations.proto",
 ];

@@ -33,6 +33,7 @@ pub mod env;
 pub mod handoff;
 pub mod id;
 pub mod limits;
+pub mod linking;
 pub mod migration;
 pub mod model;
 #[cfg(kindred_mutants)]

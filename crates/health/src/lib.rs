@@ -1,1 +1,7 @@
-//! The pairing funnel, diagnosis and the rollout guardrail.
+//! Pairing health and the statistics on it: the funnel, the diagnosis of a failure and the rollout guardrail.
+//!
+//! Everything here is pure: time is an argument, and nothing does I/O. The crate must not know about shards, Raft or
+//! accounts. Start with [`snapshot`], which the other modules produce or read.
+
+pub mod diagnosis;
+pub mod snapshot;

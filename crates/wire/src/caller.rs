@@ -4,6 +4,10 @@ use std::sync::Arc;
 
 /// Request metadata key with which a gateway replaces `requester.location` in OpenTicket.
 pub const LOCATION_METADATA: &str = "kindred-location-bin";
+/// Request metadata key with which a gateway passes its client's IP address, for rate limits.
+pub const CLIENT_ADDRESS_METADATA: &str = "kindred-client-address";
+/// Request metadata key that confirms a call during an incident. Its value is the incident's id.
+pub const CONFIRM_INCIDENT_METADATA: &str = "kindred-confirm-incident";
 
 /// A caller's role. The frontend's authorization table maps each RPC method to the roles that may call it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -19,6 +19,7 @@ packages! {
     handoff "kindred.handoff.v1",
     pairing "kindred.pairing.v1",
     session "kindred.session.v1",
+    status "kindred.status.v1",
 }
 
 /// The encoded file descriptors, for gRPC reflection.

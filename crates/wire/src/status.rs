@@ -35,6 +35,14 @@ pub const EXPECTED: &str = "expected";
 pub const WHY: &str = "why";
 /// The metadata key that is `true` if the call failed because its account was deleted.
 pub const DELETED: &str = "deleted";
+/// The metadata key that names the limit or queue that refused the call.
+pub const SCOPE: &str = "scope";
+/// The metadata key for the version of the linking policy that applied to the call.
+pub const POLICY_VERSION: &str = "policy_version";
+/// The metadata key for the id of the open incident that affects the call.
+pub const INCIDENT: &str = "incident";
+/// The metadata key for that incident's message.
+pub const INCIDENT_MESSAGE: &str = "incident_message";
 
 /// The `ErrorInfo` metadata key for the fresh nonce in a NONCE_STALE error. The value is base64url without padding.
 pub(crate) const NONCE: &str = "nonce";

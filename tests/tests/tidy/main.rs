@@ -20,11 +20,11 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("rocks", "store"),
     ("replica", "core wire store"),
     ("admission", ""),
-    ("health", ""),
+    ("health", "wire"),
     ("frontend", "core wire admission health"),
     ("node", "core wire store replica admission health frontend"),
     ("client", "core wire"),
-    ("gateway", "core wire health client"),
+    ("gateway", "core wire client"),
     ("console", "core wire health client"),
     ("cli", "core wire admission health node client"),
     // `bench` and `chaos` only with the `tools` feature.

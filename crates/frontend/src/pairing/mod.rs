@@ -128,6 +128,7 @@ impl ServiceContext {
             ticket_ttl_ms: answer.ticket_ttl_ms,
             reference: offered.reference,
             code: offered.code,
+            policy_version: 0,
         };
         Ok((reply, committed.nonce))
     }

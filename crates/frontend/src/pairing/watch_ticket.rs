@@ -188,7 +188,9 @@ impl TicketWatch {
             TicketState::Open => {
                 (SentState::Reference(answer.reference.clone()), Event::Offered(self.ctx.ticket_offer(answer)))
             }
-            TicketState::Scanned(_) => (SentState::Scanned, Event::Scanned(pb::Scanned {})),
+            TicketState::Scanned(_) => {
+                (SentState::Scanned, Event::Scanned(pb::Scanned { number_match: answer.ticket.method != Method::Qr }))
+            }
             TicketState::Approved { .. } => (SentState::Approved, Event::Approved(pb::Approved {})),
             TicketState::Linked { account, receipt, envelope } => {
                 self.ctx.failpoint(FAILPOINT_SETTLED, account, applied_index).await;

@@ -200,6 +200,7 @@ pub fn decode_receipt(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
         sessions_before: ids(&receipt.sessions_before, "receipt.sessions_before")?,
         sessions_after: ids(&receipt.sessions_after, "receipt.sessions_after")?,
         log_index: receipt.log_index,
+        policy_version: 0,
     })
 }
 
