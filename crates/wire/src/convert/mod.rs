@@ -200,7 +200,6 @@ pub fn decode_receipt(receipt: Option<pairing::Receipt>) -> Decoded<Receipt> {
         sessions_before: ids(&receipt.sessions_before, "receipt.sessions_before")?,
         sessions_after: ids(&receipt.sessions_after, "receipt.sessions_after")?,
         log_index: receipt.log_index,
-        policy_version: 0,
     })
 }
 
@@ -215,6 +214,7 @@ pub fn receipt(receipt: &Receipt) -> pairing::Receipt {
         sessions_before: ids(&receipt.sessions_before),
         sessions_after: ids(&receipt.sessions_after),
         log_index: receipt.log_index,
+        policy_version: 0,
     }
 }
 
