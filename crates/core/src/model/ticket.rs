@@ -2,6 +2,7 @@
 
 use super::{Device, Rejection};
 use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId};
+use crate::linking::terms::TicketTerms;
 
 /// How a ticket reaches the approving device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +41,8 @@ pub struct Ticket {
     pub requester: Requester,
     /// The ticket key from which its refs, code and watch secret are derived. `None` in older tickets.
     pub key: Option<RegionKeyId>,
+    /// `None` if the ticket was opened at cluster version 1.
+    pub terms: Option<TicketTerms>,
     /// Shard time of opening.
     pub opened_at_ms: u64,
     /// Shard time at which an OPEN or SCANNED ticket expires.

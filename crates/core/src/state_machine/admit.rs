@@ -165,12 +165,13 @@ fn fill_leader_fields(
     submission: &Submission,
 ) -> Result<Result<Option<Submission>, Rejection>, ReadError> {
     let command = match &submission.envelope.command {
-        Command::Open { ticket, device_key, method, requester, .. } => Command::Open {
+        Command::Open { ticket, device_key, method, requester, terms, .. } => Command::Open {
             ticket: *ticket,
             device_key: *device_key,
             method: method.clone(),
             requester: requester.clone(),
             key: context.keys.active(),
+            terms: terms.clone(),
         },
         Command::ScanCode { ticket: id, scan, .. } => {
             let Some(typed) = submission.reference.as_deref().and_then(Code::from_letters) else { return Ok(Ok(None)) };

@@ -12,6 +12,7 @@ use crate::handoff::{HandoffStep, Report};
 use crate::id::{
     AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
 };
+use crate::linking::terms::TicketTerms;
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
 use crate::model::{Approval, Device, Method, Requester, Scan, TicketOutcome};
@@ -93,8 +94,15 @@ pub enum Command {
     /// Changes the companion limit.
     SetLimit { account: AccountId, limit: u32 },
     /// Opens a ticket. The leader sets `key` to the ticket key from which the refs, code and watch secret are derived;
-    /// it is `None` in older entries.
-    Open { ticket: TicketId, device_key: PublicKey, method: Method, requester: Requester, key: Option<RegionKeyId> },
+    /// it is `None` in older entries. `terms` is `None` at cluster version 1.
+    Open {
+        ticket: TicketId,
+        device_key: PublicKey,
+        method: Method,
+        requester: Requester,
+        key: Option<RegionKeyId>,
+        terms: Option<TicketTerms>,
+    },
     /// Binds a ticket to the scanning account.
     Scan { ticket: TicketId, scan: Scan },
     /// Records the approval and sets [`crate::state_machine::state::Timer::Saga`], so that the ticket's shard leader
@@ -337,6 +345,7 @@ impl Command {
         match self {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
             Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => ClusterVersion::SUPERSEDED_CODES,
+            Self::Open { terms: Some(_), .. } => ClusterVersion::LINKING_POLICY,
             Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,
             Self::Handoff { .. } | Self::ReportHandoffs(_) => ClusterVersion::HANDOFFS,
             _ if self.has_p256_key() => ClusterVersion::P256_KEYS,

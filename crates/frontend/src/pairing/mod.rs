@@ -108,7 +108,7 @@ impl ServiceContext {
             _ => error.into(),
         })?;
         // The leader fills in the region's ticket key.
-        let command = Command::Open { ticket: id, device_key, method, requester, key: None };
+        let command = Command::Open { ticket: id, device_key, method, requester, key: None, terms: None };
         let mut submission = SignedRequest { proof, key }.submission(command);
         submission.reference = signed_location.map(String::into_bytes);
         let (_, committed) = self.submit_ticket(&id, submission).await?;

@@ -114,7 +114,7 @@ impl From<&Command> for pb::Command {
 /// Encodes a command that addresses a ticket. Returns `None` for any other.
 fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
     Some(match command {
-        Command::Open { ticket, device_key, method, requester, key } => {
+        Command::Open { ticket, device_key, method, requester, key, terms } => {
             let (method, code) = method_to_proto(method);
             Arm::Open(pb::Open {
                 ticket: raw(ticket),
@@ -123,6 +123,7 @@ fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
                 requester: Some(requester.into()),
                 code_account: code.map(|code| code.account),
                 key: key.as_ref().map(raw),
+                terms: terms.as_ref().map(Into::into),
             })
         }
         Command::Scan { ticket, scan } => Arm::Scan(pb::ScanTicket { ticket: raw(ticket), scan: Some(scan.into()) }),
@@ -260,6 +261,7 @@ impl TryFrom<pb::Command> for Command {
                 )?,
                 requester: decode_required(c.requester, "requester of an Open")?,
                 key: optional_id(c.key.as_ref())?,
+                terms: c.terms.map(TryInto::try_into).transpose()?,
             },
             Arm::Scan(c) => Self::Scan { ticket: id(&c.ticket)?, scan: decode_required(c.scan, "scan of a Scan")? },
             Arm::Approve(c) => Self::Approve {

@@ -78,6 +78,7 @@ fn commands() -> Vec<Command> {
             method: method(0),
             requester: requester.clone(),
             key: None,
+            terms: None,
         },
         Command::ScanCode { ticket, scan: samples::scan(), attempt_digest: Digest([2; 32]), is_correct: true },
         Command::ScanCode { ticket, scan: samples::scan(), attempt_digest: Digest([3; 32]), is_correct: false },

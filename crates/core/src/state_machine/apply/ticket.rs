@@ -54,7 +54,7 @@ impl Tx<'_> {
     }
 
     pub(super) fn open(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::Open { ticket: id, device_key, method, requester, key } = &envelope.command else {
+        let Command::Open { ticket: id, device_key, method, requester, key, terms } = &envelope.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
         if envelope.principal != Principal::Key(*device_key) {
@@ -86,6 +86,7 @@ impl Tx<'_> {
             opened_by: envelope.request,
             requester: requester.clone(),
             key: *key,
+            terms: terms.clone(),
             opened_at_ms: self.now(),
             deadline_ms: self.now() + ttl_ms,
             version: 0,

@@ -22,7 +22,14 @@ struct Pairing {
 fn open(n: u8, opened_by: u64, account: &AccountId) -> Envelope {
     let method = Method::Code { account: account.clone(), wrong_tries: 3 };
     let requester = Requester { location: format!("place {n}"), ..Requester::default() };
-    let command = Command::Open { ticket: ticket_id(n, opened_by), device_key: key(n), method, requester, key: None };
+    let command = Command::Open {
+        ticket: ticket_id(n, opened_by),
+        device_key: key(n),
+        method,
+        requester,
+        key: None,
+        terms: None,
+    };
     envelope(request(opened_by), Principal::Key(key(n)), command)
 }
 

@@ -31,6 +31,7 @@ impl Fixture {
             method: Method::Qr,
             requester: Requester::default(),
             key: None,
+            terms: None,
         };
         self.shard.run(envelope(opened_by, Principal::Key(key(n)), open)).unwrap();
         let scan = scan(&self.account(), &self.primary);

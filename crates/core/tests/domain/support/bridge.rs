@@ -144,7 +144,14 @@ impl Bridge {
         let (principal, command) = match *op {
             Op::Open { t, forged } => {
                 let (device_key, requester) = (key(model::ticket_key(t)), Requester::default());
-                let open = Command::Open { ticket: ticket(t), device_key, method: Method::Qr, requester, key: None };
+                let open = Command::Open {
+                    ticket: ticket(t),
+                    device_key,
+                    method: Method::Qr,
+                    requester,
+                    key: None,
+                    terms: None,
+                };
                 (of_device(t, forged), open)
             }
             Op::Scan { t, a, caller } => {

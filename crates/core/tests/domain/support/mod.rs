@@ -276,6 +276,7 @@ pub fn open(n: u8, opened_by: u64) -> Envelope {
         method: Method::Qr,
         requester: Requester::default(),
         key: Some(TICKET_KEY.id()),
+        terms: None,
     };
     envelope(request(opened_by), Principal::Key(key(n)), command)
 }

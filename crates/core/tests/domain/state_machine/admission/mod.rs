@@ -51,7 +51,14 @@ fn open_command() -> Command {
 fn open_by(companion: u8, opened_by: u64) -> Command {
     let device_key = public_key(companion);
     let ticket = TicketId::compose(OTHER_REGION, Slot::of(device_key.as_bytes()), &device_key, &request(opened_by));
-    Command::Open { ticket, device_key, method: Method::Qr, requester: requester(), key: Some(TICKET_KEY.id()) }
+    Command::Open {
+        ticket,
+        device_key,
+        method: Method::Qr,
+        requester: requester(),
+        key: Some(TICKET_KEY.id()),
+        terms: None,
+    }
 }
 
 impl Fixture {

@@ -85,10 +85,11 @@ fn tampered_commands(command: &Command) -> Vec<Command> {
         Command::Register { account, claim, home, device_key, device } => other_device(&device)
             .map(|device| Command::Register { account: account.clone(), claim, home, device_key, device })
             .into(),
-        Command::Open { ticket, device_key, method, requester, key } => {
+        Command::Open { ticket, device_key, method, requester, key, .. } => {
             let devices = other_device(&requester.device).map(|device| Requester { device, ..requester.clone() });
             let moved = Requester { location: "Nice".into(), ..requester };
-            let open = |requester| Command::Open { ticket, device_key, method: method.clone(), requester, key };
+            let open =
+                |requester| Command::Open { ticket, device_key, method: method.clone(), requester, key, terms: None };
             devices.into_iter().chain([moved]).map(open).collect()
         }
         Command::Unlink { account, .. } => vec![Command::Unlink { account, session: unknown_session(6) }],
