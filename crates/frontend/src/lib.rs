@@ -62,6 +62,7 @@ pub struct ServiceLimits {
     pub call_timeout: std::time::Duration,
     /// Waiting period of an account recovery. `None` disables account recovery.
     pub account_recovery_wait: Option<std::time::Duration>,
+    pub admission: kindred_admission::Config,
 }
 
 impl Default for ServiceLimits {
@@ -70,6 +71,7 @@ impl Default for ServiceLimits {
             request_bytes_max: REQUEST_BYTES_MAX,
             call_timeout: std::time::Duration::from_secs(30),
             account_recovery_wait: Some(std::time::Duration::from_millis(ACCOUNT_RECOVERY_WAIT_MS_DEFAULT)),
+            admission: kindred_admission::Config::default(),
         }
     }
 }

@@ -254,6 +254,7 @@ async fn serve(setup: &Setup, engine: &Arc<RocksEngine>, reload: Arc<Notify>) ->
         raft: raft(config),
         failpoints: if config.testing.points { FailpointMode::Served } else { FailpointMode::Off },
         limits: setup.limits,
+        admission: config.admission.for_node(),
         plaintext: transport.plaintext,
         operations,
         tokens: tokens(config),

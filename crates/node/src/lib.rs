@@ -84,6 +84,7 @@ pub struct Options {
     pub failpoints: FailpointMode,
     /// Connection and request limits for both gRPC listeners.
     pub limits: Limits,
+    pub admission: kindred_admission::Config,
     /// Roles for unauthenticated connections. `None` refuses them.
     pub plaintext: Option<Plaintext>,
     /// The health and metrics port. `None` in simulations.
@@ -235,9 +236,9 @@ impl Node {
         let (shutting_down, stop) = (CancellationToken::new(), CancellationToken::new());
         let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
         let health = health_reporter();
-        let public =
-            public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits, options.account_recovery_wait)
-                .add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
+        let policies = (options.account_recovery_wait, options.admission);
+        let public = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits, policies)
+            .add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let gateways = GrpcServer::new("gateway", public, role, limits, &env);
         let peers = Routes::new(replicas.peer_service());
@@ -302,12 +303,13 @@ fn public_routes(
     env: &Env,
     signer: Arc<TokenSigner>,
     limits: Limits,
-    account_recovery_wait: Option<Duration>,
+    (account_recovery_wait, admission): (Option<Duration>, kindred_admission::Config),
 ) -> Routes {
     let bounds = kindred_frontend::ServiceLimits {
         request_bytes_max: limits.request_bytes_max,
         call_timeout: limits.call_timeout,
         account_recovery_wait,
+        admission,
     };
     let shards: Arc<dyn Shards> = replicas.clone();
     let routes = kindred_frontend::services_with(shards, hook, env.clone(), signer, bounds);

@@ -33,6 +33,7 @@ impl Config {
         self.check_tokens()?;
         self.account_recovery.wait()?;
         self.limits.check()?;
+        self.admission.check()?;
         self.tls
             .as_ref()
             .with_context(|| format!("missing [tls] section; {}", super::tls::MISSING_SECTION_HINT))?

@@ -199,6 +199,18 @@ mod tests {
     }
 
     #[test]
+    fn admission_keys_are_read_and_checked() {
+        assert_eq!(load(FILE).unwrap().admission.for_node(), kindred_admission::Config::default());
+        let variables = [("KINDRED_ADMISSION__ENABLED", "false"), ("KINDRED_ADMISSION__DEVICE_PER_MINUTE", "0")];
+        let admission = load_with(FILE, &variables).unwrap().admission.for_node();
+        assert_eq!((admission.enabled, admission.device_per_minute), (false, 0));
+        for line in ["account_per_minute = -1", "open_tickets_max = 10000001", "device_per_minute = 0.5", "rate = 1"] {
+            let error = format!("{:#}", load(&format!("{FILE}[admission]\n{line}")).unwrap_err());
+            assert!(error.contains(line.split(' ').next().unwrap()), "{error}");
+        }
+    }
+
+    #[test]
     fn every_duration_key_takes_units_under_both_names() {
         let defaults = serde_json::to_value(load(FILE).unwrap()).unwrap();
         let mut count = 0;

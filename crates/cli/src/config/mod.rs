@@ -3,6 +3,7 @@
 
 mod account_recovery;
 mod address;
+mod admission;
 mod check;
 mod limits;
 mod load;
@@ -17,6 +18,7 @@ use kindred_core::id::ClusterId;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
 pub use self::account_recovery::AccountRecovery;
+pub use self::admission::Admission;
 pub use self::check::check_name;
 pub use self::limits::Limits;
 pub use self::load::Overrides;
@@ -42,6 +44,8 @@ pub struct Config {
     pub account_recovery: AccountRecovery,
     #[serde(default)]
     pub limits: Limits,
+    #[serde(default)]
+    pub admission: Admission,
     #[serde(default)]
     pub raft: Raft,
     #[serde(default)]

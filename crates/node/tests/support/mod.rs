@@ -148,6 +148,7 @@ impl TestNode {
             zone: String::new(),
             replace_after: Duration::from_secs(600),
             account_recovery_wait: None,
+            admission: kindred_admission::Config::default(),
             peers,
             bootstrap_window: Duration::from_secs(600),
             map: ShardMap::initial(&["eu".to_owned()], 1),

@@ -1,0 +1,74 @@
+//! The `[admission]` section: rate limits and overload protection.
+
+use kindred_admission::Config;
+use serde::{Deserialize, Serialize};
+
+use super::check::check_range;
+use super::integer;
+
+/// Upper bound on every rate: a million per second.
+const PER_MINUTE_MAX: u64 = 60_000_000;
+const OPEN_TICKETS_MAX: u64 = 10_000_000;
+
+/// The `[admission]` section. See [`kindred_admission::Config`] for meanings and defaults.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct Admission {
+    pub enabled: bool,
+    #[serde(deserialize_with = "integer")]
+    pub account_per_minute: u64,
+    #[serde(deserialize_with = "integer")]
+    pub device_per_minute: u64,
+    #[serde(deserialize_with = "integer")]
+    pub address_per_minute: u64,
+    #[serde(deserialize_with = "integer")]
+    pub gateway_per_minute: u64,
+    #[serde(deserialize_with = "integer")]
+    pub open_tickets_max: u64,
+    #[serde(deserialize_with = "integer")]
+    pub incident_per_minute: u64,
+}
+
+impl Default for Admission {
+    fn default() -> Self {
+        let config = Config::default();
+        Self {
+            enabled: config.enabled,
+            account_per_minute: config.account_per_minute.into(),
+            device_per_minute: config.device_per_minute.into(),
+            address_per_minute: config.address_per_minute.into(),
+            gateway_per_minute: config.gateway_per_minute.into(),
+            open_tickets_max: config.open_tickets_max.into(),
+            incident_per_minute: config.incident_per_minute.into(),
+        }
+    }
+}
+
+impl Admission {
+    pub fn check(&self) -> anyhow::Result<()> {
+        [
+            ("account_per_minute", self.account_per_minute, PER_MINUTE_MAX),
+            ("device_per_minute", self.device_per_minute, PER_MINUTE_MAX),
+            ("address_per_minute", self.address_per_minute, PER_MINUTE_MAX),
+            ("gateway_per_minute", self.gateway_per_minute, PER_MINUTE_MAX),
+            ("open_tickets_max", self.open_tickets_max, OPEN_TICKETS_MAX),
+            ("incident_per_minute", self.incident_per_minute, PER_MINUTE_MAX),
+        ]
+        .into_iter()
+        .try_for_each(|(key, value, max)| check_range(&format!("admission.{key}"), value, 0..=max))
+    }
+
+    /// Converts to the node's type. Values that pass [`Self::check`] convert without loss.
+    pub fn for_node(&self) -> Config {
+        let to_u32 = |value: u64| u32::try_from(value).unwrap_or(u32::MAX);
+        Config {
+            enabled: self.enabled,
+            account_per_minute: to_u32(self.account_per_minute),
+            device_per_minute: to_u32(self.device_per_minute),
+            address_per_minute: to_u32(self.address_per_minute),
+            gateway_per_minute: to_u32(self.gateway_per_minute),
+            open_tickets_max: to_u32(self.open_tickets_max),
+            incident_per_minute: to_u32(self.incident_per_minute),
+        }
+    }
+}
