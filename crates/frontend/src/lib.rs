@@ -29,6 +29,7 @@ mod principal;
 mod recovery;
 pub mod reflection;
 mod session;
+mod status;
 
 use std::sync::{Arc, LazyLock};
 

@@ -9,3 +9,4 @@ mod manage;
 mod nodes;
 pub(crate) mod operator;
 mod reconcile;
+mod status;

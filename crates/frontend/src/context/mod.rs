@@ -34,6 +34,7 @@ use self::activity_tracker::ActivityTracker;
 use self::home_cache::HomeCache;
 use self::unreachable_shards::UnreachableShards;
 use crate::edge::signing::TokenSigner;
+use crate::status::Monitor;
 
 /// A submission is dropped if no leader has proposed it within this time.
 pub(crate) const PROPOSE_WITHIN_MS: u64 = 5_000;
@@ -65,6 +66,7 @@ struct Inner {
     call_timeout: Duration,
     await_permits: Semaphore,
     bulk_throttle: BulkThrottle,
+    monitor: Monitor,
 }
 
 /// A device's proof, and the key that it claims to be signed by.
@@ -147,11 +149,16 @@ impl ServiceContext {
             call_timeout,
             await_permits: Semaphore::new(CONCURRENT_AWAITS_MAX),
             bulk_throttle: BulkThrottle::default(),
+            monitor: Monitor::default(),
         }))
     }
 
     pub(crate) fn signing(&self) -> &TokenSigner {
         &self.0.signing
+    }
+
+    pub(crate) fn monitor(&self) -> &Monitor {
+        &self.0.monitor
     }
 
     pub(crate) fn activity(&self) -> &ActivityTracker {
