@@ -13,7 +13,7 @@ use http::uri::PathAndQuery;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
 use kindred_wire::reason::Reason;
-use kindred_wire::status::{Failure, WHY};
+use kindred_wire::status::{self, Failure, SCOPE, WHY};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
@@ -86,7 +86,8 @@ impl Cluster {
             };
             match Reason::of(&status) {
                 // These had no effect, and may be particular to the node.
-                Some(Reason::ShardUnavailable | Reason::Overloaded) => last = status,
+                Some(Reason::ShardUnavailable) => last = status,
+                Some(Reason::Overloaded) if is_node_overloaded(&status) => last = status,
                 Some(_) => return Err(status),
                 None => {
                     node.record_health(Err(&status));
@@ -179,6 +180,11 @@ async fn attempt(
 /// A failure of the gateway, after which the same call can be repeated.
 pub(crate) fn unavailable(cause: &str) -> Status {
     Failure::new(Reason::ShardUnavailable).with(WHY, format!("{cause}; keep the credentials and try again")).into()
+}
+
+/// Whether another node may have room. Repeating a call that its shard refused would multiply that shard's load.
+fn is_node_overloaded(error: &Status) -> bool {
+    status::metadata(error).get(SCOPE).is_none_or(|scope| scope == "node")
 }
 
 fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {

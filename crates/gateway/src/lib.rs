@@ -21,6 +21,7 @@ mod quota;
 mod request;
 mod rpc;
 mod server;
+mod summary;
 
 use std::sync::Arc;
 
@@ -81,7 +82,7 @@ impl PublicGateway {
     }
 
     /// Serves until `shutdown` completes, then lets requests in progress finish for a few seconds. Requests that are
-    /// not gRPC go to `routes`, under the same limits and origin rule.
+    /// neither gRPC nor for `/status` go to `routes`, under the same limits and origin rule.
     pub async fn serve(self, listener: TcpListener, routes: axum::Router, shutdown: impl Future<Output = ()>) {
         let state = &self.0;
         let reload_tls = async {

@@ -10,6 +10,11 @@ use tokio::time::Instant;
 
 use crate::{Limits, metrics};
 
+/// The `scope` of a refusal that concerns one client address.
+pub(crate) const ADDRESS_SCOPE: &str = "address";
+/// The `scope` of a refusal that concerns all clients of this gateway.
+pub(crate) const GATEWAY_SCOPE: &str = "gateway";
+
 const MINUTE: Duration = Duration::from_secs(60);
 /// Addresses that a rate limit tracks. Further ones are not limited until some expire.
 const ADDRESSES_MAX: usize = 100_000;

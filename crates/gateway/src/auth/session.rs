@@ -9,7 +9,7 @@ use kindred_wire::pb::error::v1::Reason as PbReason;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
 use kindred_wire::reason::Reason;
-use kindred_wire::status::{Failure, WHY};
+use kindred_wire::status::{Failure, SCOPE, WHY};
 use kindred_wire::token::{self, Claims, TokenError};
 use prost::Message as _;
 use tonic::Status;
@@ -18,6 +18,7 @@ use tonic::metadata::MetadataMap;
 use super::Credential;
 use crate::State;
 use crate::cluster::unavailable;
+use crate::quota::GATEWAY_SCOPE;
 use crate::rpc::methods::VALIDATE;
 use crate::rpc::{Call, decode_reply, not_allowed};
 
@@ -135,7 +136,9 @@ fn token_error(problem: pb::TokenProblem) -> Status {
 fn dpop_error(verifier: &dpop::Verifier, error: dpop::Error) -> Status {
     match verifier.nonce().filter(|_| error.needs_nonce()) {
         Some(nonce) => Failure::new(Reason::NonceStale).with("dpop_nonce", nonce).with(WHY, error).into(),
-        None if error == dpop::Error::Overloaded => Failure::new(Reason::Overloaded).with(WHY, error).into(),
+        None if error == dpop::Error::Overloaded => {
+            Failure::new(Reason::Overloaded).with(SCOPE, GATEWAY_SCOPE).with(WHY, error).into()
+        }
         None => Credential::Dpop.invalid(error),
     }
 }

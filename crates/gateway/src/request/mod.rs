@@ -24,7 +24,7 @@ use self::client::Peer;
 use self::origin::PublicUrl;
 use self::rejection::Rejection;
 use crate::rpc::{self, methods};
-use crate::{Limits, State};
+use crate::{Limits, State, summary};
 
 const EXPOSED_HEADERS: [&str; 6] = [
     "date",
@@ -121,6 +121,12 @@ impl Context {
         let response = match (self.protocol, methods::find(parts.uri.path(), &config.methods)) {
             (Some(_), None) => return Err(Rejection::Method),
             (None, Some(_)) => return Err(Rejection::ContentType),
+            (None, None)
+                if parts.uri.path() == summary::PATH
+                    && methods::find(methods::GET_SUMMARY.path, &config.methods).is_some() =>
+            {
+                summary::respond(&self.state.cluster, &parts.method, client).await
+            }
             (None, None) => {
                 let body = read_body(body, &config.limits).await?;
                 let Ok(response) = self.routes.oneshot(Request::from_parts(parts, body)).await;

@@ -7,11 +7,11 @@ use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, StatusCode, Version};
 use kindred_wire::convert::Invalid;
 use kindred_wire::reason::Reason;
-use kindred_wire::status::{Failure, WHY};
+use kindred_wire::status::{Failure, SCOPE, WHY};
 
 use super::Protocol;
 use crate::metrics;
-use crate::quota::Exceeded;
+use crate::quota::{ADDRESS_SCOPE, Exceeded, GATEWAY_SCOPE};
 
 #[derive(Debug)]
 pub(super) enum Rejection {
@@ -35,15 +35,19 @@ impl Rejection {
                 ("origin", StatusCode::FORBIDDEN, failure(Reason::CallerNotAllowed, why))
             }
             Self::Concurrency(Exceeded::Total) => {
-                ("requests", StatusCode::SERVICE_UNAVAILABLE, Failure::new(Reason::Overloaded).after(1_000))
+                let failure = Failure::new(Reason::Overloaded).with(SCOPE, GATEWAY_SCOPE);
+                ("requests", StatusCode::SERVICE_UNAVAILABLE, failure.after(1_000))
             }
             Self::Concurrency(Exceeded::Address) => {
                 let why = "this address has too many requests in progress; close some streams or try again later";
-                ("requests", StatusCode::TOO_MANY_REQUESTS, failure(Reason::RateLimited, why).after(1_000))
+                let failure = failure(Reason::RateLimited, why).with(SCOPE, ADDRESS_SCOPE);
+                ("requests", StatusCode::TOO_MANY_REQUESTS, failure.after(1_000))
             }
             Self::Rate(wait) => {
                 let wait_ms = u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX);
-                ("rate", StatusCode::TOO_MANY_REQUESTS, Failure::new(Reason::RateLimited).after(wait_ms))
+                let why = "this address has sent too many requests; try again later";
+                let failure = failure(Reason::RateLimited, why).with(SCOPE, ADDRESS_SCOPE);
+                ("rate", StatusCode::TOO_MANY_REQUESTS, failure.after(wait_ms))
             }
             Self::Method => {
                 let why = "this method is not on the gateway's allow list";
@@ -61,7 +65,8 @@ impl Rejection {
             }
             Self::BodyIncomplete => {
                 let why = "the request body did not arrive in time; the request had no effect; try again";
-                ("body_incomplete", StatusCode::REQUEST_TIMEOUT, failure(Reason::Overloaded, why))
+                let failure = failure(Reason::Overloaded, why).with(SCOPE, ADDRESS_SCOPE);
+                ("body_incomplete", StatusCode::REQUEST_TIMEOUT, failure)
             }
         }
     }

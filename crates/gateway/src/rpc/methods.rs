@@ -28,6 +28,7 @@ pub(crate) enum Access {
     /// The request must have a device proof as its first field. The node verifies it.
     Proof,
     OpenTicket,
+    ScanTicket,
     Register,
     StartRecovery,
     Unlink,
@@ -65,6 +66,9 @@ const fn signed_write(path: &'static str) -> Method {
 pub(crate) const VALIDATE: Method =
     method("/kindred.session.v1.Session/Validate", Kind::Read, Access::Session(Query::Validate));
 
+/// The gateway also calls this itself, for `GET /status`.
+pub(crate) const GET_SUMMARY: Method = method("/kindred.status.v1.Status/GetSummary", Kind::Read, Access::Unchecked);
+
 static METHODS: &[Method] = &[
     method("/kindred.account.v1.Account/GetCluster", Kind::Read, Access::Unchecked),
     method("/kindred.account.v1.Account/Register", Kind::Write, Access::Register),
@@ -85,7 +89,7 @@ static METHODS: &[Method] = &[
     method("/kindred.handoff.v1.Handoff/WatchHandoff", Kind::Watch, Access::Proof),
     method("/kindred.pairing.v1.Pairing/OpenTicket", Kind::Write, Access::OpenTicket),
     method("/kindred.pairing.v1.Pairing/WatchTicket", Kind::Watch, Access::Unchecked),
-    signed_write("/kindred.pairing.v1.Pairing/ScanTicket"),
+    method("/kindred.pairing.v1.Pairing/ScanTicket", Kind::Write, Access::ScanTicket),
     signed_write("/kindred.pairing.v1.Pairing/ApproveTicket"),
     signed_write("/kindred.pairing.v1.Pairing/DenyTicket"),
     signed_write("/kindred.pairing.v1.Pairing/CancelTicket"),
@@ -99,6 +103,8 @@ static METHODS: &[Method] = &[
     signed_write("/kindred.session.v1.Session/Pin"),
     signed_write("/kindred.session.v1.Session/RotateDeviceKey"),
     method("/kindred.session.v1.Session/WatchAccount", Kind::Watch, Access::Session(Query::WatchAccount)),
+    GET_SUMMARY,
+    method("/kindred.status.v1.Status/Diagnose", Kind::Read, Access::Unchecked),
 ];
 
 impl Method {
@@ -175,7 +181,7 @@ mod tests {
         let allowed = ["Account", "/kindred.session.v1.Session/Unlink", "Pairing/*"].map(|text| text.parse().unwrap());
         let names: Vec<_> = METHODS.iter().filter_map(|method| find(method.path, &allowed)).map(Method::name).collect();
         assert!(names.contains(&"Session/Unlink") && names.len() == 6 + 1 + 6, "{names:?}");
-        for text in ["", "*", "Admin", "Account/Lock", "Session/Un", "kindred"] {
+        for text in ["", "*", "Admin", "Account/Lock", "Session/Un", "Status/GetHealth", "Linking", "kindred"] {
             assert!(text.parse::<MethodPattern>().is_err(), "{text}");
         }
     }

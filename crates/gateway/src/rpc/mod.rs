@@ -1,8 +1,9 @@
 //! Serves one call to an allowed method: applies the method's access rule, forwards it and relays the replies.
 //!
-//! **Invariant:** no metadata from the client reaches a node.
+//! **Invariant:** of the client's metadata, only the id of a confirmed incident reaches a node.
 
 pub(crate) mod codec;
+mod metadata;
 pub(crate) mod methods;
 mod reads;
 mod redact;
@@ -26,11 +27,11 @@ use kindred_wire::status::{self, Failure, WHY};
 use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding;
-use tonic::metadata::MetadataMap;
 use tonic::{Code, Response, Status};
 use tower::{Layer as _, ServiceExt as _};
 
 use self::codec::BytesCodec;
+pub(crate) use self::metadata::client_metadata;
 use self::methods::{Access, Kind, Method};
 use self::redact::Redact;
 use crate::State;
@@ -93,8 +94,7 @@ impl Call {
     async fn relay(self: Arc<Self>, message: Bytes) -> CallResult {
         let result = match self.method.access {
             Access::Unchecked => self.forward(message).await,
-            Access::Proof => self.signed(message).await,
-            Access::OpenTicket => self.open_ticket(message).await,
+            Access::Proof | Access::OpenTicket | Access::ScanTicket => self.signed(message).await,
             Access::Register => self.register(message).await,
             Access::StartRecovery => self.start_recovery(message).await,
             Access::Unlink => self.unlink(message).await,
@@ -104,7 +104,7 @@ impl Call {
     }
 
     async fn forward(&self, message: Bytes) -> CallResult {
-        let response = self.state.cluster.call(self.method, message, MetadataMap::new()).await?;
+        let response = self.state.cluster.call(self.method, message, self.metadata()?).await?;
         Ok(match self.method.kind {
             Kind::Watch => response.map(|events| watch::buffered(events, self.closing.clone())),
             Kind::Read | Kind::Write => response,

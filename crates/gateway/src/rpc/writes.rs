@@ -1,12 +1,10 @@
 //! Access rules for the calls that carry a device proof.
 
 use bytes::Bytes;
-use kindred_wire::caller::LOCATION_METADATA;
 use kindred_wire::pb::account::v1::{RegisterRequest, StartRecoveryRequest};
 use kindred_wire::pb::session::v1::{DeviceProof, UnlinkReply, UnlinkRequest};
 use prost::Message as _;
 use tonic::Status;
-use tonic::metadata::{MetadataMap, MetadataValue};
 
 use super::{Call, CallResult, decode, encode, not_allowed, redacted};
 use crate::auth::owner::Purpose;
@@ -29,14 +27,6 @@ impl Call {
     pub(super) async fn signed(&self, message: Bytes) -> CallResult {
         require_proof(&message)?;
         self.forward(message).await
-    }
-
-    pub(super) async fn open_ticket(&self, message: Bytes) -> CallResult {
-        require_proof(&message)?;
-        // The proof covers the location field, so the node takes the replacement from the metadata.
-        let mut metadata = MetadataMap::new();
-        metadata.insert_bin(LOCATION_METADATA, MetadataValue::from_bytes(self.location.as_bytes()));
-        self.state.cluster.call(self.method, message, metadata).await
     }
 
     pub(super) async fn register(&self, message: Bytes) -> CallResult {
