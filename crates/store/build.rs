@@ -2,8 +2,14 @@ use std::error::Error;
 
 fn main() -> Result<(), Box<dyn Error>> {
     let root = "../../proto";
-    let files = ["storage/v1/handoff", "storage/v1/ticket_terms", "storage/v1/storage", "shard/v1/shard"]
-        .map(|file| format!("{root}/kindred/{file}.proto"));
+    let files = [
+        "storage/v1/handoff",
+        "storage/v1/ticket_terms",
+        "storage/v1/rollouts",
+        "storage/v1/storage",
+        "shard/v1/shard",
+    ]
+    .map(|file| format!("{root}/kindred/{file}.proto"));
     for file in &files {
         println!("cargo:rerun-if-changed={file}");
     }

@@ -129,6 +129,14 @@ pub trait Shards: Send + Sync + 'static {
     fn cluster_version(&self) -> ClusterVersion {
         ClusterVersion::LATEST
     }
+    /// This node's copy of the registry, which may be out of date. Cheap to call.
+    fn registry(&self) -> Arc<Registry> {
+        Arc::default()
+    }
+    /// Whether this node believes that it leads the shard. Two nodes may briefly both do so.
+    fn is_leader(&self, _shard: ShardId) -> bool {
+        false
+    }
     fn local_view(&self) -> LocalView {
         LocalView::default()
     }

@@ -5,6 +5,7 @@ pub(crate) mod admin;
 pub(crate) mod calls;
 mod codes;
 pub(crate) mod handoff;
+mod linking;
 mod manage;
 mod nodes;
 pub(crate) mod operator;

@@ -344,6 +344,7 @@ impl Command {
     pub fn required_version(&self) -> ClusterVersion {
         match self {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
+            Self::Registry(RegistryStep::Linking(_)) => ClusterVersion::LINKING_POLICY,
             Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => ClusterVersion::SUPERSEDED_CODES,
             Self::Open { terms: Some(_), .. } => ClusterVersion::LINKING_POLICY,
             Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,

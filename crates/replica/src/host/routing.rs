@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::ShardStatus;
+use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId, Slot};
@@ -307,6 +308,14 @@ impl Shards for Replicas {
 
     fn cluster_version(&self) -> ClusterVersion {
         self.identity.cluster_version()
+    }
+
+    fn registry(&self) -> Arc<Registry> {
+        self.registry.read().clone()
+    }
+
+    fn is_leader(&self, shard: ShardId) -> bool {
+        self.replica(shard).is_some_and(|replica| replica.is_leader())
     }
 
     fn local_view(&self) -> LocalView {

@@ -1,5 +1,6 @@
-//! The node registry: each node's address and state, the operators' placement settings, the cluster version and the
-//! settings that nodes must share. It is one record in the directory shard, and every node has a copy.
+//! The node registry: each node's address and state, the operators' placement settings, the cluster version, the
+//! settings that nodes must share, and the [`Linking`] state. It is one record in the directory shard, and every node
+//! has a copy.
 //!
 //! ```text
 //!   Announce ─► Active ◄─► Draining ─► Leaving ─ last replica removed ─► Gone
@@ -21,6 +22,7 @@ use crate::limits::{
     ADDRESS_BYTES_MAX, FORMER_MAX, NODE_NAME_BYTES_MAX, NODES_MAX, PLACED_MAX, POLICIES_MAX, SETTING_BYTES_MAX,
     VOTERS_DEFAULT, VOTERS_MAX,
 };
+use crate::linking::{Linking, LinkingStep, StepContext};
 use crate::model::Rejection;
 
 /// Failure domains of a node.
@@ -162,6 +164,8 @@ pub enum RegistryStep {
         key: String,
         value: String,
     },
+    /// Changes a rollout or an incident.
+    Linking(LinkingStep),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -177,6 +181,8 @@ pub struct Registry {
     pub cluster_version: ClusterVersion,
     /// The settings that every node must have. Empty before [`ClusterVersion::RECORDED_SETTINGS`].
     pub settings: Settings,
+    /// Empty before [`ClusterVersion::LINKING_POLICY`].
+    pub linking: Linking,
 }
 
 impl Registry {
@@ -223,8 +229,13 @@ impl Registry {
         self.nodes.iter().filter(active).count()
     }
 
-    /// The registry after applying `step`. A repeat changes nothing.
+    /// [`Self::after_in`] for steps that depend on neither their author nor the time.
     pub fn after(&self, step: &RegistryStep) -> Result<Self, Rejection> {
+        self.after_in(step, &StepContext::default())
+    }
+
+    /// The registry after applying `step`. A repeat changes nothing.
+    pub fn after_in(&self, step: &RegistryStep, context: &StepContext<'_>) -> Result<Self, Rejection> {
         let mut next = self.clone();
         match step {
             RegistryStep::Announce { name, node } => next.announce(name, node)?,
@@ -234,6 +245,10 @@ impl Registry {
             RegistryStep::Place { shard, voters } => next.place(*shard, voters)?,
             RegistryStep::Finalize { version, settings } => next.finalize(*version, settings),
             RegistryStep::SetSetting { key, value } => next.set_setting(key, value)?,
+            // The proposer gets the details by applying the step to its own copy.
+            RegistryStep::Linking(step) => {
+                next.linking = self.linking.after(step, context).map_err(|_| Rejection::InvalidRequest("command"))?;
+            }
         }
         if next != *self {
             next.version += 1;

@@ -2,6 +2,7 @@
 
 use super::{StepResult, Tx};
 use crate::cluster::registry::RegistryStep;
+use crate::linking::StepContext;
 use crate::model::Rejection;
 use crate::state_machine::command::Principal;
 use crate::state_machine::outcome::Outcome;
@@ -13,13 +14,16 @@ impl Tx<'_> {
             RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } | RegistryStep::Finalize { .. } => {
                 *principal == Principal::Cluster
             }
+            RegistryStep::Linking(step) if step.is_automatic() => *principal == Principal::Cluster,
             _ => matches!(principal, Principal::Operator(_)),
         };
         if !is_allowed {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         let before = record!(Registry, self.get(&Key::Registry)?).unwrap_or_default();
-        Ok(match before.after(step) {
+        let operator = if let Principal::Operator(name) = principal { Some(name.as_str()) } else { None };
+        let context = StepContext { operator, now_ms: self.now(), wall_ms: self.wall_ms };
+        Ok(match before.after_in(step, &context) {
             Ok(after) => {
                 if after != before {
                     self.put(Key::Registry, Record::Registry(after));

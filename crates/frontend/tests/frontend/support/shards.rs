@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use kindred_core::cluster::membership::{self, ShardStatus};
-use kindred_core::cluster::registry::{Node, RegistryStep, Site};
+use kindred_core::cluster::registry::{Node, Registry, RegistryStep, Site};
 use kindred_core::cluster::settings::{ISSUER, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
@@ -417,6 +417,15 @@ impl Shards for MemoryShards {
     }
     fn cluster_version(&self) -> ClusterVersion {
         *self.groups.cluster_version.lock()
+    }
+    fn registry(&self) -> Arc<Registry> {
+        match self.groups.groups.lock()[&self.groups.map.directory[0]].memory.records.get(&Key::Registry) {
+            Some(Record::Registry(registry)) => Arc::new(registry.clone()),
+            _ => Arc::default(),
+        }
+    }
+    fn is_leader(&self, _: ShardId) -> bool {
+        true
     }
 
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {

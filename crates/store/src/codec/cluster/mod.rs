@@ -4,4 +4,5 @@ pub(crate) mod account_migration;
 pub(crate) mod recovery;
 mod region_keys;
 mod registry;
+mod rollouts;
 mod slot_migration;

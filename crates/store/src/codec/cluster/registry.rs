@@ -6,6 +6,7 @@ use kindred_core::cluster::registry::{
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
+use kindred_core::linking::Linking;
 
 use crate::codec::Malformed;
 use crate::codec::convert::{enum_codec, region, required};
@@ -27,6 +28,7 @@ impl From<&Registry> for pb::Registry {
             placed: placed.collect(),
             format: (registry.cluster_version > ClusterVersion::INITIAL)
                 .then(|| format_to_proto(registry.cluster_version, &registry.settings)),
+            linking: (registry.linking != Linking::default()).then(|| (&registry.linking).into()),
         }
     }
 }
@@ -44,6 +46,7 @@ impl TryFrom<pb::Registry> for Registry {
             version: registry.version,
             cluster_version,
             settings,
+            linking: registry.linking.map(Linking::try_from).transpose()?.unwrap_or_default(),
             nodes: registry.nodes.into_iter().map(registered).collect::<Result<_, Malformed>>()?,
             policies: registry.policies.into_iter().map(policy).collect::<Result<_, Malformed>>()?,
             placed: registry.placed.into_iter().map(|placed| (ShardId(placed.shard), placed.voters)).collect(),
@@ -66,6 +69,7 @@ impl From<&RegistryStep> for pb::RegistryStep {
             RegistryStep::Place { shard, voters } => Step::Place(placement_to_proto(*shard, voters)),
             RegistryStep::Finalize { version, settings } => Step::Finalize(format_to_proto(*version, settings)),
             RegistryStep::SetSetting { key, value } => Step::SetSetting(setting_to_proto((key, value))),
+            RegistryStep::Linking(step) => Step::Linking(step.into()),
         };
         Self { step: Some(step) }
     }
@@ -91,6 +95,7 @@ impl TryFrom<pb::RegistryStep> for RegistryStep {
                 Self::Finalize { version, settings }
             }
             Step::SetSetting(pb::Setting { key, value }) => Self::SetSetting { key, value },
+            Step::Linking(step) => Self::Linking(step.try_into()?),
         })
     }
 }

@@ -1,0 +1,33 @@
+//! Operator calls for rollouts of the linking policy and for incident mode. Reuse a request id until it has a reply.
+
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::admin::v1::linking_client::LinkingClient;
+
+use crate::{Client, Error};
+
+impl Client {
+    /// Returns the active policy, the rollouts and the incidents, even without a quorum.
+    pub async fn get_linking(&self) -> Result<pb::GetLinkingReply, Error> {
+        self.call(pb::GetLinkingRequest {}, async |c, r| LinkingClient::new(c).get_linking(r).await).await
+    }
+
+    /// Validates a rollout and, unless it is a dry run, starts its first stage.
+    pub async fn start_rollout(&self, request: pb::StartRolloutRequest) -> Result<pb::StartRolloutReply, Error> {
+        self.call(request, async |c, r| LinkingClient::new(c).start_rollout(r).await).await
+    }
+
+    /// Halts, resumes or rolls back a rollout.
+    pub async fn change_rollout(&self, request: pb::ChangeRolloutRequest) -> Result<pb::ChangeRolloutReply, Error> {
+        self.call(request, async |c, r| LinkingClient::new(c).change_rollout(r).await).await
+    }
+
+    /// Opens an incident for the cluster or a region.
+    pub async fn open_incident(&self, request: pb::OpenIncidentRequest) -> Result<pb::OpenIncidentReply, Error> {
+        self.call(request, async |c, r| LinkingClient::new(c).open_incident(r).await).await
+    }
+
+    /// Closes an incident.
+    pub async fn close_incident(&self, request: pb::CloseIncidentRequest) -> Result<pb::CloseIncidentReply, Error> {
+        self.call(request, async |c, r| LinkingClient::new(c).close_incident(r).await).await
+    }
+}
