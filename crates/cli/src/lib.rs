@@ -18,3 +18,5 @@ pub mod process;
 pub mod records;
 pub mod region_keys;
 pub mod text_file;
+pub mod timeline;
+pub mod topology;

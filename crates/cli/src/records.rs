@@ -1,6 +1,7 @@
 //! Text and JSON rendering of sessions, tombstones, suspensions and account recoveries.
 
 use kindred_core::id::{PublicKey, hex};
+use kindred_wire::pb::account::v1::GetAccountReply;
 use kindred_wire::pb::session::v1 as pb;
 use serde_json::{Value, json};
 
@@ -119,6 +120,26 @@ pub fn describe_recovery(recovery: &pb::PendingRecovery) -> String {
     let when = if recovery.ready_in_ms == 0 { "now".into() } else { format!("in {}", duration(recovery.ready_in_ms)) };
     let companions = if recovery.end_companions { "will be signed out" } else { "stay linked" };
     format!("account recovery {}: {device} can replace the primary {when}; companions {companions}", hex(&recovery.id))
+}
+
+/// Describes the move in progress, or else the last completed one.
+pub fn describe_moves(reply: &GetAccountReply) -> String {
+    let moves = reply.moves.clone().unwrap_or_default();
+    if let Some(current) = moves.under_way {
+        return format!(
+            "moving to {} for {} s, requested by operator {}",
+            current.to_region,
+            current.for_ms / 1000,
+            printable(&current.operator)
+        );
+    }
+    match moves.latest {
+        Some(completed) => {
+            let (when, by) = (timestamp(completed.wall_ms), printable(&completed.operator));
+            format!("moved from {} at {when} by operator {by}", completed.from_region)
+        }
+        None => "none".to_owned(),
+    }
 }
 
 pub fn tombstone_json(tombstone: &pb::Tombstone) -> Value {

@@ -8,8 +8,8 @@ use kindred_cli::connect::{self, RpcContext as _, is_final, rpc_error};
 use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_cli::records::{
-    describe_recovery, describe_suspension, json_list, print_tombstone, recovery_json, session_json, suspension_json,
-    tombstone_json,
+    describe_moves, describe_recovery, describe_suspension, json_list, print_tombstone, recovery_json, session_json,
+    suspension_json, tombstone_json,
 };
 use kindred_client::{Client, Error, Operator};
 use kindred_core::id::{AccountId, KeyType, RequestId, hex};
@@ -262,7 +262,7 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
     let rows = [
         ("account", account.to_string()),
         ("home region", format!("{}, epoch {}", reply.home_region, reply.home_epoch)),
-        ("moves", account_migration::describe_moves(reply)),
+        ("moves", describe_moves(reply)),
         ("sessions", reply.sessions.to_string()),
         ("companions", format!("{} of {}", reply.companions, reply.companion_limit)),
         ("set version", reply.set_version.to_string()),

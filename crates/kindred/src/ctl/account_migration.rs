@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use kindred_cli::connect::rpc_error;
-use kindred_cli::output::{self, Exit, Output, timestamp};
-use kindred_cli::records::printable;
+use kindred_cli::output::{self, Exit, Output};
 use kindred_client::{Client, Operator};
 use kindred_core::id::AccountId;
 use kindred_wire::pb::account::v1::{GetAccountReply, MoveDone, MoveUnderWay};
@@ -101,7 +100,7 @@ fn in_progress(reply: &GetAccountReply) -> Option<&MoveUnderWay> {
     reply.moves.as_ref()?.under_way.as_ref()
 }
 
-pub(super) fn latest(reply: &GetAccountReply) -> Option<&MoveDone> {
+fn latest(reply: &GetAccountReply) -> Option<&MoveDone> {
     reply.moves.as_ref()?.latest.as_ref()
 }
 
@@ -123,27 +122,9 @@ pub(super) fn latest_json(latest: &MoveDone) -> Value {
     })
 }
 
-/// Describes the move in progress, or else the last completed one.
-pub(super) fn describe_moves(reply: &GetAccountReply) -> String {
-    if let Some(current) = in_progress(reply) {
-        return format!(
-            "moving to {} for {} s, requested by operator {}",
-            current.to_region,
-            current.for_ms / 1000,
-            printable(&current.operator)
-        );
-    }
-    match latest(reply) {
-        Some(completed) => {
-            let (when, by) = (timestamp(completed.wall_ms), printable(&completed.operator));
-            format!("moved from {} at {when} by operator {by}", completed.from_region)
-        }
-        None => "none".to_owned(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use kindred_cli::records::describe_moves;
     use kindred_wire::pb::account::v1::Moves;
 
     use super::*;

@@ -11,7 +11,6 @@ mod nodes;
 mod settings;
 mod shards;
 mod timeline;
-mod tolerance;
 mod upgrade;
 
 use kindred_cli::connect::ClusterArgs;

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
+use kindred_cli::topology::{has_leader, node_state};
 use kindred_client::Client;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_wire::pb::admin::v1::{
@@ -153,10 +154,6 @@ fn remaining_work(topology: &GetTopologyReply, node: &str, desired: NodeState) -
     Some(format!("{node}: {} replicas, {} voting, {} leading{blocker}", current.replicas, current.votes, current.leads))
 }
 
-pub(super) fn has_leader(shard: &ShardStanding) -> bool {
-    !shard.leader.is_empty()
-}
-
 fn describe_state(node: &NodeStanding) -> String {
     match node.state() {
         NodeState::Draining if node.votes == 0 => "drained; it neither leads nor votes".to_owned(),
@@ -164,17 +161,7 @@ fn describe_state(node: &NodeStanding) -> String {
             "decommissioned; you can stop it now. To reuse its name, run `kindred ctl node undrain`".to_owned()
         }
         NodeState::Unspecified => "removed from the registry; a new node can join under this name".to_owned(),
-        _ => format!("{}; voter in {} shards, leader of {}", state(node), node.votes, node.leads),
-    }
-}
-
-fn state(node: &NodeStanding) -> &'static str {
-    match node.state() {
-        NodeState::Active => "active",
-        NodeState::Draining => "draining",
-        NodeState::Leaving => "leaving",
-        NodeState::Gone => "gone",
-        NodeState::Unspecified => "forgotten",
+        _ => format!("{}; voter in {} shards, leader of {}", node_state(node), node.votes, node.leads),
     }
 }
 
@@ -184,7 +171,7 @@ fn node_json(node: &NodeStanding) -> Value {
         "address": node.address,
         "region": node.region,
         "zone": node.zone,
-        "state": state(node),
+        "state": node_state(node),
         "replicas": node.replicas,
         "votes": node.votes,
         "leads": node.leads,
@@ -224,7 +211,7 @@ fn list(status: &ClusterStatus, output: Output) -> anyhow::Result<()> {
             node.region.clone(),
             or_dash(&node.zone),
             node.address.clone(),
-            format!("{}{}", state(node), if details.is_short_of_disk { ", short of disk" } else { "" }),
+            format!("{}{}", node_state(node), if details.is_short_of_disk { ", short of disk" } else { "" }),
             node.replicas.to_string(),
             node.votes.to_string(),
             node.leads.to_string(),

@@ -1,18 +1,18 @@
 //! `kindred ctl shard` and `kindred ctl region`: shard placement, splits and merges.
 
-use std::collections::BTreeSet;
-
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::records::json_list;
+use kindred_cli::topology::{
+    Tolerance, has_leader, join_names, lag, members, pending_change, progress, quorum, voters,
+};
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{
     GetTopologyReply, MemberStanding, RegionStanding, ShardStanding, SlotTransfer, Survival,
 };
 use serde_json::{Value, json};
 
-use super::nodes::{ClusterStatus, WaitArgs, has_leader, or_dash, topology};
-use super::tolerance::Tolerance;
+use super::nodes::{ClusterStatus, WaitArgs, or_dash, topology};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -121,16 +121,6 @@ async fn move_slots(
     list(&after, |known| Some(&known.region) == region, output)
 }
 
-fn progress(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) -> String {
-    if is_founding {
-        format!("shard {to} was created and is waiting for as many voters as shard {from} has")
-    } else if moved < slots {
-        format!("moved {moved} of {slots} slots from shard {from} to shard {to}")
-    } else {
-        format!("shard {to} has all {slots} slots; shard {from} deletes its copy once every node has seen the change")
-    }
-}
-
 pub(super) async fn run_region(client: &Client, command: RegionCommand, output: Output) -> anyhow::Result<()> {
     let RegionCommand::Set { region, survives, voters, wait_args } = command else {
         return list_regions(&ClusterStatus::get(client).await?.topology, |_| true, output);
@@ -163,51 +153,6 @@ fn remaining_work(topology: &GetTopologyReply, is_selected: impl Fn(&ShardStandi
     let others = moving.count();
     let more = if others > 0 { format!("; {others} more shards pending") } else { String::new() };
     Some(format!("shard {}: {change}{more}", first.shard))
-}
-
-fn members(shard: &ShardStanding, votes: bool) -> BTreeSet<&str> {
-    shard.members.iter().filter(|member| member.votes == votes).map(|member| member.node.as_str()).collect()
-}
-
-/// Describes why the shard does not match its placement, if it does not.
-fn pending_change(shard: &ShardStanding) -> Option<String> {
-    let wanted: BTreeSet<_> = shard.wanted.iter().map(String::as_str).collect();
-    if !has_leader(shard) {
-        Some("no known leader".to_owned())
-    } else if !shard.waits.is_empty() {
-        Some(shard.waits.clone())
-    } else if members(shard, true) != wanted {
-        Some(format!("changing voters to {}", join_names(&wanted)))
-    } else {
-        None
-    }
-}
-
-fn join_names(names: &BTreeSet<&str>) -> String {
-    if names.is_empty() { "-".to_owned() } else { names.iter().copied().collect::<Vec<_>>().join(", ") }
-}
-
-/// Lists the voters, marking those that cannot lead because they are unreachable or lack the region's keys.
-fn voters(shard: &ShardStanding) -> String {
-    let formatted = shard.members.iter().filter(|member| member.votes).map(|member| match member {
-        MemberStanding { is_heard: false, node, .. } => format!("{node} (unreachable)"),
-        MemberStanding { lacks_keys: true, node, .. } => format!("{node} (no keys)"),
-        MemberStanding { node, .. } => node.clone(),
-    });
-    let formatted: BTreeSet<_> = formatted.collect();
-    join_names(&formatted.iter().map(String::as_str).collect())
-}
-
-/// Whether the shard has a quorum, and how many of its voters are reachable.
-fn quorum(shard: &ShardStanding) -> String {
-    let voters = || shard.members.iter().filter(|member| member.votes);
-    let (reachable, all) = (voters().filter(|member| member.is_heard).count(), voters().count());
-    format!("{} ({reachable}/{all})", if has_leader(shard) { "yes" } else { "no" })
-}
-
-/// How many log entries the slowest replica is behind. Only a leader knows.
-fn lag(shard: &ShardStanding) -> Option<u64> {
-    shard.members.iter().map(|member| member.behind).max().filter(|_| has_leader(shard))
 }
 
 fn shard_json(shard: &ShardStanding, tolerance: Tolerance) -> Value {

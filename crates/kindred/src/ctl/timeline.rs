@@ -1,42 +1,21 @@
 //! `kindred ctl account ID timeline`: prints an account's retained changes and verifies their digest chain.
 
-use kindred_cli::connect::RpcContext as _;
+use kindred_cli::connect::rpc_error;
 use kindred_cli::output::{self, Exit, Output, table, timestamp};
 use kindred_cli::records::{actor, json_list, printable, session_device, session_json, tombstone_json};
-use kindred_client::{ChainError, Client, chain};
-use kindred_core::account::set_digest;
-use kindred_core::id::{AccountId, Digest, hex};
-use kindred_core::limits::{CHANGES_KEPT, RECORD_CHANGES_KEPT};
-use kindred_wire::convert;
+use kindred_cli::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
+use kindred_client::Client;
+use kindred_core::id::{AccountId, hex};
+use kindred_core::limits::RECORD_CHANGES_KEPT;
 use kindred_wire::pb::account::v1::MoveDone;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::record_change::Actor;
-use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use serde_json::{Value, json};
 
 use super::account_migration;
 
-struct Timeline {
-    /// Version and digest after the last change.
-    end: (u64, Digest),
-    /// Whether the chain was verified from the account's creation, rather than from the oldest retained change.
-    is_complete: bool,
-    changes: Vec<pb::SetChange>,
-    /// Audit events other than links and sign-outs.
-    audit_events: Vec<pb::RecordChange>,
-    moved: Option<MoveDone>,
-}
-
 pub(super) async fn run(client: &Client, account: &AccountId, output: Output) -> anyhow::Result<()> {
-    let listed = client.sessions(account, "").await.rpc_context("timeline")?;
-    let account_reply = client.account(account, &listed.home_region).await.rpc_context("timeline")?;
-    let moved = account_migration::latest(&account_reply).cloned();
-    let timeline = Timeline { audit_events: account_reply.past, moved, ..read(client, account, &listed).await? };
-    let reported = convert::digest(&listed.set_digest, "set_digest").map_err(|error| chain_error(&error.into()))?;
-    if timeline.end.0 == listed.set_version && timeline.end.1 != reported {
-        let (version, expected) = timeline.end;
-        return Err(chain_error(&ChainError::OtherDigest { version, expected, told: reported }));
-    }
+    let timeline = Timeline::read(client, account).await.map_err(to_exit)?;
     match output {
         Output::Json => output::json(&json!({
             "account": account.to_string(),
@@ -52,45 +31,14 @@ pub(super) async fn run(client: &Client, account: &AccountId, output: Output) ->
     Ok(())
 }
 
-/// Reads and verifies the changes from the oldest retained one up to the listed version.
-async fn read(client: &Client, account: &AccountId, listed: &pb::ListSessionsReply) -> anyhow::Result<Timeline> {
-    let from = listed.set_version.saturating_sub(CHANGES_KEPT);
-    let mut at = (from == 0).then(|| (0, set_digest::empty(account)));
-    let (mut is_complete, mut changes) = (from == 0, Vec::new());
-    let mut watch = client.watch_account(account, from, &listed.home_region);
-    while at.is_none_or(|(version, _)| version < listed.set_version) {
-        match watch.next().await.rpc_context("timeline")? {
-            Event::Change(change) => {
-                at = Some(match &at {
-                    Some((version, digest)) => chain::verify(*version, digest, std::slice::from_ref(&change)),
-                    None => digest_of(&change.digest).map(|digest| (change.version, digest)),
-                })
-                .transpose()
-                .map_err(|error| chain_error(&error))?;
-                changes.push(change);
-            }
-            // Earlier changes are gone: the account was imported, or it changes faster than this loop reads.
-            Event::Snapshot(all) => {
-                (is_complete, changes) = (false, Vec::new());
-                at = Some((all.set_version, digest_of(&all.set_digest).map_err(|error| chain_error(&error))?));
-            }
-            Event::Deleted(_) => {
-                return Err(Exit::refused("timeline: the account was deleted while it was being read"));
-            }
-            Event::Heartbeat(_) | Event::Records(_) | Event::LinkRequested(_) | Event::LinkRequestOver(_) => {}
-        }
+fn to_exit(error: TimelineError) -> anyhow::Error {
+    match error {
+        TimelineError::Rpc(error) => rpc_error("timeline", &error),
+        TimelineError::Chain(error) => Exit::failed(format!(
+            "timeline: {error}; query another node with --address and keep both outputs for comparison"
+        )),
+        TimelineError::Deleted => Exit::refused(format!("timeline: {error}")),
     }
-    let end = at.unwrap_or_else(|| (0, set_digest::empty(account)));
-    Ok(Timeline { end, is_complete, changes, audit_events: Vec::new(), moved: None })
-}
-
-fn digest_of(bytes: &[u8]) -> Result<Digest, ChainError> {
-    Ok(convert::digest(bytes, "digest")?)
-}
-
-fn chain_error(error: &ChainError) -> anyhow::Error {
-    let message = format!("timeline: {error}; query another node with --address and keep both outputs for comparison");
-    Exit::failed(message)
 }
 
 fn change_json(change: &pb::SetChange) -> Value {
@@ -129,26 +77,23 @@ fn audit_json(change: &pb::RecordChange) -> Value {
 
 type Row = [String; 9];
 
-/// Merges both kinds of change in chronological order, keeping the order within each kind. They are compared by log
-/// index, or by wall clock if the account has moved, because each home region has its own log.
 fn rows(timeline: &Timeline) -> Vec<Row> {
-    let sort_key = |log_index: u64, wall_ms: u64| (timeline.moved.as_ref().map(|_| wall_ms), log_index);
-    let changes =
-        timeline.changes.iter().map(|change| (sort_key(change.log_index, change.wall_ms), membership_rows(change)));
-    let mut steps: Vec<_> = changes.collect();
-    if let Some(moved) = &timeline.moved {
-        let at = timeline.changes.partition_point(|change| change.version <= moved.set_version);
-        steps.insert(at, (sort_key(0, moved.wall_ms), vec![move_row(moved)]));
-    }
-    let (mut rows, mut audit_events) = (Vec::new(), timeline.audit_events.iter().peekable());
-    for (at, step) in steps {
-        while let Some(earlier) = audit_events.next_if(|change| sort_key(change.log_index, change.wall_ms) < at) {
-            rows.push(audit_row(earlier));
+    let row = |entry| match entry {
+        Entry::Added(change, session) if session.linked_by.is_empty() => {
+            membership_row(change, "registered", session, "itself".to_owned(), session.policy_version)
         }
-        rows.extend(step);
-    }
-    rows.extend(audit_events.map(audit_row));
-    rows
+        Entry::Added(change, session) => {
+            let by = format!("session {}", hex(&session.linked_by));
+            membership_row(change, "linked", session, by, session.policy_version)
+        }
+        Entry::Ended(change, tombstone) => {
+            let (what, session) = (tombstone.reason().as_str_name(), tombstone.session.clone().unwrap_or_default());
+            membership_row(change, what, &session, actor(tombstone), tombstone.policy_version)
+        }
+        Entry::Audit(change) => audit_row(change),
+        Entry::Moved(moved) => move_row(moved),
+    };
+    timeline.entries().into_iter().map(row).collect()
 }
 
 fn print(timeline: &Timeline) {
@@ -164,54 +109,23 @@ fn print(timeline: &Timeline) {
     }
 }
 
-fn membership_rows(change: &pb::SetChange) -> Vec<Row> {
-    let row = |what: &str, session: &pb::SessionRecord, by: String, policy: u64| {
-        [
-            change.version.to_string(),
-            timestamp(change.wall_ms),
-            what.to_owned(),
-            hex(&session.session),
-            session_device(session),
-            by,
-            policy.to_string(),
-            hex(&change.command),
-            change.log_index.to_string(),
-        ]
-    };
-    let ended = change.ended.iter().map(|tombstone| {
-        let session = tombstone.session.clone().unwrap_or_default();
-        row(tombstone.reason().as_str_name(), &session, actor(tombstone), tombstone.policy_version)
-    });
-    let added = change.added.iter().map(|session| {
-        let (what, by) = match session.linked_by.is_empty() {
-            true => ("registered", "itself".to_owned()),
-            false => ("linked", format!("session {}", hex(&session.linked_by))),
-        };
-        row(what, session, by, session.policy_version)
-    });
-    ended.chain(added).collect()
+fn membership_row(change: &pb::SetChange, what: &str, session: &pb::SessionRecord, by: String, policy: u64) -> Row {
+    [
+        change.version.to_string(),
+        timestamp(change.wall_ms),
+        what.to_owned(),
+        hex(&session.session),
+        session_device(session),
+        by,
+        policy.to_string(),
+        hex(&change.command),
+        change.log_index.to_string(),
+    ]
 }
 
 /// Formats an audit event. It has no set version because it does not change the session set.
 fn audit_row(change: &pb::RecordChange) -> Row {
-    let value = change.value;
-    let what = match change.what() {
-        pb::Changed::Locked => "locked".to_owned(),
-        pb::Changed::Unlocked => "unlocked".to_owned(),
-        pb::Changed::Limit => format!("limit set to {value}"),
-        pb::Changed::Pinned => "pinned".to_owned(),
-        pb::Changed::Unpinned => "unpinned".to_owned(),
-        pb::Changed::KeyRotated => format!("key rotated (generation {value})"),
-        pb::Changed::IdleWarned => format!("idle warning {value}"),
-        pb::Changed::Imported => "imported".to_owned(),
-        pb::Changed::Unspecified => match change.recovery() {
-            pb::RecoveryChange::Started => format!("recovery started (waits {})", output::duration(value)),
-            pb::RecoveryChange::Objected => "recovery objected to".to_owned(),
-            pb::RecoveryChange::Cancelled => "recovery cancelled".to_owned(),
-            pb::RecoveryChange::Completed => "recovery completed".to_owned(),
-            pb::RecoveryChange::Unspecified => "unknown change".to_owned(),
-        },
-    };
+    let what = describe_audit_event(change);
     let by = match &change.actor {
         Some(Actor::ActorSession(id)) => format!("session {}", hex(id)),
         Some(Actor::ActorOperator(name)) => format!("operator {}", printable(name)),
@@ -231,6 +145,8 @@ fn move_row(moved: &MoveDone) -> Row {
 
 #[cfg(test)]
 mod tests {
+    use kindred_core::id::Digest;
+
     use super::*;
 
     #[test]

@@ -5,9 +5,9 @@ use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, ShardStanding}
 use serde::Serialize;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Tolerance {
+pub struct Tolerance {
     /// Whether a leader has a majority of the voters.
-    pub(super) quorum: bool,
+    pub quorum: bool,
     /// How many more nodes may fail.
     nodes: usize,
     /// Whether any one zone may fail. The nodes of a region that name no zone count as one zone.
@@ -17,7 +17,7 @@ pub(super) struct Tolerance {
 }
 
 impl Tolerance {
-    pub(super) fn of(shard: &ShardStanding, topology: &GetTopologyReply) -> Self {
+    pub fn of(shard: &ShardStanding, topology: &GetTopologyReply) -> Self {
         let voters = || shard.members.iter().filter(|member| member.votes);
         let healthy = voters().filter(|member| member.is_heard && member.behind <= VOTER_LAG_MAX);
         let node = |name: &str| topology.nodes.iter().find(|node| node.name == name).cloned().unwrap_or_default();
@@ -38,7 +38,7 @@ impl Tolerance {
     }
 
     /// What both shards survive.
-    pub(super) fn and(self, other: Self) -> Self {
+    pub fn and(self, other: Self) -> Self {
         Self {
             quorum: self.quorum && other.quorum,
             nodes: self.nodes.min(other.nodes),

@@ -1,0 +1,79 @@
+//! Descriptions of nodes and shards, for `kindred ctl` and the console.
+
+mod tolerance;
+
+use std::collections::BTreeSet;
+
+use kindred_wire::pb::admin::v1::{MemberStanding, NodeStanding, NodeState, ShardStanding, SlotTransfer};
+
+pub use self::tolerance::Tolerance;
+
+pub fn node_state(node: &NodeStanding) -> &'static str {
+    match node.state() {
+        NodeState::Active => "active",
+        NodeState::Draining => "draining",
+        NodeState::Leaving => "leaving",
+        NodeState::Gone => "gone",
+        NodeState::Unspecified => "forgotten",
+    }
+}
+
+pub fn has_leader(shard: &ShardStanding) -> bool {
+    !shard.leader.is_empty()
+}
+
+pub fn members(shard: &ShardStanding, votes: bool) -> BTreeSet<&str> {
+    shard.members.iter().filter(|member| member.votes == votes).map(|member| member.node.as_str()).collect()
+}
+
+/// Describes why the shard does not match its placement, if it does not.
+pub fn pending_change(shard: &ShardStanding) -> Option<String> {
+    let wanted: BTreeSet<_> = shard.wanted.iter().map(String::as_str).collect();
+    if !has_leader(shard) {
+        Some("no known leader".to_owned())
+    } else if !shard.waits.is_empty() {
+        Some(shard.waits.clone())
+    } else if members(shard, true) != wanted {
+        Some(format!("changing voters to {}", join_names(&wanted)))
+    } else {
+        None
+    }
+}
+
+pub fn join_names(names: &BTreeSet<&str>) -> String {
+    if names.is_empty() { "-".to_owned() } else { names.iter().copied().collect::<Vec<_>>().join(", ") }
+}
+
+/// Lists the voters, marking those that cannot lead because they are unreachable or lack the region's keys.
+pub fn voters(shard: &ShardStanding) -> String {
+    let formatted = shard.members.iter().filter(|member| member.votes).map(|member| match member {
+        MemberStanding { is_heard: false, node, .. } => format!("{node} (unreachable)"),
+        MemberStanding { lacks_keys: true, node, .. } => format!("{node} (no keys)"),
+        MemberStanding { node, .. } => node.clone(),
+    });
+    let formatted: BTreeSet<_> = formatted.collect();
+    join_names(&formatted.iter().map(String::as_str).collect())
+}
+
+/// Whether the shard has a quorum, and how many of its voters are reachable.
+pub fn quorum(shard: &ShardStanding) -> String {
+    let voters = || shard.members.iter().filter(|member| member.votes);
+    let (reachable, all) = (voters().filter(|member| member.is_heard).count(), voters().count());
+    format!("{} ({reachable}/{all})", if has_leader(shard) { "yes" } else { "no" })
+}
+
+/// How many log entries the slowest replica is behind. Only a leader knows.
+pub fn lag(shard: &ShardStanding) -> Option<u64> {
+    shard.members.iter().map(|member| member.behind).max().filter(|_| has_leader(shard))
+}
+
+/// Describes how far a split or merge has got.
+pub fn progress(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) -> String {
+    if is_founding {
+        format!("shard {to} was created and is waiting for as many voters as shard {from} has")
+    } else if moved < slots {
+        format!("moved {moved} of {slots} slots from shard {from} to shard {to}")
+    } else {
+        format!("shard {to} has all {slots} slots; shard {from} deletes its copy once every node has seen the change")
+    }
+}
