@@ -4,6 +4,7 @@
 //! accounts. Start with [`snapshot`], which the other modules produce or read.
 
 pub mod diagnosis;
+pub mod guardrail;
 pub mod latency;
 pub mod proto;
 pub mod snapshot;
