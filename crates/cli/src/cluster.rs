@@ -89,6 +89,7 @@ pub struct Options {
     pub topology: Topology,
     /// Overrides the setting `account_recovery.wait`.
     pub account_recovery_wait: Option<String>,
+    pub admission: config::Admission,
 }
 
 /// What an earlier start left in a cluster's root directory.
@@ -179,6 +180,7 @@ impl Cluster {
                     .map(|wait| config::AccountRecovery { wait })
                     .unwrap_or_default(),
                 limits: config::Limits::default(),
+                admission: options.admission,
                 raft: raft_config(&options),
                 placement: config::Placement::default(),
                 telemetry: config::Telemetry { log: options.log.clone(), ..config::Telemetry::default() },
@@ -335,9 +337,22 @@ fn toml_text(config: &config::Config) -> String {
         quote(&config.telemetry.log),
         config.testing.points
     );
-    // Omitted by default, because the upgrade test gives this file to a release that has no such section.
+    text + &later_sections(config)
+}
+
+/// Sections that are omitted by default, because the upgrade test gives this file to a release that lacks them.
+fn later_sections(config: &config::Config) -> String {
+    let mut text = String::new();
     if config.account_recovery.wait != config::AccountRecovery::default().wait {
-        text += &format!("\n[account_recovery]\nwait = {}\n", quote(&config.account_recovery.wait));
+        let wait = serde_json::Value::from(config.account_recovery.wait.as_str());
+        text += &format!("\n[account_recovery]\nwait = {wait}\n");
+    }
+    if config.admission.for_node() != config::Admission::default().for_node() {
+        text += "\n[admission]\n";
+        // Its values are booleans and integers, which JSON and TOML write alike.
+        for (key, value) in serde_json::json!(config.admission).as_object().into_iter().flatten() {
+            text += &format!("{key} = {value}\n");
+        }
     }
     text
 }

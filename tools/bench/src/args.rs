@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum as _;
 use kindred_cli::output::Output;
 
-use super::{compare, edge, idle, outage};
+use super::{compare, edge, idle, outage, overload};
 use crate::harness::ClusterArgs;
 use crate::loadgen::driver::Pace;
 use crate::loadgen::schedule::{Arrivals, Schedule};
@@ -87,6 +87,10 @@ pub(super) enum BenchCommand {
     Outage(outage::Args),
     /// Measure CPU and memory use of idle nodes for different numbers of Raft groups.
     Idle(idle::Args),
+    /// Overload a cluster with new pairings from clients that retry at once, with admission control on and off.
+    ///
+    /// Takes about 15 minutes. Exits with 0 even if targets are missed.
+    Overload(overload::Args),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

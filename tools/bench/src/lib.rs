@@ -1,6 +1,7 @@
 //! `kindred bench`: measures throughput and latency of a local three-node cluster. The subcommands compare it with
 //! etcd, PostgreSQL and Redis (`compare`), and measure gateway token checks (`edge`), gateways during a total outage
-//! (`outage`) and idle cost (`idle`). Server crates must not depend on this crate. Start reading at `bench` below.
+//! (`outage`), idle cost (`idle`) and a storm of new pairings (`overload`). Server crates must not depend on this
+//! crate. Start reading at `bench` below.
 //!
 //! ```text
 //!   args ─► harness (cluster, test data) ─► workloads ─► loadgen (closed or open loop, statistics) ─► report
@@ -16,6 +17,7 @@ mod harness;
 mod idle;
 mod loadgen;
 mod outage;
+mod overload;
 mod report;
 mod workloads;
 
@@ -43,6 +45,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
             Some(BenchCommand::Edge(edge)) => edge::run(edge).await,
             Some(BenchCommand::Outage(outage)) => outage::run(outage).await,
             Some(BenchCommand::Idle(idle)) => idle::run(idle).await,
+            Some(BenchCommand::Overload(overload)) => overload::run(overload).await,
         }
     };
     tokio::select! {

@@ -89,6 +89,7 @@ impl<'a> Run<'a> {
             worker_threads: 1,
             topology,
             account_recovery_wait: None,
+            admission: kindred_cli::config::Admission::default(),
         };
         let cluster = Cluster::start(options, &env).await?;
         let failpoints =

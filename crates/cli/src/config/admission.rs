@@ -31,7 +31,12 @@ pub struct Admission {
 
 impl Default for Admission {
     fn default() -> Self {
-        let config = Config::default();
+        Config::default().into()
+    }
+}
+
+impl From<Config> for Admission {
+    fn from(config: Config) -> Self {
         Self {
             enabled: config.enabled,
             account_per_minute: config.account_per_minute.into(),
@@ -45,6 +50,11 @@ impl Default for Admission {
 }
 
 impl Admission {
+    /// See [`Config::without_rate_limits`].
+    pub fn without_rate_limits() -> Self {
+        Config::without_rate_limits().into()
+    }
+
     pub fn check(&self) -> anyhow::Result<()> {
         [
             ("account_per_minute", self.account_per_minute, PER_MINUTE_MAX),

@@ -61,6 +61,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         worker_threads: 1,
         topology: Topology::Addresses(ports.addresses.clone()),
         account_recovery_wait: Some(args.recovery_wait),
+        admission: kindred_cli::config::Admission::default(),
     };
     let env = kindred_client::env::real();
     let Some(started) = signals::unless_interrupted(Cluster::start(options, &env)).await else { return Ok(()) };

@@ -82,6 +82,23 @@ fn idle_bench_reports_groups_and_resource_use() {
 }
 
 #[test]
+fn overload_bench_reports_every_phase() {
+    let arguments = "overload --admission on --factor 3 --seconds 2 --phase 2 --retry-for 1 --round 200 --output json";
+    let output = bench(&arguments.split(' ').collect::<Vec<_>>(), None);
+    if std::thread::available_parallelism().unwrap().get() < 2 && output.status.code() == Some(2) {
+        return assert!(String::from_utf8_lossy(&output.stderr).contains("two processors"));
+    }
+    let (report, stderr) = parse(&output);
+    let run = &report["runs"][0];
+    assert_eq!((output.status.code(), &run["admission"]), (Some(0), &Value::from("on")), "{report} {stderr}");
+    for phase in ["calm", "storm", "after"] {
+        assert!(run[phase]["finished_within_30_s"].as_u64() > Some(0), "{phase}: {report}");
+        assert!(run[phase]["validation_p99_ms"].as_f64() > Some(0.0), "{phase}: {report}");
+    }
+    assert!(run["fairness"]["success_percent_calm"].as_f64() > Some(0.0), "{report}");
+}
+
+#[test]
 fn compare_lists_missing_packages() {
     let output = bench(&["compare", "--peers", "etcd,redis"], Some("/nowhere"));
     let stderr = String::from_utf8_lossy(&output.stderr);

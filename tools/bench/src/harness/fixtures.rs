@@ -28,6 +28,7 @@ pub(crate) struct SignedApproval {
     pub(crate) message: ApproveTicketRequest,
 }
 
+#[derive(Clone)]
 pub(crate) struct Owner {
     pub(crate) home: usize,
     pub(crate) primary: LinkedDevice,

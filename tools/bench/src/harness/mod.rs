@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kindred_cli::cluster::{Cluster, Options, Topology};
+use kindred_cli::config::Admission;
 use kindred_cli::failpoints::{FailpointClients, Replicas};
 use kindred_cli::launcher::NodeProcess;
 use kindred_client::{Client, RetryPolicy};
@@ -89,13 +90,24 @@ impl Measurement {
 }
 
 impl<'a> Harness<'a> {
-    /// Starts the cluster. `name` is its subdirectory of `--data`.
+    /// Starts the cluster without admission control, which would refuse a closed loop's calls. `name` is the cluster's
+    /// subdirectory of `--data`.
     pub(super) async fn start(
         env: &'a Env,
         local: &ClusterArgs,
         name: &str,
         homes: u32,
         shards_per_region: u32,
+    ) -> anyhow::Result<Self> {
+        let admission = Admission { enabled: false, ..Admission::default() };
+        Self::start_with(env, (local, name), (homes, shards_per_region), admission).await
+    }
+
+    pub(super) async fn start_with(
+        env: &'a Env,
+        (local, name): (&ClusterArgs, &str),
+        (homes, shards_per_region): (u32, u32),
+        admission: Admission,
     ) -> anyhow::Result<Self> {
         let data = local.data.as_ref().map(|dir| dir.join(name));
         let options = Options {
@@ -109,6 +121,7 @@ impl<'a> Harness<'a> {
             worker_threads: local.threads as usize,
             topology: Topology::Loopback,
             account_recovery_wait: None,
+            admission,
         };
         let cluster = Cluster::start(options, env).await?;
         let net = cluster.net.clone();

@@ -2,8 +2,10 @@
 
 use std::cell::Cell;
 
+use bytes::Bytes;
 use futures::StreamExt as _;
 use kindred_client::{Approve, Client, Device, Qr, request_id};
+use kindred_core::id::TicketId;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_core::model::Requester;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
@@ -56,17 +58,7 @@ impl Harness<'_> {
             let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
             client.approve(&primary, &approval, request_id(env)).await.map_err(error_label)
         };
-        let linked_session = async {
-            let mut watch = client.watch_ticket(&ticket, Access::WatchSecret(opened.watch_secret));
-            loop {
-                match watch.next().await.map_err(error_label)?.and_then(|reply| reply.event) {
-                    Some(Event::Linked(linked)) => return Ok(linked.session),
-                    Some(Event::Refused(_)) | None => return Err("the companion was refused".to_owned()),
-                    Some(_) => {}
-                }
-            }
-        };
-        let (receipt, session) = futures::try_join!(approved, linked_session)?;
+        let (receipt, session) = futures::try_join!(approved, linked_session(client, &ticket, opened.watch_secret))?;
         if receipt.session.as_bytes() == session.as_ref() {
             Ok(None)
         } else {
@@ -85,5 +77,17 @@ impl Harness<'_> {
         let owners: Vec<_> = registrations.buffer_unordered(REGISTER_CONCURRENCY).collect().await;
         bar.finish_and_clear();
         owners.into_iter().collect()
+    }
+}
+
+/// Watches a ticket as the companion does, and returns its new session.
+pub(crate) async fn linked_session(client: &Client, ticket: &TicketId, watch_secret: Bytes) -> Result<Bytes, String> {
+    let mut watch = client.watch_ticket(ticket, Access::WatchSecret(watch_secret));
+    loop {
+        match watch.next().await.map_err(error_label)?.and_then(|reply| reply.event) {
+            Some(Event::Linked(linked)) => return Ok(linked.session),
+            Some(Event::Refused(_)) | None => return Err("the companion was refused".to_owned()),
+            Some(_) => {}
+        }
     }
 }

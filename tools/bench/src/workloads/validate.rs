@@ -19,7 +19,7 @@ use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
 use crate::loadgen::schedule::KeyPicker;
 use crate::loadgen::stats::status_label;
 
-const VALIDATE: &str = "/kindred.session.v1.Session/Validate";
+pub(crate) const VALIDATE: &str = "/kindred.session.v1.Session/Validate";
 const LIST: &str = "/kindred.session.v1.Session/ListSessions";
 
 /// Composition of the mixed workload, in percent.
@@ -149,7 +149,7 @@ impl Harness<'_> {
     }
 }
 
-pub(super) fn expect_valid(verdict: Option<&Verdict>) -> CallResult {
+pub(crate) fn expect_valid(verdict: Option<&Verdict>) -> CallResult {
     match verdict {
         Some(Verdict::Valid(_)) => Ok(None),
         Some(Verdict::Undetermined(verdict)) => Err(format!("UNDETERMINED {}", verdict.reason().as_str_name())),

@@ -1,0 +1,89 @@
+//! Linearizable validations at a steady rate. They have their own thread and connections, so that their latency does
+//! not include the time that the generator spends on the storm.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Context as _;
+use bytes::Bytes;
+use kindred_wire::convert::raw;
+use kindred_wire::net::{Net, channel};
+use kindred_wire::pb::session::v1 as session;
+use parking_lot::Mutex;
+use prost::Message as _;
+use tokio::sync::oneshot;
+use tokio::time::{Instant, interval};
+
+use crate::harness::Harness;
+use crate::harness::raw_rpc::unary;
+use crate::loadgen::stats::{CallStats, status_label};
+use crate::workloads::validate::{VALIDATE, expect_valid};
+
+const INTERVAL: Duration = Duration::from_millis(10);
+
+/// When a validation was due, and its latency or error.
+type Samples = Arc<Mutex<Vec<(Instant, Result<Duration, String>)>>>;
+
+/// Validates until dropped.
+pub(super) struct Probe {
+    samples: Samples,
+    _stop: oneshot::Sender<()>,
+}
+
+impl Probe {
+    /// Validates one session in each region, at that region's node.
+    pub(super) async fn start(harness: &Harness<'_>) -> anyhow::Result<Self> {
+        let mut targets = Vec::new();
+        for (home, address) in harness.cluster.gateways().into_iter().enumerate() {
+            let primary = harness.fixtures.register(home).await?.primary;
+            let request = session::ValidateRequest {
+                account: raw(primary.account.as_bytes()),
+                session: raw(primary.session.as_bytes()),
+                level: session::Level::Linearizable.into(),
+                home_region: primary.home_region,
+                ..session::ValidateRequest::default()
+            };
+            targets.push((address, Bytes::from(request.encode_to_vec())));
+        }
+        let (samples, (stop, stopped)) = (Samples::default(), oneshot::channel());
+        let (runtime, net, recorded) = (kindred_cli::process::runtime(1)?, harness.net.clone(), samples.clone());
+        let thread = std::thread::Builder::new().spawn(move || {
+            runtime.block_on(async {
+                tokio::select! {
+                    _ = validate(net, targets, recorded) => {}
+                    _ = stopped => {}
+                }
+            });
+        });
+        thread.context("start the validation thread")?;
+        Ok(Self { samples, _stop: stop })
+    }
+
+    /// The finished validations that were due in this period.
+    pub(super) fn between(&self, from: Instant, until: Instant) -> anyhow::Result<CallStats> {
+        let mut stats = CallStats::new()?;
+        for (_, result) in self.samples.lock().iter().filter(|(due, _)| (from..until).contains(due)) {
+            match result {
+                Ok(latency) => stats.record(*latency, None),
+                Err(label) => stats.record_error(label.clone()),
+            }
+        }
+        anyhow::ensure!(stats.succeeded() + stats.failed() > 0, "no validation finished");
+        Ok(stats)
+    }
+}
+
+async fn validate(net: Arc<dyn Net>, targets: Vec<(String, Bytes)>, samples: Samples) -> anyhow::Result<()> {
+    let connect = |(address, request): (String, Bytes)| Ok((channel(net.clone(), &address)?, request));
+    let targets = targets.into_iter().map(connect).collect::<anyhow::Result<Vec<_>>>()?;
+    let mut ticks = interval(INTERVAL);
+    for (channel, request) in targets.into_iter().cycle() {
+        let (due, samples) = (ticks.tick().await, samples.clone());
+        tokio::spawn(async move {
+            let reply = unary::<session::ValidateReply>(&channel, VALIDATE, request).await;
+            let verdict = reply.map_err(|status| status_label(&status)).and_then(|r| expect_valid(r.verdict.as_ref()));
+            samples.lock().push((due, verdict.map(|_| due.elapsed())));
+        });
+    }
+    Ok(())
+}
