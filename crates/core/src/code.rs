@@ -1,5 +1,5 @@
 //! Pairing by typed code: the code of a CODE ticket, the number that both screens show before approval, and the
-//! per-account record of codes.
+//! records by which an account finds the ticket for a code.
 //!
 //! Neither the code nor the number is stored. The code is derived from the region's ticket key and the ticket id, the
 //! number from the device key and the ticket id. Both derivations are frozen; `docs/reference/encoding.md` specifies
@@ -10,7 +10,8 @@ use std::fmt;
 use subtle::ConstantTimeEq as _;
 
 use crate::crypto::canonical::{Canonical, TicketKey, hmac};
-use crate::id::{Digest, PublicKey, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, TicketId};
+use crate::limits::CODE_TICKET_TTL_MS;
 use crate::model::Requester;
 
 /// The letters of a code. It has no vowels, so a code cannot spell a word, and no letter that resembles a digit.
@@ -21,6 +22,8 @@ pub const CODE_LEN: usize = 8;
 pub const CODE_TEXT_BYTES_MAX: usize = 32;
 /// Domain tag for deriving a [`MatchNumber`].
 pub const TAG_NUMBER: &str = "kindred/number/v1";
+/// Domain tag for [`Code::lookup_digest`].
+const TAG_LOOKUP: &str = "kindred/code-lookup/v1";
 /// Number of distinct match numbers (four digits).
 pub const NUMBERS: u16 = 10_000;
 
@@ -68,6 +71,12 @@ impl Code {
     #[deprecated(note = "renamed to `formatted`")]
     pub fn shown(&self) -> String {
         self.formatted()
+    }
+
+    /// The key under which `account` finds this code's ticket. It is not keyed, because the account's region need not
+    /// have the ticket key. A code that is recovered from it is useless without a session of the account.
+    pub fn lookup_digest(&self, account: &AccountId) -> Digest {
+        Canonical::new(TAG_LOOKUP).bytes(account.as_bytes()).bytes(&self.0).digest()
     }
 
     /// Compares two codes in constant time.
@@ -143,7 +152,8 @@ impl fmt::Display for MatchNumber {
 /// An account's codes, stored in its home region. The record expires once none of its tickets can still be open.
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
 pub struct Codes {
-    /// The account's latest code, the only one that is accepted.
+    /// The account's latest code. It is announced to the account's devices, and a code that has no [`CodeIndex`]
+    /// entry is checked against it.
     pub attached: Option<AttachedCode>,
     /// Tickets that must not be attached, oldest first; at most [`crate::limits::CODES_OVER_MAX`].
     pub over: Vec<TicketId>,
@@ -162,14 +172,40 @@ pub struct AttachedCode {
     pub attached_at_ms: u64,
     /// Whether the code has been typed or closed, which decides whether a newer code may replace it.
     pub standing: CodeState,
+    /// The ticket's lifetime, if it has terms.
+    pub ttl_ms: Option<u64>,
+}
+
+impl AttachedCode {
+    /// Time after `attached_at_ms` by which the ticket has expired.
+    pub fn lifetime_ms(&self) -> u64 {
+        self.ttl_ms.unwrap_or(CODE_TICKET_TTL_MS)
+    }
+}
+
+/// What the account's shard needs to write a [`CodeIndex`] entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CodeLookup {
+    /// See [`Code::lookup_digest`].
+    pub digest: Digest,
+    /// The ticket's lifetime.
+    pub ttl_ms: u64,
+}
+
+/// Maps one code of an account to its ticket, so that no number of other codes can displace it (I35).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct CodeIndex {
+    pub ticket: TicketId,
+    /// Shard time at which the entry is removed.
+    pub until_ms: u64,
 }
 
 /// State of an attached code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CodeState {
-    /// Not typed yet. A newer code replaces it.
+    /// Not typed yet. A newer code becomes the latest.
     Waiting,
-    /// Typed and awaiting approval. Newer codes are not attached.
+    /// Typed and awaiting approval. It stays the latest.
     Held,
     /// The ticket accepts no more codes. The entry stays so that a late attempt gets the reason. A newer code replaces
     /// it.

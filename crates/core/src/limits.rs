@@ -73,6 +73,8 @@ pub const RESULT_TTL_MS: u64 = 24 * HOUR_MS;
 pub const OUTCOME_TTL_MS: u64 = 90 * DAY_MS;
 /// Retention of a settled ticket, so that both devices can fetch the result again.
 pub const TICKET_KEPT_MS: u64 = 24 * HOUR_MS;
+/// Retention of a ticket that ended without a scan or a typed code, and of its stored replies. From cluster version 2.
+pub const UNSCANNED_TICKET_KEPT_MS: u64 = 60_000;
 /// Retention of a tombstone before it is reduced to a stub.
 pub const TOMBSTONE_TTL_MS: u64 = 90 * DAY_MS;
 /// Token lifetime for gateways that follow the revocation feed.
@@ -117,6 +119,8 @@ pub const REGION_KEYS_MAX: usize = 16;
 pub const SEALED_KEY_BYTES_MAX: usize = 128;
 /// Lifetime of a server nonce.
 pub const NONCE_TTL_MS: u64 = 5 * 60_000;
+/// Lifetime of a server nonce in a request that opens a ticket. From cluster version 2.
+pub const OPEN_NONCE_TTL_MS: u64 = 45_000;
 /// How far a nonce may be ahead of the verifying leader. After an election, the new leader's estimate of shard time may
 /// lag by at most one step.
 pub const NONCE_AHEAD_MS_MAX: u64 = SHARD_TIME_STEP_MS_MAX;
@@ -259,6 +263,9 @@ const _: () = assert!(RESULT_TTL_MS >= 2 * PROPOSE_WITHIN_MS_MAX);
 // from then. So the stored reply exists whenever the request could be proposed again. (Between proposal and apply,
 // shard time advances only through entries that precede it in the log.)
 const _: () = assert!(RESULT_TTL_MS > NONCE_TTL_MS + PROPOSE_WITHIN_MS_MAX + 2 * NONCE_AHEAD_MS_MAX);
+// A captured OpenTicket cannot revive a removed ticket: it was signed before the ticket ended, so its nonce is stale by
+// the time of the removal.
+const _: () = assert!(UNSCANNED_TICKET_KEPT_MS > OPEN_NONCE_TTL_MS + 2 * NONCE_AHEAD_MS_MAX);
 // A ticket's outcome at the account must outlive the ticket, or a repeated Link could link twice (I6).
 const _: () = assert!(OUTCOME_TTL_MS > QR_TICKET_TTL_MS + TICKET_KEPT_MS);
 const _: () = assert!(OUTCOME_TTL_MS > CODE_TICKET_TTL_MS + TICKET_KEPT_MS);

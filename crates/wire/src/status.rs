@@ -140,6 +140,16 @@ impl Failure {
             Rejection::CompanionLimitReached { now, max } => {
                 Self::new(Reason::CompanionLimitReached).with("now", now).with("max", max)
             }
+            Rejection::PolicyLimitReached { now, max } => {
+                let why = format!(
+                    "the linking policy allows {max} linked devices and the account has {now}; unlink one first"
+                );
+                Self::new(Reason::CompanionLimitReached)
+                    .with("now", now)
+                    .with("max", max)
+                    .with(SCOPE, "policy")
+                    .with(WHY, why)
+            }
             Rejection::DeviceKeyAlreadyLinked { session } => {
                 Self::new(Reason::DeviceKeyAlreadyLinked).with("session", session)
             }

@@ -147,19 +147,22 @@ impl Client {
 
     /// Approves a scanned ticket. Concurrent approvals share one stream, even across accounts.
     pub async fn approve(&self, linked: &LinkedDevice, link: &Approve, request: RequestId) -> Result<Receipt, Error> {
-        self.approve_as(linked, link, None, request).await
+        Ok(self.approve_with_policy_version(linked, link, None, request).await?.0)
     }
 
-    pub(crate) async fn approve_as(
+    /// Like [`Self::approve`], and also returns the version of the linking policy that applied to the ticket. Pass
+    /// `number` if the scan's reply asked for a number match.
+    pub async fn approve_with_policy_version(
         &self,
         linked: &LinkedDevice,
         link: &Approve,
         number: Option<MatchNumber>,
         request: RequestId,
-    ) -> Result<Receipt, Error> {
+    ) -> Result<(Receipt, u64), Error> {
         let signers = [linked.device.signing(Topic::Ticket(link.ticket))];
         let reply = signed(&signers, || self.send_batched(approval_request(linked, link, number, request))).await?;
-        Ok(convert::decode_receipt(reply.receipt)?)
+        let policy_version = reply.receipt.as_ref().map_or(0, |receipt| receipt.policy_version);
+        Ok((convert::decode_receipt(reply.receipt)?, policy_version))
     }
 
     /// Denies a scanned ticket.

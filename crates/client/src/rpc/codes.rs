@@ -80,6 +80,6 @@ impl Client {
         number: MatchNumber,
         request: RequestId,
     ) -> Result<Receipt, Error> {
-        self.approve_as(linked, link, Some(number), request).await
+        Ok(self.approve_with_policy_version(linked, link, Some(number), request).await?.0)
     }
 }

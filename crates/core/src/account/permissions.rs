@@ -147,8 +147,6 @@ impl Action {
             | Command::AttachCode { .. }
             | Command::HoldCode { .. }
             | Command::DetachCode { .. }
-            | Command::SupersedeCode { .. }
-            | Command::AttachDecoyCode { .. }
             | Command::Repair(_)
             | Command::Touch { .. }
             | Command::Move(_)

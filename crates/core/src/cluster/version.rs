@@ -13,8 +13,6 @@ impl ClusterVersion {
     pub const INITIAL: Self = Self(1);
     /// Records the cluster version and the shared settings in the node registry and in each data directory.
     pub const RECORDED_SETTINGS: Self = Self(2);
-    /// Adds the commands that close a superseded typed code. Released together with [`Self::RECORDED_SETTINGS`].
-    pub const SUPERSEDED_CODES: Self = Self(2);
     /// Adds P-256 device keys.
     pub const P256_KEYS: Self = Self(2);
     /// Adds history handoffs.
@@ -23,7 +21,7 @@ impl ClusterVersion {
     pub const ACCOUNT_RECOVERY: Self = Self(2);
     /// Lets a gateway replace the location in OpenTicket.
     pub const GATEWAY_LOCATION: Self = Self(2);
-    /// Adds linking policies, rollouts, incidents and the terms that a ticket carries.
+    /// Adds linking policies, rollouts, incidents the terms that a ticket carries, and the index of typed codes.
     pub const LINKING_POLICY: Self = Self(2);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::RECORDED_SETTINGS;

@@ -91,8 +91,6 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         | Command::AttachCode { .. }
         | Command::HoldCode { .. }
         | Command::DetachCode { .. }
-        | Command::SupersedeCode { .. }
-        | Command::AttachDecoyCode { .. }
         | Command::Install { .. }
         | Command::RegionKeys(_)
         | Command::Registry(_)

@@ -29,6 +29,10 @@ impl TicketKeys {
         self.active
     }
 
+    pub(crate) fn active_key(&self) -> Option<&TicketKey> {
+        self.keys.get(self.active.as_ref()?)
+    }
+
     /// The ticket's key, if this replica has it.
     pub fn of(&self, ticket: &Ticket) -> Option<&TicketKey> {
         self.keys.get(ticket.key.as_ref()?)
@@ -41,8 +45,7 @@ impl TicketKeys {
 
     /// The nonce that a leader of `shard` issues at this shard time; empty without a key.
     pub fn nonce(&self, shard: ShardId, time_ms: u64) -> Vec<u8> {
-        let key = self.active.and_then(|id| self.keys.get(&id));
-        key.map(|key| nonce(key, shard, time_ms).to_vec()).unwrap_or_default()
+        self.active_key().map(|key| nonce(key, shard, time_ms).to_vec()).unwrap_or_default()
     }
 
     /// Whether `nonce` is fresh under any of the keys. Successive leaders may see a rotation at different times.

@@ -200,7 +200,7 @@ impl Record {
                 return SESSION + handoff.manifest.references.iter().map(|bytes| bytes.len() + 4).sum::<usize>();
             }
             Record::Suspensions(all) => all.len() / 4,
-            Record::Stub(_) | Record::KeyIndex(_) => return SMALL,
+            Record::Stub(_) | Record::KeyIndex(_) | Record::CodeIndex(_) => return SMALL,
             Record::Outcome(TicketOutcome::Linked(receipt)) => {
                 return SMALL + 20 * (receipt.sessions_before.len() + receipt.sessions_after.len());
             }

@@ -90,6 +90,7 @@ impl TimeRebase {
                     code.attached_at_ms = self.past(code.attached_at_ms);
                 }
             }
+            Record::CodeIndex(entry) => entry.until_ms = self.deadline(entry.until_ms),
             Record::Handoff(handoff) => {
                 (handoff.reported_ms, handoff.due_ms) = (self.past(handoff.reported_ms), self.deadline(handoff.due_ms));
                 for liveness in [&mut handoff.source_liveness, &mut handoff.companion_liveness] {

@@ -28,6 +28,12 @@ pub enum Rejection {
         now: u32,
         max: u32,
     },
+    /// The account has as many companions as the ticket's linking policy allows. No session is evicted.
+    PolicyLimitReached {
+        /// Number of live companions.
+        now: u32,
+        max: u32,
+    },
     /// The device key already has a session in the account.
     DeviceKeyAlreadyLinked {
         session: SessionId,

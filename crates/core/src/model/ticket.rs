@@ -2,7 +2,8 @@
 
 use super::{Device, Rejection};
 use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId};
-use crate::linking::terms::TicketTerms;
+use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, QR_TICKET_TTL_MS};
+use crate::linking::terms::{StepUp, TicketTerms};
 
 /// How a ticket reaches the approving device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -13,7 +14,7 @@ pub enum Method {
     Code {
         /// The account that the user entered on the companion.
         account: AccountId,
-        /// Failed attempts, initially 0. At [`crate::limits::CODE_TRIES_MAX`] the ticket is LOCKED.
+        /// Failed attempts, initially 0. At [`Ticket::code_tries_max`] the ticket is LOCKED.
         wrong_tries: u8,
     },
 }
@@ -52,6 +53,53 @@ pub struct Ticket {
     pub state: TicketState,
 }
 
+impl Ticket {
+    /// The version of the linking policy that the ticket was opened under; 0 if it has no terms.
+    pub fn policy_version(&self) -> u64 {
+        self.terms.as_ref().map_or(0, |terms| terms.policy_version)
+    }
+
+    /// The number of wrong codes that lock the ticket.
+    pub fn code_tries_max(&self) -> u8 {
+        self.terms.as_ref().map_or(CODE_TRIES_MAX, |terms| terms.code_tries_max.max(1))
+    }
+
+    /// Whether an approval must carry the match number. A location that no gateway reported counts as different.
+    pub fn needs_number_match(&self) -> bool {
+        // Without a QR code to carry the companion's key, the owner must confirm the number derived from it.
+        if self.method != Method::Qr {
+            return true;
+        }
+        let scanned_from = match &self.state {
+            TicketState::Scanned(scan) | TicketState::Approved { scan, .. } => scan.location.as_deref(),
+            _ => None,
+        };
+        match self.terms.as_ref().map_or(StepUp::Never, |terms| terms.step_up) {
+            StepUp::Never => false,
+            StepUp::DifferentContext => scanned_from.is_none_or(|at| at.is_empty() || at != self.requester.location),
+            StepUp::Always => true,
+        }
+    }
+
+    /// Whether no device has scanned the ticket or typed a code for it. Either would have raised its version.
+    pub fn is_unscanned(&self) -> bool {
+        matches!(
+            (&self.state, self.version),
+            (TicketState::Open, 1) | (TicketState::Expired | TicketState::Cancelled, 2)
+        )
+    }
+}
+
+impl Method {
+    /// The lifetime of a ticket that has no terms.
+    pub(crate) fn default_ttl_ms(&self) -> u64 {
+        match self {
+            Self::Qr => QR_TICKET_TTL_MS,
+            Self::Code { .. } => CODE_TICKET_TTL_MS,
+        }
+    }
+}
+
 /// State of a ticket, with the data that belongs to that state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // nearly every ticket becomes the largest one
@@ -77,7 +125,7 @@ pub enum TicketState {
         /// Opaque bytes for the companion.
         envelope: Vec<u8>,
     },
-    /// The account's shard refused the link, or the code [was superseded](Self::is_superseded).
+    /// The account's shard refused the link.
     Refused {
         account: AccountId,
         reason: Rejection,
@@ -92,9 +140,8 @@ pub enum TicketState {
 }
 
 impl TicketState {
-    /// Whether another code for the account displaced this ticket's. No refused link has this reason.
-    pub fn is_superseded(&self) -> bool {
-        matches!(self, Self::Refused { reason: Rejection::TicketAlreadyUsed, .. })
+    pub fn is_terminal(&self) -> bool {
+        !matches!(self, Self::Open | Self::Scanned(_) | Self::Approved { .. })
     }
 }
 
@@ -112,6 +159,8 @@ pub struct Scan {
     pub auth_epoch: u64,
     /// Shard time of the scan.
     pub scanned_at_ms: u64,
+    /// Coarse location as seen by the approver's gateway. `None` if none was reported, and at cluster version 1.
+    pub location: Option<String>,
 }
 
 /// What an approval asks for.

@@ -8,10 +8,12 @@ use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::permissions::{self, Action};
 use crate::code::Code;
 use crate::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
+use crate::crypto::nonce::issued_at_ms;
 use crate::crypto::request_hash;
 use crate::crypto::signatures::{SignedMessage, verify_all};
 use crate::crypto::ticket_keys::TicketKeys;
 use crate::id::{AccountId, ClusterId, Digest, PublicKey, ShardId, Signature, TicketId};
+use crate::limits::OPEN_NONCE_TTL_MS;
 use crate::migration::account::redirect_for;
 use crate::model::{Method, Rejection, Ticket, TicketState};
 use crate::state_machine::apply::{fingerprint, rejection_for, reply_key, stored_reply};
@@ -45,6 +47,10 @@ impl AdmissionContext<'_> {
         let Envelope { principal, command, .. } = &submission.envelope;
         let is_from_suspension = *principal == Principal::Cluster && matches!(command, Command::Unlink { .. });
         let is_fresh = is_from_suspension || self.keys.accepts_nonce(&proof.nonce, self.shard, self.now_ms);
+        // A ticket with terms may be removed soon after it ends, and its stored reply no longer stops a replay then.
+        let is_too_old_to_open = matches!(command, Command::Open { terms: Some(_), .. })
+            && issued_at_ms(&proof.nonce).is_some_and(|at_ms| self.now_ms.saturating_sub(at_ms) > OPEN_NONCE_TTL_MS);
+        let is_fresh = is_fresh && !is_too_old_to_open;
         if is_fresh { Ok(()) } else { Err(Rejection::NonceStale { nonce: self.next_nonce(submission) }) }
     }
 }
@@ -157,8 +163,8 @@ impl SignatureChecks {
     }
 }
 
-/// Fills in the fields that only a leader can compute: the ticket key of an Open and the code check of a ScanCode.
-/// `None` for other commands, and for a ScanCode without a code, which is rejected later.
+/// Fills in the fields that only a leader can compute: the ticket key and code digest of an Open, and the code check
+/// of a ScanCode. `None` for other commands, and for a ScanCode without a code, which is rejected later.
 fn fill_leader_fields(
     view: &dyn View,
     context: &AdmissionContext<'_>,
@@ -172,6 +178,10 @@ fn fill_leader_fields(
             requester: requester.clone(),
             key: context.keys.active(),
             terms: terms.clone(),
+            code_digest: match (method, terms, context.keys.active_key()) {
+                (Method::Code { account, .. }, Some(_), Some(key)) => Some(key.code(ticket).lookup_digest(account)),
+                _ => None,
+            },
         },
         Command::ScanCode { ticket: id, scan, .. } => {
             let Some(typed) = submission.reference.as_deref().and_then(Code::from_letters) else { return Ok(Ok(None)) };

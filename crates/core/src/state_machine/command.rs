@@ -5,7 +5,7 @@ use crate::account::bundle::Bundle;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
 use crate::cluster::version::ClusterVersion;
-use crate::code::MatchNumber;
+use crate::code::{CodeLookup, MatchNumber};
 use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::KeyStep;
 use crate::handoff::{HandoffStep, Report};
@@ -94,7 +94,8 @@ pub enum Command {
     /// Changes the companion limit.
     SetLimit { account: AccountId, limit: u32 },
     /// Opens a ticket. The leader sets `key` to the ticket key from which the refs, code and watch secret are derived;
-    /// it is `None` in older entries. `terms` is `None` at cluster version 1.
+    /// it is `None` in older entries. `terms` is `None` at cluster version 1. For a CODE ticket with terms, the leader
+    /// also sets `code_digest` ([`crate::code::Code::lookup_digest`]).
     Open {
         ticket: TicketId,
         device_key: PublicKey,
@@ -102,12 +103,13 @@ pub enum Command {
         requester: Requester,
         key: Option<RegionKeyId>,
         terms: Option<TicketTerms>,
+        code_digest: Option<Digest>,
     },
     /// Binds a ticket to the scanning account.
     Scan { ticket: TicketId, scan: Scan },
     /// Records the approval and sets [`crate::state_machine::state::Timer::Saga`], so that the ticket's shard leader
-    /// completes the link if the frontend dies. `number` is the match number that the owner confirmed; CODE tickets
-    /// require it.
+    /// completes the link if the frontend dies. `number` is the match number that the owner confirmed; see
+    /// [`crate::model::Ticket::needs_number_match`].
     Approve { ticket: TicketId, approval: Approval, envelope: Vec<u8>, number: Option<MatchNumber> },
     /// The owner rejects the link.
     Deny { ticket: TicketId },
@@ -119,13 +121,14 @@ pub enum Command {
     Settle { ticket: TicketId, outcome: TicketOutcome },
     /// Adds one session and, for `ApprovalKind::LinkReplacing`, ends the named one. Idempotent by ticket.
     /// `approver_key` is the key that verified the approval (`None` in older entries); the link is refused if that key
-    /// has been rotated.
+    /// has been rotated. `companions_max` is the limit in the ticket's terms.
     Link {
         ticket: TicketId,
         device_key: PublicKey,
         device: Device,
         approval: Approval,
         approver_key: Option<PublicKey>,
+        companions_max: Option<u32>,
     },
     /// Cancels or expires an approved ticket at the account's shard, unless it already has an outcome.
     DecideTicket { account: AccountId, ticket: TicketId, decision: Decision },
@@ -161,17 +164,13 @@ pub enum Command {
     /// Binds a CODE ticket to its account if the code was correct, and otherwise counts a failed attempt. The leader
     /// sets `attempt_digest` and `is_correct`, because only it can derive the code.
     ScanCode { ticket: TicketId, scan: Scan, attempt_digest: Digest, is_correct: bool },
-    /// Account's shard: registers an open CODE ticket, replacing an older one that has not been scanned.
-    AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
+    /// Account's shard: makes an open CODE ticket the account's latest, unless that one has been typed. With `lookup`,
+    /// also indexes the ticket by its code.
+    AttachCode { account: AccountId, ticket: TicketId, requester: Requester, lookup: Option<CodeLookup> },
     /// Account's shard: the ticket's code was typed, so no newer code may replace it.
     HoldCode { account: AccountId, ticket: TicketId },
     /// Account's shard: the ticket was approved or closed and accepts no more codes.
     DetachCode { account: AccountId, ticket: TicketId },
-    /// Refuses an OPEN CODE ticket whose code the account will never accept, because it has another.
-    SupersedeCode { ticket: TicketId },
-    /// Directory shard: stands in for AttachCode if the account does not exist. Its codes then supersede each other
-    /// too, so that a superseded code does not reveal that an account exists.
-    AttachDecoyCode { account: AccountId, ticket: TicketId },
     /// Operator: imports an account, unless one with that id exists.
     Install { bundle: Box<Bundle>, claim: ClaimId, home: RegionIndex },
     /// Directory shard: changes the region keys.
@@ -242,7 +241,6 @@ impl Command {
             // Idempotent by ticket: its outcome is retained far longer than a stored reply.
             Self::Link { .. } | Self::DecideTicket { .. } | Self::Settle { .. } => None,
             Self::AttachCode { .. } | Self::HoldCode { .. } | Self::DetachCode { .. } => None,
-            Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => None,
             // Idempotent by its claim, for as long as the account exists.
             Self::Install { .. } => None,
             // Idempotent by what each step names.
@@ -286,7 +284,7 @@ impl Command {
     /// tickets.
     pub fn slot(&self) -> Option<Slot> {
         match self {
-            Self::Settle { ticket, .. } | Self::SupersedeCode { ticket } => Some(ticket.slot()),
+            Self::Settle { ticket, .. } => Some(ticket.slot()),
             Self::Move(MoveStep::Stage(payload)) => Some(payload.account.slot()),
             Self::Suspend { account, .. }
             | Self::Lift { account, .. }
@@ -345,8 +343,10 @@ impl Command {
         match self {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
             Self::Registry(RegistryStep::Linking(_)) => ClusterVersion::LINKING_POLICY,
-            Self::SupersedeCode { .. } | Self::AttachDecoyCode { .. } => ClusterVersion::SUPERSEDED_CODES,
-            Self::Open { terms: Some(_), .. } => ClusterVersion::LINKING_POLICY,
+            Self::Open { terms: Some(_), .. }
+            | Self::Scan { scan: Scan { location: Some(_), .. }, .. }
+            | Self::Link { companions_max: Some(_), .. }
+            | Self::AttachCode { lookup: Some(_), .. } => ClusterVersion::LINKING_POLICY,
             Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,
             Self::Handoff { .. } | Self::ReportHandoffs(_) => ClusterVersion::HANDOFFS,
             _ if self.has_p256_key() => ClusterVersion::P256_KEYS,

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 
 use crate::account::audit::is_append_only;
 use crate::id::SessionId;
-use crate::limits::CODE_TRIES_MAX;
 use crate::model::{Account, Method, Role, Session, SetChange, Ticket, TicketState};
 
 /// Checks a membership change (I1–I5, I8): the sets differ by exactly what `change` names, siblings are unchanged, ids
@@ -175,9 +174,7 @@ pub fn check_account(account: &Account) -> Result<(), String> {
 pub fn check_transition(before: &TicketState, after: &TicketState) -> Result<(), String> {
     use TicketState as T;
     let is_valid = match before {
-        T::Open => {
-            after.is_superseded() || matches!(after, T::Open | T::Scanned(_) | T::Expired | T::Cancelled | T::Locked)
-        }
+        T::Open => matches!(after, T::Open | T::Scanned(_) | T::Expired | T::Cancelled | T::Locked),
         // A ticket in its account's shard is approved and settled in one step.
         T::Scanned(_) => !matches!(after, T::Open),
         T::Approved { .. } => matches!(after, T::Linked { .. } | T::Refused { .. } | T::Cancelled | T::Expired),
@@ -190,10 +187,10 @@ pub fn check_transition(before: &TicketState, after: &TicketState) -> Result<(),
 pub fn check_ticket(ticket: &Ticket) -> Result<(), String> {
     let used_up = match ticket.method {
         Method::Qr => false,
-        Method::Code { wrong_tries, .. } if wrong_tries > CODE_TRIES_MAX => {
+        Method::Code { wrong_tries, .. } if wrong_tries > ticket.code_tries_max() => {
             return Err(format!("ticket {} has too many failed attempts: {wrong_tries}", ticket.id));
         }
-        Method::Code { wrong_tries, .. } => wrong_tries == CODE_TRIES_MAX,
+        Method::Code { wrong_tries, .. } => wrong_tries == ticket.code_tries_max(),
     };
     if used_up == (ticket.state == TicketState::Locked) {
         Ok(())

@@ -1,6 +1,7 @@
 //! Outputs of the state machine: replies to commands, and effects for the leader to perform.
 
 use crate::account::account_recovery::AccountRecovery;
+use crate::code::CodeLookup;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, SessionId, ShardId, TicketId};
 use crate::model::{DirectoryEntry, Receipt, Rejection, Requester, Session, Stub, Ticket, TicketOutcome, Tombstone};
 
@@ -94,8 +95,8 @@ pub enum Effect {
     ConfirmClaim { account: AccountId, claim: ClaimId, home_epoch: u64 },
     /// Account's shard → directory shard: the account was deleted.
     MarkDeleted { account: AccountId, claim: ClaimId },
-    /// Ticket's shard → account's shard, found through the directory shard. Becomes a decoy if there is no account.
-    AttachCode { account: AccountId, ticket: TicketId, requester: Requester },
+    /// Ticket's shard → account's shard, found through the directory shard. Dropped if there is no account.
+    AttachCode { account: AccountId, ticket: TicketId, requester: Requester, lookup: Option<CodeLookup> },
     /// Tells the account's shard that the ticket's code was typed.
     HoldCode { account: AccountId, ticket: TicketId },
     /// Tells the account's shard that the ticket accepts no more codes.

@@ -6,14 +6,13 @@ use crate::account::bundle::{ExportPage, export_page};
 use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
 use crate::cluster::shard_map::ShardMap;
-use crate::code::{AttachedCode, CodeState, Codes};
+use crate::code::{AttachedCode, CodeState};
 use crate::crypto::region_keys::RegionKeys;
 use crate::crypto::ticket_keys::TicketKeys;
 use crate::handoff::query::{HandoffsAnswer, Selector};
 use crate::id::{AccountId, Digest, PublicKey, RegionKeyId, SessionId, ShardId, Signature, Slot, TicketId};
 use crate::limits::{
-    ACCOUNTS_SCANNED_MAX, CODE_TICKET_TTL_MS, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX,
-    SESSIONS_PER_QUERY_MAX,
+    ACCOUNTS_SCANNED_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX, SESSIONS_PER_QUERY_MAX,
 };
 use crate::migration::account::redirect_for;
 use crate::model::{
@@ -99,23 +98,24 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         Query::Handoffs(id, selector) => crate::handoff::query::answer(view, &shard, id, *selector)?,
         // The leader handles Sign outside the state machine.
         Query::Sign { .. } => Answer::Signed(None),
-        Query::Code(id) => Answer::Code(match view.get(&Key::Codes(id.clone()))? {
-            Some(Record::Codes(Codes { attached: Some(code), over, .. })) => {
-                Some(Box::new(code_answer(code, over, now_ms)))
-            }
-            _ => None,
-        }),
+        Query::Code(id) => {
+            let latest = record!(Codes, view.get(&Key::Codes(id.clone()))?).and_then(|codes| codes.attached);
+            Answer::Code(latest.map(|code| Box::new(code_answer(code, now_ms))))
+        }
+        Query::CodeIndex(id, digest) => {
+            Answer::CodeIndex(record!(CodeIndex, view.get(&Key::CodeIndex(id.clone(), *digest))?).map(|at| at.ticket))
+        }
     })
 }
 
 /// Describes an attached code, treating it as closed once it is older than a ticket's lifetime.
-fn code_answer(code: AttachedCode, closed: Vec<TicketId>, now_ms: u64) -> CodeAnswer {
+fn code_answer(code: AttachedCode, now_ms: u64) -> CodeAnswer {
     let age_ms = now_ms.saturating_sub(code.attached_at_ms);
-    let (ttl_ms, state) = match CODE_TICKET_TTL_MS.checked_sub(age_ms) {
+    let (ttl_ms, state) = match code.lifetime_ms().checked_sub(age_ms) {
         Some(left_ms) if left_ms > 0 && code.standing != CodeState::Over => (left_ms, code.standing),
         _ => (0, CodeState::Over),
     };
-    CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, state, closed }
+    CodeAnswer { ticket: code.ticket, requester: code.requester, age_ms, ttl_ms, state }
 }
 
 /// The number of the ticket's QR code that is current at `now_ms`, and the time until the next one.
@@ -246,6 +246,8 @@ pub enum Query {
     Nonce(ShardId, Vec<u8>),
     /// The account's latest code.
     Code(AccountId),
+    /// The ticket of the account's code with this lookup digest. Answered even if the account has migrated away.
+    CodeIndex(AccountId, Digest),
     /// A page of accounts in id order, starting after the given id.
     Export(Option<AccountId>),
     /// Compares a client's view with the session set.
@@ -335,6 +337,7 @@ pub enum Answer {
         next: Vec<u8>,
     },
     Code(Option<Box<CodeAnswer>>),
+    CodeIndex(Option<TicketId>),
     Export(Box<ExportPage>),
     /// How the client's view compares with the session set; `None` if the account is not in this shard.
     Reconcile(Option<Box<Comparison>>),
@@ -386,8 +389,6 @@ pub struct CodeAnswer {
     /// Upper bound on the time left to type it; 0 once it is closed.
     pub ttl_ms: u64,
     pub state: CodeState,
-    /// The account's other recent tickets that can never be attached again.
-    pub closed: Vec<TicketId>,
 }
 
 /// A ticket with the values derived from its ticket key.
@@ -413,7 +414,7 @@ impl Query {
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) => Some(ticket.slot()),
-            Self::Suspensions(account) => Some(account.slot()),
+            Self::Suspensions(account) | Self::CodeIndex(account, _) => Some(account.slot()),
             _ => self.account().map(AccountId::slot),
         }
     }

@@ -4,7 +4,7 @@ use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
 use crate::cluster::shard_map::ShardMap;
 use crate::cluster::slots::Slots;
-use crate::code::Codes;
+use crate::code::{CodeIndex, Codes};
 use crate::crypto::canonical::Canonical;
 use crate::crypto::region_keys::RegionKeys;
 use crate::handoff::Handoff;
@@ -48,6 +48,9 @@ pub enum Key {
     Deleted(AccountId),
     /// The account's pairing codes, until they expire.
     Codes(AccountId),
+    /// The ticket of the account's code with this lookup digest. An account migration leaves these behind, because
+    /// anyone can create them and could otherwise make the account too large to migrate.
+    CodeIndex(AccountId, Digest),
     /// First directory shard only: the keys of all regions.
     RegionKeys,
     /// The revocations and suspensions of one log entry, by log index; kept for `REVOCATION_TTL_MS`.
@@ -88,6 +91,7 @@ impl Key {
             | Self::Timer(..)
             | Self::Outbox(_)
             | Self::Deleted(_)
+            | Self::CodeIndex(..)
             | Self::RegionKeys
             | Self::Revoked(_)
             | Self::Registry
@@ -122,6 +126,7 @@ pub enum Timer {
     /// Reduces a deleted account's tombstones to stubs, one batch per Tick.
     Erasure(AccountId),
     CodesRemoval(AccountId),
+    CodeIndexRemoval(AccountId, Digest),
     /// Removes the revocation batch of this log index.
     RevokedRemoval(u64),
     /// Removes a replayed revocation once no token of the session can be valid.
@@ -161,6 +166,7 @@ impl Timer {
             Self::TicketReplyRemoval(ticket, request) => Some(Key::TicketReply(*ticket, *request)),
             Self::OutcomeRemoval(account, ticket) => Some(Key::Outcome(account.clone(), *ticket)),
             Self::CodesRemoval(account) => Some(Key::Codes(account.clone())),
+            Self::CodeIndexRemoval(account, digest) => Some(Key::CodeIndex(account.clone(), *digest)),
             Self::RevokedRemoval(log_index) => Some(Key::Revoked(*log_index)),
             Self::ForgottenRemoval(session) => Some(Key::Replayed(*session)),
         }
@@ -213,6 +219,7 @@ pub enum Record {
     Stub(Stub),
     Deleted(Deletion),
     Codes(Codes),
+    CodeIndex(CodeIndex),
     RegionKeys(RegionKeys),
     Revoked(RevocationBatch),
     Registry(Registry),
@@ -409,6 +416,7 @@ impl Key {
         match self {
             Self::Ticket(ticket) | Self::TicketReply(ticket, _) => Some(ticket.slot()),
             Self::Deleted(account)
+            | Self::CodeIndex(account, _)
             | Self::StagedPayload(account)
             | Self::Moved(account)
             | Self::Suspensions(account) => Some(account.slot()),

@@ -44,36 +44,46 @@ impl ServiceContext {
         }
         let number = convert::decode_match_number(&request.number)?;
         let command = Command::Approve { ticket: id, approval, envelope: request.envelope.to_vec(), number };
-        let (ticket, committed) = self.submit_ticket(&id, signed.submission(command)).await?;
+        let (ticket, committed) = self.submit_step(&id, signed.submission(command)).await?;
+        let receipt = self.complete_approval(&ticket, (&account, &caller), committed.log_index).await;
+        let receipt = receipt.map_err(|failure| self.annotate_ticket(failure, &ticket))?;
+        let elapsed_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
+        ::metrics::histogram!(metrics::LINK_SECONDS).record(metrics::seconds(elapsed_ms));
+        Ok((pb::ApproveTicketReply { receipt: Some(receipt_message(&ticket, &receipt)) }, committed.nonce))
+    }
 
-        let receipt = match &ticket.state {
+    /// Returns the outcome of a ticket whose approval committed at `log_index`, linking it if it is undecided.
+    async fn complete_approval(
+        &self,
+        ticket: &Ticket,
+        (account, caller): (&AccountId, &SessionId),
+        log_index: u64,
+    ) -> Result<Receipt, Failure> {
+        match &ticket.state {
             TicketState::Approved { .. } => {
-                self.failpoint(FAILPOINT_APPROVED, &account, committed.log_index).await;
-                let (receipt, log_index) = match self.link(&ticket, &caller).await {
+                self.failpoint(FAILPOINT_APPROVED, account, log_index).await;
+                let (receipt, log_index) = match self.link(ticket, caller).await {
                     Ok(linked) => linked,
-                    Err(failure) => return Err(self.or_signed_out(failure, &account, Some(&caller)).await),
+                    Err(failure) => return Err(self.or_signed_out(failure, account, Some(caller)).await),
                 };
-                self.failpoint(FAILPOINT_LINKED, &account, log_index).await;
-                receipt
+                self.failpoint(FAILPOINT_LINKED, account, log_index).await;
+                Ok(receipt)
             }
             // This is a retry, or the leader completed the saga first.
             TicketState::Linked { receipt, .. } => {
-                self.failpoint(FAILPOINT_SETTLED, &account, committed.log_index).await;
-                receipt.clone()
+                self.failpoint(FAILPOINT_SETTLED, account, log_index).await;
+                Ok(receipt.clone())
             }
             TicketState::Refused { reason, .. } => {
-                let failure = Failure::rejected(reason, Some(&caller));
-                return Err(self.or_signed_out(failure, &account, Some(&caller)).await);
+                let failure = Failure::rejected(reason, Some(caller));
+                Err(self.or_signed_out(failure, account, Some(caller)).await)
             }
-            TicketState::Expired => return Err(Failure::new(Reason::TicketExpired)),
-            TicketState::Denied => return Err(Failure::new(Reason::TicketDenied)),
-            TicketState::Cancelled => return Err(Failure::new(Reason::TicketCancelled)),
-            TicketState::Locked => return Err(Failure::new(Reason::TicketLocked)),
-            TicketState::Open | TicketState::Scanned(_) => return Err(Failure::new(Reason::TicketNotReady)),
-        };
-        let elapsed_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
-        ::metrics::histogram!(metrics::LINK_SECONDS).record(metrics::seconds(elapsed_ms));
-        Ok((pb::ApproveTicketReply { receipt: Some(convert::receipt(&receipt)) }, committed.nonce))
+            TicketState::Expired => Err(Failure::new(Reason::TicketExpired)),
+            TicketState::Denied => Err(Failure::new(Reason::TicketDenied)),
+            TicketState::Cancelled => Err(Failure::new(Reason::TicketCancelled)),
+            TicketState::Locked => Err(Failure::new(Reason::TicketLocked)),
+            TicketState::Open | TicketState::Scanned(_) => Err(Failure::new(Reason::TicketNotReady)),
+        }
     }
 
     /// Links an approved ticket. `Link` is idempotent per ticket, so it is retried until the timeout. After that the
@@ -114,13 +124,22 @@ pub(crate) fn outcome_to_result(outcome: &TicketOutcome, caller: Option<&Session
     }
 }
 
+fn receipt_message(ticket: &Ticket, receipt: &Receipt) -> pb::Receipt {
+    pb::Receipt { policy_version: ticket.policy_version(), ..convert::receipt(receipt) }
+}
+
 /// Builds the `Linked` message, which tells a companion its new session. Pass `envelope` (the approver's payload for
 /// the companion) only for a caller that has proved possession of the device key.
-pub(crate) fn linked_message(account: &AccountId, receipt: &Receipt, envelope: Option<&[u8]>) -> pb::Linked {
+pub(crate) fn linked_message(
+    ticket: &Ticket,
+    account: &AccountId,
+    receipt: &Receipt,
+    envelope: Option<&[u8]>,
+) -> pb::Linked {
     pb::Linked {
         account: convert::raw(account.as_bytes()),
         session: convert::raw(receipt.session.as_bytes()),
-        receipt: Some(convert::receipt(receipt)),
+        receipt: Some(receipt_message(ticket, receipt)),
         envelope: convert::raw(envelope.unwrap_or_default()),
         token: None,
     }

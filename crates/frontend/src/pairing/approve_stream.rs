@@ -106,7 +106,8 @@ impl StreamState {
                 let result = ctx.approve(approval.request.map(|request| *request).unwrap_or_default());
                 // The cluster continues the saga after a timeout.
                 let timed_out = |_| Err(Failure::new(Reason::OutcomeUnknown));
-                (count_and_encode(number, timeout_at(deadline, result).await.unwrap_or_else(timed_out)), bytes)
+                let result = timeout_at(deadline, result).await.unwrap_or_else(timed_out);
+                (count_and_encode(number, result.map_err(|failure| ctx.annotate(failure))), bytes)
             }));
         }
         Ok(())

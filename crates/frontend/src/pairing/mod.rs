@@ -3,16 +3,16 @@
 mod approve;
 mod approve_stream;
 mod location;
+mod policy;
 mod region_outage;
 mod scan_input;
-mod superseded_code;
 mod watch_ticket;
 
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::request_hash::METHOD_SCAN;
 use kindred_core::id::{RequestId, Slot, TicketId};
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
-use kindred_core::model::{Method, Rejection, Role, Scan, TicketState};
+use kindred_core::model::{Rejection, Role, Scan, Ticket, TicketState};
 use kindred_core::state_machine::command::{Command, Decision, Envelope, Principal};
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
@@ -27,6 +27,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::account::saturating_u32;
 use crate::context::{NonceResult, ServiceContext, SignedRequest, reply, unexpected};
 use crate::pairing::approve::{linked_message, outcome_to_result};
+use crate::pairing::policy::NewTicket;
 use crate::pairing::scan_input::ScanInput;
 
 #[tonic::async_trait]
@@ -38,29 +39,30 @@ impl pb::pairing_server::Pairing for ServiceContext {
         &self,
         request: Request<pb::OpenTicketRequest>,
     ) -> Result<Response<pb::OpenTicketReply>, Status> {
-        let location = location::from_gateway(request.metadata())?;
-        reply(self.open(request.into_inner(), location).await)
+        let location = location::from_gateway(request.metadata()).map_err(|failure| self.annotate(failure))?;
+        self.pairing_reply(self.open(request.into_inner(), location).await)
     }
 
     async fn watch_ticket(
         &self,
         request: Request<pb::WatchTicketRequest>,
     ) -> Result<Response<Self::WatchTicketStream>, Status> {
-        reply(watch_ticket::watch(self.clone(), request.into_inner()).await)
+        self.pairing_reply(watch_ticket::watch(self.clone(), request.into_inner()).await)
     }
 
     async fn scan_ticket(
         &self,
         request: Request<pb::ScanTicketRequest>,
     ) -> Result<Response<pb::ScanTicketReply>, Status> {
-        reply(self.scan(request.into_inner()).await)
+        let location = location::from_gateway(request.metadata()).map_err(|failure| self.annotate(failure))?;
+        self.pairing_reply(self.scan(request.into_inner(), location).await)
     }
 
     async fn approve_ticket(
         &self,
         request: Request<pb::ApproveTicketRequest>,
     ) -> Result<Response<pb::ApproveTicketReply>, Status> {
-        reply(self.approve(request.into_inner()).await)
+        self.pairing_reply(self.approve(request.into_inner()).await)
     }
 
     async fn approve_stream(
@@ -74,18 +76,22 @@ impl pb::pairing_server::Pairing for ServiceContext {
         &self,
         request: Request<pb::DenyTicketRequest>,
     ) -> Result<Response<pb::DenyTicketReply>, Status> {
-        reply(self.deny(request.into_inner()).await)
+        self.pairing_reply(self.deny(request.into_inner()).await)
     }
 
     async fn cancel_ticket(
         &self,
         request: Request<pb::CancelTicketRequest>,
     ) -> Result<Response<pb::CancelTicketReply>, Status> {
-        reply(self.cancel(request.into_inner()).await)
+        self.pairing_reply(self.cancel(request.into_inner()).await)
     }
 }
 
 impl ServiceContext {
+    fn pairing_reply<T>(&self, answer: NonceResult<T>) -> Result<Response<T>, Status> {
+        reply(answer.map_err(|failure| self.annotate(failure)))
+    }
+
     async fn open(&self, request: pb::OpenTicketRequest, location: Option<String>) -> NonceResult<pb::OpenTicketReply> {
         let (proof, key) = convert::decode_proof(request.proof)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
@@ -94,6 +100,7 @@ impl ServiceContext {
             // An older leader would verify the proof against the gateway's location and report it as invalid.
             self.require_version(ClusterVersion::GATEWAY_LOCATION, "linking through a public gateway").await?;
         }
+        let is_located = location.as_ref().is_some_and(|location| !location.is_empty());
         let signed_location = location.map(|location| std::mem::replace(&mut requester.location, location));
         if proof.account.is_some() || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
@@ -107,17 +114,22 @@ impl ServiceContext {
             }
             _ => error.into(),
         })?;
-        // The leader fills in the region's ticket key.
-        let command = Command::Open { ticket: id, device_key, method, requester, key: None, terms: None };
+        let new =
+            NewTicket { id: &id, device_key: &device_key, method: &method, device: &requester.device, is_located };
+        let terms = self.ticket_terms(new).await?;
+        let version = terms.as_ref().map(|terms| terms.policy_version);
+        let refuse = |failure| self.annotate_for(failure, version, id.region());
+        // The leader fills in the region's ticket key and the code's digest.
+        let command = Command::Open { ticket: id, device_key, method, requester, key: None, terms, code_digest: None };
         let mut submission = SignedRequest { proof, key }.submission(command);
         submission.reference = signed_location.map(String::into_bytes);
-        let (_, committed) = self.submit_ticket(&id, submission).await?;
+        let (_, committed) = self.submit_ticket(&id, submission).await.map_err(refuse)?;
 
         // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
         let read = self.read_ticket(&id).await;
-        let (answer, _) = read.map_err(|_| Failure::new(Reason::OutcomeUnknown))?;
+        let (answer, _) = read.map_err(|_| refuse(Failure::new(Reason::OutcomeUnknown)))?;
         if answer.is_keyless {
-            return Err(Failure::new(Reason::NewTicket));
+            return Err(refuse(Failure::new(Reason::NewTicket)));
         }
         let offered = self.ticket_offer(&answer);
         let reply = pb::OpenTicketReply {
@@ -128,7 +140,7 @@ impl ServiceContext {
             ticket_ttl_ms: answer.ticket_ttl_ms,
             reference: offered.reference,
             code: offered.code,
-            policy_version: 0,
+            policy_version: answer.ticket.policy_version(),
         };
         Ok((reply, committed.nonce))
     }
@@ -149,7 +161,7 @@ impl ServiceContext {
         }
     }
 
-    async fn scan(&self, request: pb::ScanTicketRequest) -> NonceResult<pb::ScanTicketReply> {
+    async fn scan(&self, request: pb::ScanTicketRequest, location: Option<String>) -> NonceResult<pb::ScanTicketReply> {
         let signed = SignedRequest::decode(request.proof)?;
         let (account, approver) = (signed.account()?, signed.session()?);
         let input = ScanInput::parse(&request.reference, &request.code)?;
@@ -178,6 +190,9 @@ impl ServiceContext {
         if found.locked_at_ms.is_some() {
             return Err(refuse(Failure::new(Reason::AccountLocked)));
         }
+        // Only a QR ticket with terms compares locations.
+        let compares_locations = matches!(input, ScanInput::Reference(..))
+            && self.shards().cluster_version() >= ClusterVersion::LINKING_POLICY;
         let scan = Scan {
             account,
             home,
@@ -185,11 +200,13 @@ impl ServiceContext {
             approver_key: session.device_key,
             auth_epoch: found.auth_epoch,
             scanned_at_ms: 0,
+            location: location.filter(|_| compares_locations),
         };
-        let (id, submission) = self.scan_submission(&signed, scan, &input).await?;
-        let (ticket, committed) = self.submit_ticket(&id, submission).await?;
+        let (id, submission) = self.scan_submission(&signed, scan, &input, &found).await?;
+        let (ticket, committed) = self.submit_step(&id, submission).await?;
 
         let companions = found.sessions.iter().filter(|s| s.role == Role::Companion).count();
+        let companions_max = ticket.terms.as_ref().and_then(|terms| terms.companions_max);
         let reply = pb::ScanTicketReply {
             ticket: convert::raw(id.as_bytes()),
             device_key: convert::raw(ticket.device_key.as_bytes()),
@@ -198,9 +215,9 @@ impl ServiceContext {
             ticket_age_ms: committed.shard_time_ms.saturating_sub(ticket.opened_at_ms),
             auth_epoch: found.auth_epoch,
             companions: saturating_u32(companions),
-            companion_limit: found.companion_limit,
+            companion_limit: found.companion_limit.min(companions_max.unwrap_or(u32::MAX)),
             log_index: committed.log_index,
-            number_match: ticket.method != Method::Qr,
+            number_match: ticket.needs_number_match(),
         };
         Ok((reply, committed.nonce))
     }
@@ -210,7 +227,7 @@ impl ServiceContext {
         signed.account()?;
         signed.session()?;
         let ticket = convert::ticket_id(&request.ticket, "ticket")?;
-        let (_, committed) = self.submit_ticket(&ticket, signed.submission(Command::Deny { ticket })).await?;
+        let (_, committed) = self.submit_step(&ticket, signed.submission(Command::Deny { ticket })).await?;
         Ok((pb::DenyTicketReply { log_index: committed.log_index }, committed.nonce))
     }
 
@@ -221,18 +238,21 @@ impl ServiceContext {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         let signed = SignedRequest { proof, key };
-        let (ticket, committed) = self.submit_ticket(&id, signed.submission(Command::Cancel { ticket: id })).await?;
+        let (ticket, committed) = self.submit_step(&id, signed.submission(Command::Cancel { ticket: id })).await?;
+        let refused = |failure| CancelOutcome::Refused(self.annotate_ticket(failure, &ticket).refusal());
         let outcome = match &ticket.state {
             TicketState::Cancelled => CancelOutcome::Cancelled(pb::Cancelled {}),
-            TicketState::Approved { scan, .. } => self.cancel_approved(&id, scan, signed.proof.request).await?,
-            TicketState::Linked { account, receipt, .. } => {
-                CancelOutcome::Linked(linked_message(account, receipt, None))
+            TicketState::Approved { scan, .. } => {
+                let decided = self.cancel_approved(&ticket, scan, signed.proof.request).await;
+                decided.map_err(|failure| self.annotate_ticket(failure, &ticket))?
             }
-            state if state.is_superseded() => CancelOutcome::Refused(superseded_code::refusal()),
-            TicketState::Refused { reason, .. } => CancelOutcome::Refused(Failure::from(reason).refusal()),
-            TicketState::Expired => CancelOutcome::Refused(Failure::new(Reason::TicketExpired).refusal()),
-            TicketState::Denied => CancelOutcome::Refused(Failure::new(Reason::TicketDenied).refusal()),
-            TicketState::Locked => CancelOutcome::Refused(Failure::new(Reason::TicketLocked).refusal()),
+            TicketState::Linked { account, receipt, .. } => {
+                CancelOutcome::Linked(linked_message(&ticket, account, receipt, None))
+            }
+            TicketState::Refused { reason, .. } => refused(Failure::from(reason)),
+            TicketState::Expired => refused(Failure::new(Reason::TicketExpired)),
+            TicketState::Denied => refused(Failure::new(Reason::TicketDenied)),
+            TicketState::Locked => refused(Failure::new(Reason::TicketLocked)),
             TicketState::Open | TicketState::Scanned(_) => return Err(unexpected()),
         };
         Ok((pb::CancelTicketReply { outcome: Some(outcome) }, committed.nonce))
@@ -240,15 +260,21 @@ impl ServiceContext {
 
     /// Cancels a ticket that is already approved. The cancellation races with the link on the account's shard, and the
     /// first to commit wins.
-    async fn cancel_approved(&self, id: &TicketId, scan: &Scan, request: RequestId) -> Result<CancelOutcome, Failure> {
+    async fn cancel_approved(
+        &self,
+        ticket: &Ticket,
+        scan: &Scan,
+        request: RequestId,
+    ) -> Result<CancelOutcome, Failure> {
         let command =
-            Command::DecideTicket { account: scan.account.clone(), ticket: *id, decision: Decision::Cancelled };
-        let envelope = Envelope { request, policy_version: 0, principal: Principal::Cluster, command };
+            Command::DecideTicket { account: scan.account.clone(), ticket: ticket.id, decision: Decision::Cancelled };
+        let envelope =
+            Envelope { request, policy_version: ticket.policy_version(), principal: Principal::Cluster, command };
         match self.submit_home(&scan.account, scan.home, envelope).await?.reply {
             Ok(Outcome::Decided(outcome)) => Ok(match outcome_to_result(&outcome, None) {
-                Ok(receipt) => CancelOutcome::Linked(linked_message(&scan.account, &receipt, None)),
+                Ok(receipt) => CancelOutcome::Linked(linked_message(ticket, &scan.account, &receipt, None)),
                 Err(failure) if failure.reason == Reason::TicketCancelled => CancelOutcome::Cancelled(pb::Cancelled {}),
-                Err(failure) => CancelOutcome::Refused(failure.refusal()),
+                Err(failure) => CancelOutcome::Refused(self.annotate_ticket(failure, ticket).refusal()),
             }),
             Ok(_) => Err(unexpected()),
             Err(rejection) => Err(Failure::from(&rejection)),

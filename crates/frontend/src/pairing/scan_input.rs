@@ -2,11 +2,12 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::Code;
 use kindred_core::crypto::canonical::REF_LEN;
 use kindred_core::crypto::request_hash::{METHOD_SCAN, scan, scan_code};
-use kindred_core::id::{Digest, TicketId};
-use kindred_core::model::{Method, Scan};
+use kindred_core::id::{Digest, RegionIndex, TicketId};
+use kindred_core::model::{Account, Method, Scan};
 use kindred_core::state_machine::command::{Command, Submission};
 use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
 use kindred_wire::convert;
@@ -16,6 +17,10 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
 use crate::context::{ServiceContext, SignedRequest, invalid, unexpected};
+
+/// How long after an account migration the former home region is searched for a code. It covers a ticket's lifetime
+/// and differences between wall clocks.
+const FORMER_HOME_SEARCHED_MS: u64 = 15 * 60_000;
 
 /// What the approver scanned or typed.
 pub(crate) enum ScanInput {
@@ -52,11 +57,19 @@ impl ServiceContext {
         signed: &SignedRequest,
         scan: Scan,
         input: &ScanInput,
+        account: &Account,
     ) -> Result<(TicketId, Submission), Failure> {
         let (id, command, reference) = match input {
             ScanInput::Reference(id, reference) => (*id, Command::Scan { ticket: *id, scan }, reference.clone()),
             ScanInput::Code(code) => {
-                let ticket = self.code_ticket(signed, &scan, input).await?;
+                // Only the account's own sessions may learn that it has a ticket.
+                if !self.is_valid_proof(&scan.approver_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
+                    return Err(Failure::new(Reason::ProofInvalid));
+                }
+                let ticket = match self.indexed_ticket(account, scan.home, code).await? {
+                    Some(ticket) => ticket,
+                    None => self.latest_code_ticket(&scan).await?,
+                };
                 // The leader of the ticket's shard checks the code and fills in `attempt_digest` and `is_correct`.
                 let command = Command::ScanCode { ticket, scan, attempt_digest: Digest([0; 32]), is_correct: false };
                 (ticket, command, code.letters().to_vec())
@@ -65,12 +78,34 @@ impl ServiceContext {
         Ok((id, Submission { reference: Some(reference), ..signed.submission(command) }))
     }
 
-    /// Finds the account's latest ticket for pairing by typed code, whatever its state. Verifies the device proof
-    /// first, because only the account's own sessions may learn that such a ticket exists.
-    async fn code_ticket(&self, signed: &SignedRequest, scan: &Scan, input: &ScanInput) -> Result<TicketId, Failure> {
-        if !self.is_valid_proof(&scan.approver_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
-            return Err(Failure::new(Reason::ProofInvalid));
+    /// Finds the ticket that has this code. Index entries stay behind when an account migrates.
+    async fn indexed_ticket(
+        &self,
+        account: &Account,
+        home: RegionIndex,
+        code: &Code,
+    ) -> Result<Option<TicketId>, Failure> {
+        if self.shards().cluster_version() < ClusterVersion::LINKING_POLICY {
+            return Ok(None);
         }
+        let now_ms = self.env().clock.wall_ms();
+        let last_move = account.migration.last_move.as_ref();
+        let recent_move = last_move.filter(|moved| now_ms.saturating_sub(moved.wall_ms) < FORMER_HOME_SEARCHED_MS);
+        let query = Query::CodeIndex(account.id.clone(), code.lookup_digest(&account.id));
+        for region in [Some(home), recent_move.map(|moved| moved.from)].into_iter().flatten() {
+            let shard = self.account_shard(region, &account.id)?;
+            match self.query(shard, query.clone(), Consistency::Linearizable).await?.answer {
+                Answer::CodeIndex(None) => {}
+                Answer::CodeIndex(ticket) => return Ok(ticket),
+                _ => return Err(unexpected()),
+            }
+        }
+        Ok(None)
+    }
+
+    /// Finds the account's latest CODE ticket, whatever its state. A code that is not indexed is checked against it:
+    /// either the ticket was opened at cluster version 1, or the code is wrong and uses one of its attempts.
+    async fn latest_code_ticket(&self, scan: &Scan) -> Result<TicketId, Failure> {
         let shard = self.account_shard(scan.home, &scan.account)?;
         let query = Query::Code(scan.account.clone());
         match self.query(shard, query, Consistency::Linearizable).await?.answer {

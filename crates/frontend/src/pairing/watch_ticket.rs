@@ -4,12 +4,10 @@
 use std::pin::Pin;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
-use futures::{FutureExt as _, Stream};
+use futures::Stream;
 use kindred_core::crypto::request_hash::{METHOD_WATCH, watch as watch_arguments};
 use kindred_core::id::{TicketId, hex};
-use kindred_core::limits::CODE_TICKET_TTL_MS;
-use kindred_core::model::{Method, Rejection, TicketState};
+use kindred_core::model::{Rejection, TicketState};
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::query::TicketAnswer;
 use kindred_wire::convert;
@@ -23,7 +21,6 @@ use tonic::Status;
 
 use crate::context::{NonceResult, ServiceContext, invalid};
 use crate::pairing::approve::{FAILPOINT_SETTLED, linked_message};
-use crate::pairing::superseded_code;
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
@@ -41,7 +38,10 @@ const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 enum SentState {
     Nothing,
     Reference(Vec<u8>),
-    Scanned,
+    /// A second scan from another location may change whether a number match is needed.
+    Scanned {
+        number_match: bool,
+    },
     Approved,
     Terminal,
 }
@@ -49,13 +49,12 @@ enum SentState {
 struct TicketWatch {
     ctx: ServiceContext,
     ticket: TicketId,
+    policy_version: u64,
     by_device: bool,
     sent: SentState,
     sent_contested: bool,
     first_read: Option<(TicketAnswer, u64)>,
     polls: u32,
-    /// The check in progress for a superseded code. It outlives a poll, because the account's region may be far away.
-    code_check: Option<BoxFuture<'static, ()>>,
 }
 
 pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) -> NonceResult<EventStream> {
@@ -80,16 +79,17 @@ pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) 
             (true, ctx.check_nonce(ctx.ticket_shard(&ticket)?, &proof.nonce).await?)
         }
     };
+    let policy_version = answer.ticket.policy_version();
     let first_read = Some((answer, applied_index));
     let watch = TicketWatch {
         ctx,
         ticket,
+        policy_version,
         by_device,
         sent: SentState::Nothing,
         sent_contested: false,
         first_read,
         polls: 0,
-        code_check: None,
     };
     let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
         let event = watch.next().await?;
@@ -108,7 +108,15 @@ impl TicketWatch {
         if reply.is_err() {
             self.sent = SentState::Terminal;
         }
-        Some(reply.map_err(Status::from))
+        Some(reply.map_err(|failure| self.annotate(failure).into()))
+    }
+
+    fn annotate(&self, failure: Failure) -> Failure {
+        self.ctx.annotate_for(failure, Some(self.policy_version), self.ticket.region())
+    }
+
+    fn refused(&self, failure: Failure) -> (SentState, Event) {
+        (SentState::Terminal, Event::Refused(self.annotate(failure).refusal()))
     }
 
     async fn next_reply(&mut self) -> Result<pb::WatchTicketReply, Failure> {
@@ -131,28 +139,10 @@ impl TicketWatch {
             });
             tokio::select! {
                 biased;
-                () = self.check_code(&answer) => {}
                 () = changed => {}
                 () = tokio::time::sleep(poll_after) => {}
             }
         }
-    }
-
-    /// Completes when the ticket was refused as superseded, or when the next check is due. Cancel-safe.
-    async fn check_code(&mut self, answer: &TicketAnswer) {
-        let (Method::Code { account, .. }, TicketState::Open) = (&answer.ticket.method, &answer.ticket.state) else {
-            return std::future::pending().await;
-        };
-        let (ctx, account) = (self.ctx.clone(), account.clone());
-        let ticket = (self.ticket, CODE_TICKET_TTL_MS.saturating_sub(answer.ticket_ttl_ms));
-        let check = async move {
-            // A failed check is repeated. If none succeeds, the companion learns that the ticket expired.
-            if !ctx.refuse_if_superseded(ticket, &account).await.unwrap_or(false) {
-                tokio::time::sleep(Duration::from_millis(POLL_INTERVAL_MS)).await;
-            }
-        };
-        self.code_check.get_or_insert_with(|| check.boxed()).await;
-        self.code_check = None;
     }
 
     /// Reads the ticket, retrying transient failures.
@@ -184,12 +174,13 @@ impl TicketWatch {
     async fn event_for(&mut self, answer: &TicketAnswer, applied_index: u64) -> Option<Event> {
         let (state, event) = match &answer.ticket.state {
             // The ticket key is gone, so the ticket can no longer be scanned.
-            TicketState::Open if answer.is_keyless => refused(Failure::new(Reason::NewTicket)),
+            TicketState::Open if answer.is_keyless => self.refused(Failure::new(Reason::NewTicket)),
             TicketState::Open => {
                 (SentState::Reference(answer.reference.clone()), Event::Offered(self.ctx.ticket_offer(answer)))
             }
             TicketState::Scanned(_) => {
-                (SentState::Scanned, Event::Scanned(pb::Scanned { number_match: answer.ticket.method != Method::Qr }))
+                let number_match = answer.ticket.needs_number_match();
+                (SentState::Scanned { number_match }, Event::Scanned(pb::Scanned { number_match }))
             }
             TicketState::Approved { .. } => (SentState::Approved, Event::Approved(pb::Approved {})),
             TicketState::Linked { account, receipt, envelope } => {
@@ -203,21 +194,21 @@ impl TicketWatch {
                     }
                     false => None,
                 };
-                (SentState::Terminal, Event::Linked(pb::Linked { token, ..linked_message(account, receipt, envelope) }))
+                let linked = linked_message(&answer.ticket, account, receipt, envelope);
+                (SentState::Terminal, Event::Linked(pb::Linked { token, ..linked }))
             }
             // The device key was linked through an earlier ticket whose result the device missed. Name the account, so
             // that it can find that session.
             TicketState::Refused { account, reason: reason @ Rejection::DeviceKeyAlreadyLinked { .. } }
                 if self.by_device =>
             {
-                refused(Failure::from(reason).with("account", hex(account.as_bytes())))
+                self.refused(Failure::from(reason).with("account", hex(account.as_bytes())))
             }
-            state if state.is_superseded() => (SentState::Terminal, Event::Refused(superseded_code::refusal())),
-            TicketState::Refused { reason, .. } => refused(Failure::from(reason)),
-            TicketState::Expired => refused(Failure::new(Reason::TicketExpired)),
-            TicketState::Denied => refused(Failure::new(Reason::TicketDenied)),
-            TicketState::Cancelled => refused(Failure::new(Reason::TicketCancelled)),
-            TicketState::Locked => refused(Failure::new(Reason::TicketLocked)),
+            TicketState::Refused { reason, .. } => self.refused(Failure::from(reason)),
+            TicketState::Expired => self.refused(Failure::new(Reason::TicketExpired)),
+            TicketState::Denied => self.refused(Failure::new(Reason::TicketDenied)),
+            TicketState::Cancelled => self.refused(Failure::new(Reason::TicketCancelled)),
+            TicketState::Locked => self.refused(Failure::new(Reason::TicketLocked)),
         };
         #[cfg(kindred_mutants)]
         if matches!(event, Event::Refused(_))
@@ -234,8 +225,4 @@ impl TicketWatch {
         self.sent = state;
         Some(event)
     }
-}
-
-fn refused(failure: Failure) -> (SentState, Event) {
-    (SentState::Terminal, Event::Refused(failure.refusal()))
 }

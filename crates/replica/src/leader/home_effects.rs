@@ -28,13 +28,8 @@ pub(crate) async fn deliver(
         let Some(account) = notice_account(&command).cloned() else {
             return shards.submit(target, internal_submission(command)).await.is_ok();
         };
-        let decoy = decoy_for(&command).filter(|decoy| decoy.required_version() <= shards.cluster_version());
-        let deliver_decoy = async || match &decoy {
-            Some(decoy) => shards.submit(target, internal_submission(decoy.clone())).await.is_ok(),
-            None => true,
-        };
         let home = match account_routing::directory_entry(shards, &account).await {
-            Ok(None) => return deliver_decoy().await,
+            Ok(None) => return true,
             Ok(Some(entry)) => entry.home,
             Err(_) => return false,
         };
@@ -46,23 +41,12 @@ pub(crate) async fn deliver(
         let Ok(committed) = account_routing::submit(shards, (&account, home), &submission, Duration::ZERO).await else {
             return false;
         };
-        // The account was deleted, or its id was claimed but never registered.
-        if committed.reply == Err(Rejection::AccountNotFound) {
-            contacted = Some(target);
-            return deliver_decoy().await;
-        }
         let is_migrating = matches!(committed.reply, Err(Rejection::AccountElsewhere(_)));
         contacted = contacted.filter(|_| !is_migrating);
         !is_migrating
     };
     let delivered = timeout(STEP_TIMEOUT, delivery).await.unwrap_or(false);
     if delivered { Ok(()) } else { Err(contacted) }
-}
-
-/// The command for the directory shard that replaces a notice if its account does not exist.
-fn decoy_for(notice: &Command) -> Option<Command> {
-    let Command::AttachCode { account, ticket, .. } = notice else { return None };
-    Some(Command::AttachDecoyCode { account: account.clone(), ticket: *ticket })
 }
 
 /// Whether the effect has expired and can be dropped undelivered.

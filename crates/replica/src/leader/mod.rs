@@ -323,9 +323,9 @@ fn route_effect(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Comm
             let (account, claim) = (account.clone(), *claim);
             (map.directory(&account)?, Command::MarkDeleted { account, claim })
         }
-        Effect::AttachCode { account, ticket, requester } => {
+        Effect::AttachCode { account, ticket, requester, lookup } => {
             let (account, ticket, requester) = (account.clone(), *ticket, requester.clone());
-            (map.directory(&account)?, Command::AttachCode { account, ticket, requester })
+            (map.directory(&account)?, Command::AttachCode { account, ticket, requester, lookup: *lookup })
         }
         Effect::HoldCode { account, ticket } => {
             let (account, ticket) = (account.clone(), *ticket);

@@ -15,7 +15,7 @@ use super::convert::{
     UNIT, account, decode_all, decode_required, encode_all, id, ids, optional_id, raw, raw_account, raws, region,
     required,
 };
-use super::pairing::code::{code_ref_to_proto, match_number_from_proto};
+use super::pairing::code::{attach_to_proto, code_ref_to_proto, match_number_from_proto};
 use super::pairing::ticket::{method_from_proto, method_to_proto};
 use crate::codec::convert::enum_codec;
 use crate::proto::storage::v1 as pb;
@@ -114,7 +114,7 @@ impl From<&Command> for pb::Command {
 /// Encodes a command that addresses a ticket. Returns `None` for any other.
 fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
     Some(match command {
-        Command::Open { ticket, device_key, method, requester, key, terms } => {
+        Command::Open { ticket, device_key, method, requester, key, terms, code_digest } => {
             let (method, code) = method_to_proto(method);
             Arm::Open(pb::Open {
                 ticket: raw(ticket),
@@ -124,6 +124,7 @@ fn ticket_command_to_proto(command: &Command) -> Option<Arm> {
                 code_account: code.map(|code| code.account),
                 key: key.as_ref().map(raw),
                 terms: terms.as_ref().map(Into::into),
+                code_digest: code_digest.as_ref().map(raw),
             })
         }
         Command::Scan { ticket, scan } => Arm::Scan(pb::ScanTicket { ticket: raw(ticket), scan: Some(scan.into()) }),
@@ -170,12 +171,13 @@ fn account_command_to_proto(command: &Command) -> Arm {
         Command::SetLimit { account, limit } => {
             Arm::SetLimit(pb::SetLimit { account: raw_account(account), limit: *limit })
         }
-        Command::Link { ticket, device_key, device, approval, approver_key } => Arm::Link(pb::Link {
+        Command::Link { ticket, device_key, device, approval, approver_key, companions_max } => Arm::Link(pb::Link {
             ticket: raw(ticket),
             device_key: raw(device_key),
             device: Some(device.into()),
             approval: Some(approval.into()),
             approver_key: approver_key.as_ref().map(raw),
+            companions_max: *companions_max,
         }),
         Command::DecideTicket { account, ticket, decision } => Arm::DecideTicket(pb::DecideTicket {
             account: raw_account(account),
@@ -192,15 +194,11 @@ fn account_command_to_proto(command: &Command) -> Arm {
         }),
         Command::AckEffects { effects } => Arm::AckEffects(pb::AckEffects { effects: effects.clone() }),
         Command::Tick => Arm::Tick(UNIT),
-        Command::AttachCode { account, ticket, requester } => Arm::AttachCode(pb::AttachCode {
-            account: raw_account(account),
-            ticket: raw(ticket),
-            requester: Some(requester.into()),
-        }),
+        Command::AttachCode { account, ticket, requester, lookup } => {
+            Arm::AttachCode(attach_to_proto(account, ticket, requester, lookup.as_ref()))
+        }
         Command::HoldCode { account, ticket } => Arm::HoldCode(code_ref_to_proto(account, ticket)),
         Command::DetachCode { account, ticket } => Arm::DetachCode(code_ref_to_proto(account, ticket)),
-        Command::SupersedeCode { ticket } => Arm::SupersedeCode(raw(ticket)),
-        Command::AttachDecoyCode { account, ticket } => Arm::AttachDecoyCode(code_ref_to_proto(account, ticket)),
         Command::Open { .. }
         | Command::Scan { .. }
         | Command::ScanCode { .. }
@@ -262,6 +260,7 @@ impl TryFrom<pb::Command> for Command {
                 requester: decode_required(c.requester, "requester of an Open")?,
                 key: optional_id(c.key.as_ref())?,
                 terms: c.terms.map(TryInto::try_into).transpose()?,
+                code_digest: optional_id(c.code_digest.as_ref())?,
             },
             Arm::Scan(c) => Self::Scan { ticket: id(&c.ticket)?, scan: decode_required(c.scan, "scan of a Scan")? },
             Arm::Approve(c) => Self::Approve {
@@ -288,6 +287,7 @@ impl TryFrom<pb::Command> for Command {
                 device: decode_required(c.device, "device of a Link")?,
                 approval: decode_required(c.approval, "approval of a Link")?,
                 approver_key: optional_id(c.approver_key.as_ref())?,
+                companions_max: c.companions_max,
             },
             Arm::DecideTicket(c) => Self::DecideTicket {
                 account: account(&c.account)?,
@@ -311,6 +311,7 @@ impl TryFrom<pb::Command> for Command {
                 account: account(&c.account)?,
                 ticket: id(&c.ticket)?,
                 requester: decode_required(c.requester, "requester of an AttachCode")?,
+                lookup: c.lookup.map(TryInto::try_into).transpose()?,
             },
             Arm::Install(c) => install_from_proto(c)?,
             Arm::RegionKeys(step) => Self::RegionKeys(step.try_into()?),
@@ -327,8 +328,6 @@ impl TryFrom<pb::Command> for Command {
             Arm::Suspend(c) => suspend_from_proto(c)?,
             Arm::Lift(c) => lift_from_proto(&c)?,
             Arm::AccountRecovery(step) => recovery_step_from_proto(step)?,
-            Arm::SupersedeCode(ticket) => Self::SupersedeCode { ticket: id(&ticket)? },
-            Arm::AttachDecoyCode(c) => Self::AttachDecoyCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
             Arm::HoldCode(c) => Self::HoldCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
             Arm::DetachCode(c) => Self::DetachCode { account: account(&c.account)?, ticket: id(&c.ticket)? },
         })

@@ -101,6 +101,9 @@ impl From<&Query> for pb::Query {
                 Arm::Nonce(pb::NonceQuery { shard: shard.0, nonce: Bytes::copy_from_slice(nonce) })
             }
             Query::Code(account) => Arm::Code(raw_account(account)),
+            Query::CodeIndex(account, digest) => {
+                Arm::CodeIndex(pb::CodeIndexQuery { account: raw_account(account), digest: raw(digest) })
+            }
             Query::Export(after) => Arm::Export(pb::ExportQuery { after: after.as_ref().map(raw_account) }),
             Query::Reconcile(account, view) => Arm::Reconcile(reconcile::query_to_proto(account, view)),
             Query::RegionKeys => Arm::RegionKeys(UNIT),
@@ -136,6 +139,7 @@ impl TryFrom<pb::Query> for Query {
             Arm::Directory(bytes) => Self::Directory(account(&bytes)?),
             Arm::Outcome(q) => Self::Outcome(account(&q.account)?, id(&q.ticket)?),
             Arm::Nonce(q) => Self::Nonce(ShardId(q.shard), q.nonce.into()),
+            Arm::CodeIndex(q) => Self::CodeIndex(account(&q.account)?, id(&q.digest)?),
             Arm::Code(bytes) => Self::Code(account(&bytes)?),
             Arm::Export(query) => Self::Export(query.after.as_ref().map(account).transpose()?),
             Arm::RegionKeys(_) => Self::RegionKeys,
@@ -196,6 +200,7 @@ impl From<&Answer> for pb::Answer {
                 Arm::Nonce(pb::NonceAnswer { is_fresh: *is_fresh, next: Bytes::copy_from_slice(next) })
             }
             Answer::Code(code) => Arm::Code(code.as_deref().map(Into::into).unwrap_or_default()),
+            Answer::CodeIndex(ticket) => Arm::CodeIndex(pb::CodeIndexAnswer { ticket: ticket.as_ref().map(raw) }),
             Answer::Signed(signature) => {
                 Arm::Signed(pb::SignAnswer { signature: signature.as_ref().map(raw).unwrap_or_default() })
             }
@@ -242,6 +247,7 @@ impl TryFrom<pb::Answer> for Answer {
             Arm::Nonce(a) => Self::Nonce { is_fresh: a.is_fresh, next: a.next.into() },
             Arm::Code(pb::CodeAnswer { ticket: None, .. }) => Self::Code(None),
             Arm::Code(a) => Self::Code(Some(Box::new(a.try_into()?))),
+            Arm::CodeIndex(a) => Self::CodeIndex(optional_id(a.ticket.as_ref())?),
             Arm::Signed(a) if a.signature.is_empty() => Self::Signed(None),
             Arm::Signed(a) => Self::Signed(Some(id(&a.signature)?)),
         })

@@ -68,6 +68,7 @@ pub enum Kind {
     Timer = 72,
     Outbox = 73,
     Codes = 76,
+    CodeIndex = 77,
     KeyIndex = 96,
     Removals = 100,
     RegionKeys = 130,
@@ -161,6 +162,7 @@ pub fn encode_record(record: &Record) -> Bytes {
         Record::Stub(stub) => wrap_message(Kind::Stub, &pb::Stub::from(stub)),
         Record::Deleted(deletion) => wrap_message(Kind::Deleted, &pb::Deletion::from(deletion)),
         Record::Codes(codes) => wrap_message(Kind::Codes, &pb::Codes::from(codes)),
+        Record::CodeIndex(entry) => wrap_message(Kind::CodeIndex, &pb::CodeIndex::from(entry)),
         Record::RegionKeys(keys) => wrap_message(Kind::RegionKeys, &pb::RegionKeys::from(keys)),
         Record::Revoked(revoked) => wrap_message(Kind::Revoked, &pb::Revoked::from(revoked)),
         Record::Registry(registry) => wrap_message(Kind::Registry, &pb::Registry::from(registry)),
@@ -204,6 +206,7 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
         }
         Key::Handoff(..) => Record::Handoff(read::<pb::Handoff, _>(Kind::Handoff, bytes, "handoff")?),
         Key::Codes(_) => Record::Codes(read::<pb::Codes, _>(Kind::Codes, bytes, "codes")?),
+        Key::CodeIndex(..) => Record::CodeIndex(read::<pb::CodeIndex, _>(Kind::CodeIndex, bytes, "code index")?),
         Key::RegionKeys => Record::RegionKeys(read::<pb::RegionKeys, _>(Kind::RegionKeys, bytes, "region keys")?),
         Key::Revoked(_) => Record::Revoked(read::<pb::Revoked, _>(Kind::Revoked, bytes, "revoked sessions")?),
         Key::Registry => Record::Registry(read::<pb::Registry, _>(Kind::Registry, bytes, "nodes")?),

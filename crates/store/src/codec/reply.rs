@@ -11,7 +11,7 @@ use super::cluster::account_migration::{migration_ref_to_proto, status_indexes_t
 use super::convert::{
     UNIT, account, decode_all, decode_required, encode_all, id, raw, raw_account, region, required, struct_codec,
 };
-use super::pairing::code::code_ref_to_proto;
+use super::pairing::code::{attach_to_proto, code_ref_to_proto};
 use crate::keys;
 use crate::proto::storage::v1 as pb;
 
@@ -151,11 +151,9 @@ impl From<&OutboxItem> for pb::OutboxItem {
             Effect::MarkDeleted { account, claim } => {
                 Arm::MarkDeleted(pb::MarkDeleted { account: raw_account(account), claim: raw(claim) })
             }
-            Effect::AttachCode { account, ticket, requester } => Arm::AttachCode(pb::AttachCode {
-                account: raw_account(account),
-                ticket: raw(ticket),
-                requester: Some(requester.into()),
-            }),
+            Effect::AttachCode { account, ticket, requester, lookup } => {
+                Arm::AttachCode(attach_to_proto(account, ticket, requester, lookup.as_ref()))
+            }
             Effect::HoldCode { account, ticket } => Arm::HoldCode(code_ref_to_proto(account, ticket)),
             Effect::DetachCode { account, ticket } => Arm::DetachCode(code_ref_to_proto(account, ticket)),
             Effect::MoveHome { account, home_epoch } => Arm::MoveHome(migration_ref_to_proto(account, *home_epoch)),
@@ -186,6 +184,7 @@ impl TryFrom<pb::OutboxItem> for OutboxItem {
                 account: account(&attach.account)?,
                 ticket: id(&attach.ticket)?,
                 requester: decode_required(attach.requester, "requester of an effect")?,
+                lookup: attach.lookup.map(TryInto::try_into).transpose()?,
             },
             Arm::HoldCode(of) => Effect::HoldCode { account: account(&of.account)?, ticket: id(&of.ticket)? },
             Arm::DetachCode(of) => Effect::DetachCode { account: account(&of.account)?, ticket: id(&of.ticket)? },

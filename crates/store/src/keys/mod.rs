@@ -19,15 +19,16 @@
 //! | 4 Tombstone | account, session | ended session, for `TOMBSTONE_TTL_MS` | sign-outs, Install, Tick |
 //! | 5 Change | account, set_version (u64) | change; the last `CHANGES_KEPT` | as Account |
 //! | 6 Outcome | account, ticket | decided ticket, for `OUTCOME_TTL_MS` | Link, Approve, DecideTicket, Install, Tick |
-//! | 7 Ticket | ticket | ticket, until `TICKET_KEPT_MS` after its end | ticket commands, Settle, Expire, Tick |
+//! | 7 Ticket | ticket | ticket, until a day or (unscanned) a minute after its end | ticket commands, Tick |
 //! | 8 AccountReply | account, request | request, for `RESULT_TTL_MS` | account commands, Tick |
-//! | 9 TicketReply | ticket, request | request, for `RESULT_TTL_MS` | ticket commands, Tick |
+//! | 9 TicketReply | ticket, request | request, about as long as its ticket | ticket commands, Tick |
 //! | 10 Timer | due ms (u64), timer tag (u8), ids | ticket, reply, outcome or tombstone, roughly | as those records |
 //! | 11 Outbox | id (u64) | pending effect | Link, DecideTicket, Register, Install, Delete, code tickets, AckEffects |
 //! | 32 KeyIndex | account, device key hash | ended device key, permanent | as Tombstone, Delete; holds a session id |
 //! | 40 Stub | account, session | ended session without a tombstone, permanent | Delete, Tick |
 //! | 41 Deleted | account | deleted account, permanent | Delete |
-//! | 60 Codes | account | account id with a recent code | code notices, AttachDecoyCode, Delete, Tick |
+//! | 60 Codes | account | account id with a recent code | code notices, Delete, Tick |
+//! | 61 CodeIndex | account, code digest | typed code, until a minute after its deadline | AttachCode, Tick |
 //! | 130 RegionKeys | none | cluster, in the first directory shard | RegionKeys |
 //! | 140 Revoked | log index (u64) | revoking entry, for `REVOCATION_TTL_MS` | sign-outs, suspensions, Tick |
 //! | 143 Registry | none | cluster, in the first directory shard | Registry |
@@ -72,6 +73,7 @@ const KEY_INDEX: u8 = 32;
 const STUB: u8 = 40;
 const DELETED: u8 = 41;
 const CODES: u8 = 60;
+const CODE_INDEX: u8 = 61;
 const REGION_KEYS: u8 = 130;
 const REVOKED: u8 = 140;
 const REGISTRY: u8 = 143;
@@ -96,6 +98,7 @@ const REMOVALS: u8 = 7;
 const TOMBSTONE_AGEING: u8 = 40;
 const ERASURE: u8 = 41;
 const CODES_REMOVAL: u8 = 60;
+const CODE_INDEX_REMOVAL: u8 = 61;
 const REVOKED_REMOVAL: u8 = 140;
 const FORGOTTEN_REMOVAL: u8 = 190;
 const SUSPENSION: u8 = 230;
@@ -232,6 +235,7 @@ fn parse_key(reader: &mut KeyReader<'_>) -> Result<Key, Malformed> {
         DELETED => Key::Deleted(reader.account()?),
         KEY_INDEX => Key::KeyIndex(reader.account()?, Digest(reader.array()?)),
         CODES => Key::Codes(reader.account()?),
+        CODE_INDEX => Key::CodeIndex(reader.account()?, Digest(reader.array()?)),
         REGION_KEYS => Key::RegionKeys,
         REVOKED => Key::Revoked(reader.u64()?),
         REGISTRY => Key::Registry,
@@ -292,6 +296,7 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
         Key::Handoff(account, companion) => push_fields(out, HANDOFF, Some(account), &[companion.as_bytes()]),
         Key::Deleted(account) => push_fields(out, DELETED, Some(account), &[]),
         Key::Codes(account) => push_fields(out, CODES, Some(account), &[]),
+        Key::CodeIndex(account, digest) => push_fields(out, CODE_INDEX, Some(account), &[digest.as_bytes()]),
         Key::StagedPayload(account) => push_fields(out, STAGED_PAYLOAD, Some(account), &[]),
         Key::Moved(account) => push_fields(out, MOVED, Some(account), &[]),
         Key::Suspensions(account) => push_fields(out, SUSPENSIONS, Some(account), &[]),
@@ -332,6 +337,9 @@ fn push_timer(out: &mut Vec<u8>, timer: &Timer) {
         Timer::Erasure(account) => push_fields(out, ERASURE, Some(account), &[]),
         Timer::Removals(log_index) => push_fields(out, REMOVALS, None, &[&log_index.to_be_bytes()]),
         Timer::CodesRemoval(account) => push_fields(out, CODES_REMOVAL, Some(account), &[]),
+        Timer::CodeIndexRemoval(account, digest) => {
+            push_fields(out, CODE_INDEX_REMOVAL, Some(account), &[digest.as_bytes()])
+        }
         Timer::RevokedRemoval(log_index) => push_fields(out, REVOKED_REMOVAL, None, &[&log_index.to_be_bytes()]),
         Timer::ForgottenRemoval(session) => push_fields(out, FORGOTTEN_REMOVAL, None, &[session.as_bytes()]),
         Timer::Suspension(account, session) => push_fields(out, SUSPENSION, Some(account), &[session.as_bytes()]),
@@ -425,6 +433,7 @@ impl KeyReader<'_> {
             ERASURE => Timer::Erasure(self.account()?),
             REMOVALS => Timer::Removals(self.u64()?),
             CODES_REMOVAL => Timer::CodesRemoval(self.account()?),
+            CODE_INDEX_REMOVAL => Timer::CodeIndexRemoval(self.account()?, Digest(self.array()?)),
             REVOKED_REMOVAL => Timer::RevokedRemoval(self.u64()?),
             FORGOTTEN_REMOVAL => Timer::ForgottenRemoval(SessionId(self.array()?)),
             SUSPENSION => Timer::Suspension(self.account()?, SessionId(self.array()?)),

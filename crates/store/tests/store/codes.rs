@@ -27,6 +27,7 @@ fn codes(status: Option<CodeState>) -> Codes {
         requester: requester.clone(),
         attached_at_ms: 4,
         standing: status,
+        ttl_ms: None,
     };
     Codes { attached: status.map(attached), over: vec![TicketId([5; 16]), TicketId([6; 16])], until_ms: 7 }
 }
@@ -35,7 +36,7 @@ fn effects() -> Vec<Effect> {
     let (account, ticket) = (samples::account_id(), TicketId([1; 16]));
     let requester = samples::ticket(TicketState::Open).requester;
     vec![
-        Effect::AttachCode { account: account.clone(), ticket, requester },
+        Effect::AttachCode { account: account.clone(), ticket, requester, lookup: None },
         Effect::HoldCode { account: account.clone(), ticket },
         Effect::DetachCode { account, ticket },
     ]
@@ -83,7 +84,7 @@ fn commands() -> Vec<Command> {
         Command::ScanCode { ticket, scan: samples::scan(), attempt_digest: Digest([2; 32]), is_correct: true },
         Command::ScanCode { ticket, scan: samples::scan(), attempt_digest: Digest([3; 32]), is_correct: false },
         Command::Approve { ticket, approval, envelope: vec![1, 2], number: MatchNumber::new(42) },
-        Command::AttachCode { account: account.clone(), ticket, requester },
+        Command::AttachCode { account: account.clone(), ticket, requester, lookup: None },
         Command::HoldCode { account: account.clone(), ticket },
         Command::DetachCode { account, ticket },
     ]
@@ -107,9 +108,7 @@ fn round_trips() {
     }
     check_query(Query::Code(samples::account_id()));
     let requester = samples::ticket(TicketState::Open).requester;
-    let closed = vec![TicketId([4; 16])];
-    let code =
-        CodeAnswer { ticket: TicketId([1; 16]), requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held, closed };
+    let code = CodeAnswer { ticket: TicketId([1; 16]), requester, age_ms: 2, ttl_ms: 3, state: CodeState::Held };
     [Answer::Code(None), Answer::Code(Some(Box::new(code)))].into_iter().for_each(check_answer);
 }
 
@@ -137,14 +136,4 @@ fn matches_golden_file() {
         let bytes = unhex(lines[format!("record.{n}").as_str()]).unwrap().into();
         assert_eq!(codec::decode_record(&key, &bytes), Ok(record));
     }
-}
-
-#[test]
-fn cluster_version_2_matches_golden_file() {
-    let (account, ticket) = (samples::account_id(), TicketId([1; 16]));
-    let entries = [Command::SupersedeCode { ticket }, Command::AttachDecoyCode { account, ticket }].map(entry_of);
-    entries.iter().cloned().for_each(check_entry);
-    let mut golden = Golden::default();
-    golden.add_all("entry", entries, codec::encode_entry);
-    golden.check(include_str!("golden_superseded_codes.txt"));
 }

@@ -111,6 +111,7 @@ pub fn scan() -> Scan {
         approver_key: PublicKey::ed25519([3; 32]),
         auth_epoch: 4,
         scanned_at_ms: 5,
+        location: None,
     }
 }
 
@@ -388,7 +389,7 @@ pub fn commands() -> Vec<Command> {
         Command::ConfirmClaim { account: account.clone(), claim, home_epoch: 1 },
         Command::Register { account: account.clone(), claim, home: RegionIndex(1), device_key, device: device.clone() },
         Command::SetLimit { account: account.clone(), limit: 5 },
-        Command::Open { ticket, device_key, method: Method::Qr, requester, key: None, terms: None },
+        Command::Open { ticket, device_key, method: Method::Qr, requester, key: None, terms: None, code_digest: None },
         Command::Scan { ticket, scan: scan() },
         Command::Approve { ticket, approval: approval(ApprovalKind::Link), envelope: vec![1, 2], number: None },
         Command::Deny { ticket },
@@ -401,6 +402,7 @@ pub fn commands() -> Vec<Command> {
             device,
             approval: approval(ApprovalKind::LinkReplacing(SessionId([8; 16]))),
             approver_key: None,
+            companions_max: None,
         },
         Command::DecideTicket { account: account.clone(), ticket, decision: Decision::Cancelled },
         Command::Unlink { account: account.clone(), session: SessionId([4; 16]) },
@@ -437,6 +439,7 @@ fn later_commands() -> Vec<Command> {
             device,
             approval: approval(ApprovalKind::Link),
             approver_key: Some(PublicKey::ed25519([6; 32])),
+            companions_max: None,
         },
     ]
 }

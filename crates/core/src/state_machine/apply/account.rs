@@ -1,6 +1,7 @@
 //! Session-set commands. Every membership change goes through [`Tx::checked_change`], which asserts the invariants
 //! before anything is written.
 
+use super::ticket::check_policy_limit;
 use super::{StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
 use crate::account::set_digest;
@@ -157,10 +158,11 @@ impl Tx<'_> {
         approval: &Approval,
         mut account: Account,
     ) -> Result<Receipt, Rejection> {
-        let Command::Link { ticket, device_key, device, approver_key, .. } = &envelope.command else {
+        let Command::Link { ticket, device_key, device, approver_key, companions_max, .. } = &envelope.command else {
             return Err(Rejection::InvalidRequest("command"));
         };
         let victim = check_link(&account, approval, ticket, (device_key, approver_key.as_ref()), self.now())?;
+        check_policy_limit(&account, victim.map(|(victim, _)| victim), *companions_max)?;
         let before = account.clone();
         let mut ended = Vec::new();
         if let Some((victim, reason)) = victim

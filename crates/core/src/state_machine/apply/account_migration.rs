@@ -298,8 +298,8 @@ impl Tx<'_> {
                 (handoff.due_ms, Timer::Handoff(id.clone(), *companion))
             }
             (_, Record::Ticket(ticket)) => self.ticket_timer(ticket),
-            (Key::TicketReply(ticket, request), _) => {
-                (now_ms + RESULT_TTL_MS, Timer::TicketReplyRemoval(*ticket, *request))
+            (Key::CodeIndex(id, digest), Record::CodeIndex(entry)) => {
+                (entry.until_ms, Timer::CodeIndexRemoval(id.clone(), *digest))
             }
             (Key::Deleted(id), _) => (now_ms, Timer::Erasure(id.clone())),
             _ => return None,

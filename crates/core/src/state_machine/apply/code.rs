@@ -1,4 +1,4 @@
-//! Pairing by typed code. The ticket counts attempts, and the account's shard tracks which code is current.
+//! Pairing by typed code. The ticket counts attempts, and the account's shard finds the ticket for a code.
 //!
 //! ```text
 //!   ticket's shard   Open ──► ScanCode wrong (counted; the last locks) ──► ScanCode correct ──► approved or closed
@@ -6,14 +6,14 @@
 //!   account's shard  AttachCode                                             HoldCode           DetachCode
 //! ```
 //!
-//! These notifications may arrive late, twice or out of order. Regardless, at most one code is attached and a closed
-//! code stays closed. A frontend that watches a ticket whose code was closed ends the ticket with SupersedeCode.
+//! These notifications may arrive late, twice or out of order. Regardless, at most one code is the account's latest and
+//! a closed code stays closed. A ticket with terms also gets an index entry, which no other ticket affects (I35).
 
 use super::ticket::rejection_for;
 use super::{StepResult, Tx};
-use crate::code::{AttachedCode, CodeState, Codes};
+use crate::code::{AttachedCode, CodeIndex, CodeLookup, CodeState, Codes};
 use crate::id::{AccountId, TicketId};
-use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, CODES_KEPT_MS, CODES_OVER_MAX};
+use crate::limits::{CODES_KEPT_MS, CODES_OVER_MAX, UNSCANNED_TICKET_KEPT_MS};
 use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
 use crate::state_machine::command::{Envelope, Principal};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
@@ -37,10 +37,14 @@ impl Tx<'_> {
         if !matches!(&ticket.method, Method::Code { account, .. } if *account == scan.account) {
             return Ok(Err(Rejection::TicketNotFound));
         }
+        let is_waiting = matches!(ticket.state, TicketState::Open | TicketState::Scanned(_));
+        let is_late = self.now() >= ticket.deadline_ms;
+        // A wrong code reaches the account's latest ticket, which may be a stranger's. How that ended is no answer.
+        if ticket.terms.is_some() && !is_correct && (!is_waiting || is_late) && ticket.state != TicketState::Locked {
+            return Ok(Err(Rejection::TicketNotFound));
+        }
         match &ticket.state {
-            TicketState::Open | TicketState::Scanned(_) if self.now() >= ticket.deadline_ms => {
-                Ok(Err(Rejection::TicketExpired))
-            }
+            TicketState::Open | TicketState::Scanned(_) if is_late => Ok(Err(Rejection::TicketExpired)),
             TicketState::Open | TicketState::Scanned(_) if is_correct => {
                 let scan = Scan { scanned_at_ms: self.now(), ..scan.clone() };
                 self.advance(ticket, TicketState::Scanned(scan))
@@ -52,9 +56,10 @@ impl Tx<'_> {
 
     /// Counts a failed attempt, even after a correct one: the limit is per ticket.
     fn count_failed_attempt(&mut self, mut ticket: Ticket) -> StepResult {
+        let tries_max = ticket.code_tries_max();
         let Method::Code { wrong_tries, .. } = &mut ticket.method else { return Ok(Err(Rejection::TicketNotFound)) };
         *wrong_tries = wrong_tries.saturating_add(1);
-        let left = CODE_TRIES_MAX.saturating_sub(*wrong_tries);
+        let left = tries_max.saturating_sub(*wrong_tries);
         #[cfg(kindred_mutants)]
         if left == 0 && crate::mutants::is("last-wrong-code-uncounted") {
             return Ok(Err(Rejection::CodeMismatch { left }));
@@ -64,14 +69,11 @@ impl Tx<'_> {
         Ok(Err(Rejection::CodeMismatch { left }))
     }
 
-    /// Notifies the account's shard when a CODE ticket opens, is scanned, or stops accepting codes.
+    /// Notifies the account's shard when a CODE ticket is scanned or stops accepting codes.
     pub(super) fn notify_home(&mut self, before: &TicketState, ticket: &Ticket) {
         let Method::Code { account, .. } = &ticket.method else { return };
         let (account, id) = (account.clone(), ticket.id);
         match (before, &ticket.state) {
-            (_, TicketState::Open) if ticket.version == 1 => {
-                self.emit(Effect::AttachCode { account, ticket: id, requester: ticket.requester.clone() });
-            }
             (TicketState::Open, TicketState::Scanned(_)) => self.emit(Effect::HoldCode { account, ticket: id }),
             (_, TicketState::Open | TicketState::Scanned(_)) => {}
             (TicketState::Open | TicketState::Scanned(_), _) => {
@@ -81,16 +83,20 @@ impl Tx<'_> {
         }
     }
 
-    /// Makes this ticket's code the account's current one, unless the current one has already been typed.
-    pub(super) fn attach_code(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> StepResult {
+    /// Indexes the ticket's code, and makes it the account's latest unless that one has already been typed.
+    pub(super) fn attach_code(
+        &mut self,
+        account: &AccountId,
+        ticket: &TicketId,
+        requester: &Requester,
+        lookup: Option<CodeLookup>,
+    ) -> StepResult {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
         }
-        self.attach(account, ticket, requester)
-    }
-
-    /// Like [`Self::attach_code`], whether or not the account exists.
-    pub(super) fn attach(&mut self, account: &AccountId, ticket: &TicketId, requester: &Requester) -> StepResult {
+        if let Some(lookup) = lookup {
+            self.index_code(account, ticket, lookup)?;
+        }
         let mut codes = self.codes(account)?.unwrap_or_default();
         let known = codes.over.contains(ticket) || codes.attached.as_ref().is_some_and(|code| code.ticket == *ticket);
         if known {
@@ -98,12 +104,12 @@ impl Tx<'_> {
         }
         let now_ms = self.now();
         let is_held =
-            |code: &AttachedCode| code.standing == CodeState::Held && now_ms < code.attached_at_ms + CODE_TICKET_TTL_MS;
+            |code: &AttachedCode| code.standing == CodeState::Held && now_ms < code.attached_at_ms + code.lifetime_ms();
         if codes.attached.as_ref().is_some_and(is_held) {
             mark_closed(&mut codes, *ticket);
         } else {
-            let (ticket, requester) = (*ticket, requester.clone());
-            let code = AttachedCode { ticket, requester, attached_at_ms: now_ms, standing: CodeState::Waiting };
+            let (ticket, requester, ttl_ms) = (*ticket, requester.clone(), lookup.map(|lookup| lookup.ttl_ms));
+            let code = AttachedCode { ticket, requester, attached_at_ms: now_ms, standing: CodeState::Waiting, ttl_ms };
             if let Some(older) = codes.attached.replace(code) {
                 mark_closed(&mut codes, older.ticket);
             }
@@ -112,14 +118,16 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Done))
     }
 
-    /// Refuses an OPEN CODE ticket. One whose code was typed just before it was replaced can still link, and is kept.
-    pub(super) fn supersede_code(&mut self, id: &TicketId) -> StepResult {
-        let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
-        let (Method::Code { account, .. }, TicketState::Open) = (&ticket.method, &ticket.state) else {
-            return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
-        };
-        let refused = TicketState::Refused { account: account.clone(), reason: Rejection::TicketAlreadyUsed };
-        self.advance(ticket, refused)
+    /// An existing entry stays: the notification is a repeat, or two tickets have the same code and the first keeps it.
+    /// The entry outlives the deadline, so that a code typed too late is not counted against another ticket.
+    fn index_code(&mut self, account: &AccountId, ticket: &TicketId, lookup: CodeLookup) -> Result<(), ReadError> {
+        let key = Key::CodeIndex(account.clone(), lookup.digest);
+        if self.get(&key)?.is_none() {
+            let until_ms = self.now() + lookup.ttl_ms + UNSCANNED_TICKET_KEPT_MS;
+            self.put(key, Record::CodeIndex(CodeIndex { ticket: *ticket, until_ms }));
+            self.set_timer(until_ms, Timer::CodeIndexRemoval(account.clone(), lookup.digest));
+        }
+        Ok(())
     }
 
     pub(super) fn hold_code(&mut self, account: &AccountId, ticket: &TicketId) -> StepResult {
@@ -166,7 +174,14 @@ impl Tx<'_> {
         if codes.until_ms > 0 {
             self.delete(Key::Timer(codes.until_ms, Timer::CodesRemoval(account.clone())));
         }
-        codes.until_ms = self.now() + CODES_KEPT_MS;
+        codes.until_ms = match &codes.attached {
+            Some(code @ AttachedCode { ttl_ms: Some(_), .. }) => {
+                let is_over = code.standing == CodeState::Over;
+                let deadline_ms = if is_over { 0 } else { code.attached_at_ms + code.lifetime_ms() };
+                deadline_ms.max(self.now()) + UNSCANNED_TICKET_KEPT_MS
+            }
+            _ => self.now() + CODES_KEPT_MS,
+        };
         self.set_timer(codes.until_ms, Timer::CodesRemoval(account.clone()));
         self.put(Key::Codes(account.clone()), Record::Codes(codes));
         self.touched.push(Aggregate::Account(account.clone()));

@@ -93,7 +93,7 @@ pub fn link_command(ticket: &Ticket) -> Option<Envelope> {
     let TicketState::Approved { approval, scan, .. } = &ticket.state else { return None };
     Some(Envelope {
         request: RequestId(ticket.id.0),
-        policy_version: 0,
+        policy_version: ticket.policy_version(),
         principal: Principal::Cluster,
         command: Command::Link {
             ticket: ticket.id,
@@ -101,6 +101,7 @@ pub fn link_command(ticket: &Ticket) -> Option<Envelope> {
             device: ticket.requester.device.clone(),
             approval: approval.clone(),
             approver_key: Some(scan.approver_key),
+            companions_max: ticket.terms.as_ref().and_then(|terms| terms.companions_max),
         },
     })
 }
@@ -207,11 +208,17 @@ impl Tx<'_> {
             Ok(Outcome::Ticket(_)) => Ok(Outcome::Done),
             other => other.clone(),
         };
+        let due_ms = match &key {
+            Key::TicketReply(ticket, request) => self.ticket_reply_due_ms(ticket, request)?,
+            _ => Some(self.now() + limits::RESULT_TTL_MS),
+        };
         self.put(
             key,
             Record::Reply(IdempotencyRecord { command_hash, log_index: self.log_index, reply: stored, shard: None }),
         );
-        self.set_timer(self.now() + limits::RESULT_TTL_MS, removal);
+        if let Some(due_ms) = due_ms {
+            self.set_timer(due_ms, removal);
+        }
         Ok((reply, self.log_index))
     }
 
@@ -253,11 +260,11 @@ impl Tx<'_> {
             Command::Tick => self.tick(),
             Command::AckEffects { effects } => self.ack_effects(effects),
             Command::ScanCode { ticket, scan, is_correct, .. } => self.scan_code(envelope, ticket, scan, *is_correct),
-            Command::AttachCode { account, ticket, requester } => self.attach_code(account, ticket, requester),
+            Command::AttachCode { account, ticket, requester, lookup } => {
+                self.attach_code(account, ticket, requester, *lookup)
+            }
             Command::HoldCode { account, ticket } => self.hold_code(account, ticket),
             Command::DetachCode { account, ticket } => self.detach_code(account, ticket),
-            Command::SupersedeCode { ticket } => self.supersede_code(ticket),
-            Command::AttachDecoyCode { account, ticket } => self.attach(account, ticket, &Default::default()),
             Command::Install { .. } => self.install(envelope),
             Command::RegionKeys(step) => self.update_region_keys(&envelope.principal, step),
             Command::Registry(step) => self.registry(&envelope.principal, step),
@@ -466,8 +473,6 @@ pub(crate) fn fingerprint(envelope: &Envelope) -> Digest {
         | Command::AttachCode { .. }
         | Command::HoldCode { .. }
         | Command::DetachCode { .. }
-        | Command::SupersedeCode { .. }
-        | Command::AttachDecoyCode { .. }
         | Command::Install { .. }
         | Command::RegionKeys(_)
         | Command::Registry(_)

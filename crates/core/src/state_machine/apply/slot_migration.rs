@@ -9,7 +9,7 @@ use crate::migration::slots::{SlotBatch, SlotMigrationStep};
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::Rejection;
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
-use crate::state_machine::state::{Key, ReadError, Record, SlotOwnership, record};
+use crate::state_machine::state::{Key, ReadError, Record, SlotOwnership, Timer, record};
 
 impl Tx<'_> {
     pub(super) fn transfer(&mut self, step: &SlotMigrationStep) -> StepResult {
@@ -126,6 +126,13 @@ impl Tx<'_> {
             }
             // No heartbeat was recorded while the slot was frozen, and the batch does not say for how long.
             (_, Record::Handoff(handoff)) => handoff.excuse_silence(u64::MAX, self.now()),
+            // Records arrive in key order, so the ticket is already here.
+            (Key::TicketReply(ticket, request), Record::Reply(stored)) => {
+                stored.shard = stored.shard.or(Some(from));
+                if let Some(due_ms) = self.ticket_reply_due_ms(ticket, request)? {
+                    self.set_timer(due_ms, Timer::TicketReplyRemoval(*ticket, *request));
+                }
+            }
             (_, Record::Reply(stored)) => stored.shard = stored.shard.or(Some(from)),
             (Key::StagedPayload(id), Record::StagedPayload(payload)) => {
                 self.schedule_move(id, payload.home_epoch, MOVE_TAKEOVER_MS)

@@ -1,14 +1,14 @@
 //! The ticket state machine: OPEN → SCANNED → APPROVED → settled.
 
 use super::{StepResult, Tx};
-use crate::code::MatchNumber;
+use crate::code::{CodeLookup, MatchNumber};
 use crate::crypto::canonical::sha256;
-use crate::id::TicketId;
+use crate::id::{RequestId, SessionId, TicketId};
 use crate::limits;
-use crate::model::{Method, Rejection, Scan, Ticket, TicketOutcome, TicketState, oversized_field};
+use crate::model::{Account, Method, Rejection, Role, Scan, Ticket, TicketOutcome, TicketState, oversized_field};
 use crate::state_machine::command::{Command, Envelope, Principal};
 use crate::state_machine::invariants;
-use crate::state_machine::outcome::{Aggregate, Outcome};
+use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
@@ -37,6 +37,9 @@ impl Tx<'_> {
         }
         let (due_ms, timer) = self.ticket_timer(&ticket);
         self.set_timer(due_ms, timer);
+        if ticket.terms.is_some() && ticket.state.is_terminal() {
+            self.set_timer(due_ms, Timer::TicketReplyRemoval(ticket.id, ticket.opened_by));
+        }
         self.touched.push(Aggregate::Ticket(ticket.id));
         self.put(Key::Ticket(ticket.id), Record::Ticket(ticket.clone()));
         Ok(Ok(Outcome::Ticket(Box::new(ticket))))
@@ -49,12 +52,27 @@ impl Tx<'_> {
             TicketState::Approved { approved_at_ms, .. } => {
                 (approved_at_ms + limits::SAGA_TAKEOVER_MS, Timer::Saga(ticket.id))
             }
-            _ => (self.now() + limits::TICKET_KEPT_MS, Timer::TicketRemoval(ticket.id)),
+            _ => (self.now() + retention_ms(ticket), Timer::TicketRemoval(ticket.id)),
         }
     }
 
+    /// When the stored reply to a request about this ticket is removed. `None` for the request that opened a live
+    /// ticket with terms: [`Self::advance`] schedules that removal when the ticket ends.
+    pub(super) fn ticket_reply_due_ms(&self, id: &TicketId, request: &RequestId) -> Result<Option<u64>, ReadError> {
+        Ok(match self.ticket(id)?.filter(|ticket| ticket.terms.is_some()) {
+            Some(ticket) if ticket.state.is_terminal() => Some(self.now() + retention_ms(&ticket)),
+            Some(ticket) if ticket.opened_by == *request => None,
+            // A scan that came too late.
+            Some(ticket) if ticket.is_unscanned() && self.now() >= ticket.deadline_ms => {
+                Some(self.now() + retention_ms(&ticket))
+            }
+            _ => Some(self.now() + limits::RESULT_TTL_MS),
+        })
+    }
+
     pub(super) fn open(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::Open { ticket: id, device_key, method, requester, key, terms } = &envelope.command else {
+        let Command::Open { ticket: id, device_key, method, requester, key, terms, code_digest } = &envelope.command
+        else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
         if envelope.principal != Principal::Key(*device_key) {
@@ -72,10 +90,18 @@ impl Tx<'_> {
         if let Some(ticket) = self.ticket(id)? {
             return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
         }
-        let (method, ttl_ms) = match method {
-            Method::Qr => (Method::Qr, limits::QR_TICKET_TTL_MS),
+        let ttl_ms = terms.as_ref().map_or(method.default_ttl_ms(), |terms| terms.ttl_ms);
+        let method = match method {
+            Method::Qr => Method::Qr,
             Method::Code { account, .. } => {
-                (Method::Code { account: account.clone(), wrong_tries: 0 }, limits::CODE_TICKET_TTL_MS)
+                let lookup = code_digest.map(|digest| CodeLookup { digest, ttl_ms });
+                self.emit(Effect::AttachCode {
+                    account: account.clone(),
+                    ticket: *id,
+                    requester: requester.clone(),
+                    lookup,
+                });
+                Method::Code { account: account.clone(), wrong_tries: 0 }
             }
         };
         let ticket = Ticket {
@@ -88,7 +114,7 @@ impl Tx<'_> {
             key: *key,
             terms: terms.clone(),
             opened_at_ms: self.now(),
-            deadline_ms: self.now() + ttl_ms,
+            deadline_ms: self.now().saturating_add(ttl_ms),
             version: 0,
             state: TicketState::Open,
         };
@@ -167,8 +193,7 @@ impl Tx<'_> {
         if !covers {
             return Ok(Err(Rejection::ApprovalInvalid));
         }
-        // Without a QR code to carry the companion's key, the owner must confirm the number derived from it.
-        let must_match = number.is_some() || ticket.method != Method::Qr;
+        let must_match = number.is_some() || ticket.needs_number_match();
         if must_match && *number != Some(MatchNumber::of(&ticket.device_key, &ticket.id)) {
             return Ok(Err(Rejection::StepUpRequired));
         }
@@ -257,6 +282,24 @@ impl Tx<'_> {
             None => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
         }
     }
+}
+
+/// How long a ticket is kept after it ends. Anyone can open tickets, so those that no account touched go early (I36).
+fn retention_ms(ticket: &Ticket) -> u64 {
+    let is_abandoned = ticket.terms.is_some() && ticket.is_unscanned();
+    if is_abandoned { limits::UNSCANNED_TICKET_KEPT_MS } else { limits::TICKET_KEPT_MS }
+}
+
+/// Checks a link against the companion limit in its ticket's terms. The session that it replaces does not count.
+pub(super) fn check_policy_limit(
+    account: &Account,
+    replaced: Option<SessionId>,
+    companions_max: Option<u32>,
+) -> Result<(), Rejection> {
+    let Some(max) = companions_max else { return Ok(()) };
+    let staying = account.sessions.iter().filter(|s| s.role == Role::Companion && Some(s.id) != replaced);
+    let now = u32::try_from(staying.count()).unwrap_or(u32::MAX);
+    if now < max { Ok(()) } else { Err(Rejection::PolicyLimitReached { now, max }) }
 }
 
 /// The state of an APPROVED ticket after `outcome`; `None` in any other state.

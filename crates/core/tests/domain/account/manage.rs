@@ -147,8 +147,14 @@ fn rotation_only_invalidates_the_old_key() {
     // An approval by the old key is in flight during the rotation.
     let approved = approval(&before, &session, &ticket, 50);
     let approver_key = Some(session.device_key);
-    let in_flight =
-        Command::Link { ticket, device_key: key(50), device: Device::default(), approval: approved, approver_key };
+    let in_flight = Command::Link {
+        ticket,
+        device_key: key(50),
+        device: Device::default(),
+        approval: approved,
+        approver_key,
+        companions_max: None,
+    };
 
     let taken = fixture.tablet.device_key;
     let reply = fixture.rotate(old.clone(), &session, taken);

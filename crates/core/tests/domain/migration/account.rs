@@ -184,7 +184,7 @@ fn every_account_record_migrates() {
     let ann = world.ann.clone();
     let cancelled = Command::DecideTicket { account: ann.clone(), ticket, decision: Decision::Cancelled };
     world.by_cluster(OLD, cancelled).unwrap();
-    let code = Command::AttachCode { account: ann.clone(), ticket, requester: Default::default() };
+    let code = Command::AttachCode { account: ann.clone(), ticket, requester: Default::default(), lookup: None };
     world.by_cluster(OLD, code).unwrap();
     world.submit(OLD, operator(), Command::SetLimit { account: ann.clone(), limit: 7 }).unwrap();
     assert_eq!(world.stored(OLD).unwrap().audit_trail.len(), 1);

@@ -25,8 +25,13 @@ fn records(now_ms: u64) -> Vec<(Key, Record)> {
     let samples = Samples::at(now_ms);
     let (ann, tablet, until_ms) = (|| account(1), || samples.tablet.clone(), now_ms + 500);
     let ticket = samples.ticket.id;
-    let code =
-        AttachedCode { ticket, requester: Default::default(), attached_at_ms: now_ms, standing: CodeState::Held };
+    let code = AttachedCode {
+        ticket,
+        requester: Default::default(),
+        attached_at_ms: now_ms,
+        standing: CodeState::Held,
+        ttl_ms: None,
+    };
     let suspension = Suspension { session: unknown_session(1), since_ms: now_ms, due_ms: until_ms, unlink: None };
     let scanned = Ticket { id: ticket_id(5, 1), state: TicketState::Scanned(samples.scan()), ..samples.ticket.clone() };
     let tombstone = (Key::Tombstone(ann(), tablet().session.id), Record::Tombstone(tablet()));

@@ -29,6 +29,7 @@ fn open(n: u8, opened_by: u64, account: &AccountId) -> Envelope {
         requester,
         key: None,
         terms: None,
+        code_digest: None,
     };
     envelope(request(opened_by), Principal::Key(key(n)), command)
 }
@@ -92,7 +93,9 @@ impl Pairing {
     fn deliver_notifications(&mut self) {
         for item in self.shard.memory.outbox(0, 100).unwrap() {
             let command = match item.effect {
-                Effect::AttachCode { account, ticket, requester } => Command::AttachCode { account, ticket, requester },
+                Effect::AttachCode { account, ticket, requester, lookup } => {
+                    Command::AttachCode { account, ticket, requester, lookup }
+                }
                 Effect::HoldCode { account, ticket } => Command::HoldCode { account, ticket },
                 Effect::DetachCode { account, ticket } => Command::DetachCode { account, ticket },
                 _ => continue,
@@ -228,7 +231,8 @@ fn newer_code_replaces_only_an_untyped_one() {
 #[test]
 fn late_notification_revives_no_code() {
     let mut pairing = Pairing::opened();
-    let attach = |ticket| Command::AttachCode { account: account(1), ticket, requester: Requester::default() };
+    let attach =
+        |ticket| Command::AttachCode { account: account(1), ticket, requester: Requester::default(), lookup: None };
     let first = pairing.ticket;
     let second = pairing.open_another(101);
     pairing.shard.by_cluster(attach(first)).unwrap();
@@ -266,7 +270,7 @@ fn ticket_does_not_reveal_whether_account_exists() {
     b.state = TicketState::Open;
     pairing.deliver_notifications();
     assert_eq!(pairing.shard.count(|key| *key == Key::Codes(absent.clone())), 0);
-    let attach = Command::AttachCode { account: absent, ticket: b.id, requester: Requester::default() };
+    let attach = Command::AttachCode { account: absent, ticket: b.id, requester: Requester::default(), lookup: None };
     assert_eq!(pairing.shard.by_cluster(attach), Err(Rejection::AccountNotFound));
 }
 
@@ -354,10 +358,15 @@ fn check_history(events: &[Event]) -> Result<(), TestCaseError> {
             Event::Redeliver { late } => {
                 let (account, ticket) = (pairing.ann.0.clone(), first);
                 let _ = pairing.shard.by_cluster(match late {
-                    0 => Command::AttachCode { account, ticket, requester: Requester::default() },
+                    0 => Command::AttachCode { account, ticket, requester: Requester::default(), lookup: None },
                     1 => Command::HoldCode { account, ticket },
                     2 => Command::Tick,
-                    _ => Command::AttachCode { account, ticket: ticket_id(104, 3), requester: Requester::default() },
+                    _ => Command::AttachCode {
+                        account,
+                        ticket: ticket_id(104, 3),
+                        requester: Requester::default(),
+                        lookup: None,
+                    },
                 });
             }
         }
@@ -395,40 +404,4 @@ fn code_and_ref_hashes_differ() {
     let ann = account(1);
     let requester = Requester::default();
     assert_ne!(request_hash::open(&key(1), &requester), request_hash::open_code(&key(1), &requester, &ann));
-}
-
-#[test]
-fn only_an_open_ticket_is_superseded() {
-    let mut open = Pairing::opened();
-    open.open_another(101);
-    let Answer::Code(Some(code)) = open.shard.query(&Query::Code(open.ann.0.clone())) else { panic!("no code") };
-    assert_eq!(code.closed, [open.ticket]);
-    let supersede = Command::SupersedeCode { ticket: open.ticket };
-    assert_eq!(supersede.required_version().0, 2);
-    for _ in 0..2 {
-        open.shard.by_cluster(supersede.clone()).unwrap();
-        assert!(open.shard.ticket(&open.ticket).state.is_superseded());
-    }
-    assert_eq!(open.attempt(0), Err(Rejection::TicketAlreadyUsed));
-
-    let mut typed = Pairing::opened();
-    typed.attempt(0).unwrap();
-    typed.shard.by_cluster(supersede).unwrap();
-    assert_eq!(typed.state(), "scanned");
-}
-
-#[test]
-fn decoy_codes_supersede_each_other_and_expire() {
-    let (mut shard, nobody) = (Shard::default(), account(9));
-    let (first, second) = (ticket_id(1, 1), ticket_id(2, 2));
-    for ticket in [first, second, first] {
-        let attach = Command::AttachDecoyCode { account: nobody.clone(), ticket };
-        assert_eq!(attach.required_version().0, 2);
-        shard.by_cluster(attach).unwrap();
-    }
-    let Answer::Code(Some(code)) = shard.query(&Query::Code(nobody.clone())) else { panic!("no code") };
-    assert_eq!((code.ticket, code.closed), (second, vec![first]));
-    shard.sleep(CODES_KEPT_MS);
-    shard.tick(1);
-    assert_eq!(shard.query(&Query::Code(nobody)), Answer::Code(None));
 }

@@ -32,6 +32,7 @@ impl Fixture {
             requester: Requester::default(),
             key: None,
             terms: None,
+            code_digest: None,
         };
         self.shard.run(envelope(opened_by, Principal::Key(key(n)), open)).unwrap();
         let scan = scan(&self.account(), &self.primary);

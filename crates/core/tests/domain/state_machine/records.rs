@@ -26,7 +26,14 @@ fn session_records_its_device() {
     shard.submit(Principal::Key(key(1)), register).unwrap();
     let (known, ticket) = (shard.account(&ann), ticket_id(2, 1));
     let approval = approval(&known, &known.sessions[0], &ticket, 2);
-    let link = Command::Link { ticket, device_key: key(2), device: device("web"), approval, approver_key: None };
+    let link = Command::Link {
+        ticket,
+        device_key: key(2),
+        device: device("web"),
+        approval,
+        approver_key: None,
+        companions_max: None,
+    };
     let linked = receipt(&shard.by_cluster(link));
     assert_eq!(platforms(&shard), ["ios", "web"]);
     let Answer::Outcome(Some(outcome)) = shard.query(&Query::Outcome(ann.clone(), ticket)) else {
@@ -75,7 +82,7 @@ fn idle_clock_stops_without_activity() {
 fn code_retention_restarts_only_on_change() {
     let (mut shard, ann) = (Samples::new().shard, || account(1));
     let [first, second] = [1, 2].map(|n| ticket_id(7, n));
-    let attach = |ticket| Command::AttachCode { account: ann(), ticket, requester: Default::default() };
+    let attach = |ticket| Command::AttachCode { account: ann(), ticket, requester: Default::default(), lookup: None };
     let hold = |ticket| Command::HoldCode { account: ann(), ticket };
     let detach = |ticket| Command::DetachCode { account: ann(), ticket };
     let steps = [

@@ -151,14 +151,22 @@ impl Bridge {
                     requester,
                     key: None,
                     terms: None,
+                    code_digest: None,
                 };
                 (of_device(t, forged), open)
             }
             Op::Scan { t, a, caller } => {
                 let (approver, approver_key) = (self.session(a, caller.seq).0, key(caller.key));
                 let account = account(a);
-                let scan =
-                    Scan { account, home: REGION, approver, approver_key, auth_epoch: caller.epoch, scanned_at_ms: 0 };
+                let scan = Scan {
+                    account,
+                    home: REGION,
+                    approver,
+                    approver_key,
+                    auth_epoch: caller.epoch,
+                    scanned_at_ms: 0,
+                    location: None,
+                };
                 (self.principal(a, caller), Command::Scan { ticket: ticket(t), scan })
             }
             Op::Approve { t, caller, approval } => {

@@ -277,6 +277,7 @@ pub fn open(n: u8, opened_by: u64) -> Envelope {
         requester: Requester::default(),
         key: Some(TICKET_KEY.id()),
         terms: None,
+        code_digest: None,
     };
     envelope(request(opened_by), Principal::Key(key(n)), command)
 }
@@ -289,6 +290,7 @@ pub fn scan(account: &Account, session: &Session) -> Scan {
         approver_key: session.device_key,
         auth_epoch: account.auth_epoch,
         scanned_at_ms: 0,
+        location: None,
     }
 }
 
@@ -313,7 +315,14 @@ pub fn approval(account: &Account, approver: &Session, ticket: &TicketId, n: u8)
 }
 
 pub fn link(ticket: TicketId, n: u8, approval: Approval) -> Command {
-    Command::Link { ticket, device_key: key(n), device: Device::default(), approval, approver_key: None }
+    Command::Link {
+        ticket,
+        device_key: key(n),
+        device: Device::default(),
+        approval,
+        approver_key: None,
+        companions_max: None,
+    }
 }
 
 pub fn approve(ticket: TicketId, approval: Approval) -> Command {

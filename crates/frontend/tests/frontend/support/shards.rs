@@ -353,8 +353,8 @@ impl Groups {
                     Effect::MarkDeleted { account, claim } => {
                         (self.map.directory(&account).unwrap(), Command::MarkDeleted { account, claim })
                     }
-                    Effect::AttachCode { account, ticket, requester } => {
-                        (self.home_shard(&account), Command::AttachCode { account, ticket, requester })
+                    Effect::AttachCode { account, ticket, requester, lookup } => {
+                        (self.home_shard(&account), Command::AttachCode { account, ticket, requester, lookup })
                     }
                     Effect::HoldCode { account, ticket } => {
                         (self.home_shard(&account), Command::HoldCode { account, ticket })

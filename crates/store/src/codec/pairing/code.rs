@@ -1,16 +1,31 @@
-//! Pairing codes: the account's record and the query result.
+//! Pairing codes: the account's records and the query result.
 
-use kindred_core::code::{AttachedCode, CodeState, Codes, MatchNumber};
+use kindred_core::code::{AttachedCode, CodeIndex, CodeLookup, CodeState, Codes, MatchNumber};
 use kindred_core::id::{AccountId, TicketId};
+use kindred_core::model::Requester;
 use kindred_core::state_machine::query::CodeAnswer;
 
 use crate::codec::Malformed;
-use crate::codec::convert::{decode_required, enum_codec, id, ids, raw, raw_account, raws, required};
+use crate::codec::convert::{decode_required, enum_codec, id, ids, raw, raw_account, raws, required, struct_codec};
 use crate::proto::shard::v1 as shard_pb;
 use crate::proto::storage::v1 as pb;
 
 pub(crate) fn code_ref_to_proto(account: &AccountId, ticket: &TicketId) -> pb::CodeOfAccount {
     pb::CodeOfAccount { account: raw_account(account), ticket: raw(ticket) }
+}
+
+pub(crate) fn attach_to_proto(
+    account: &AccountId,
+    ticket: &TicketId,
+    requester: &Requester,
+    lookup: Option<&CodeLookup>,
+) -> pb::AttachCode {
+    pb::AttachCode {
+        account: raw_account(account),
+        ticket: raw(ticket),
+        requester: Some(requester.into()),
+        lookup: lookup.map(Into::into),
+    }
 }
 
 /// Decodes an approval's optional match number. One that is out of range is malformed.
@@ -23,6 +38,10 @@ enum_codec! {
     CodeState = CodeStanding { Waiting, Held, Over }
 }
 
+struct_codec! { CodeLookup = pb::CodeLookup { digest: id, ttl_ms } }
+
+struct_codec! { CodeIndex = pb::CodeIndex { ticket: id, until_ms } }
+
 impl From<&Codes> for pb::Codes {
     fn from(codes: &Codes) -> Self {
         let attached = codes.attached.as_ref().map(|code| pb::AttachedCode {
@@ -30,6 +49,7 @@ impl From<&Codes> for pb::Codes {
             requester: Some((&code.requester).into()),
             attached_at_ms: code.attached_at_ms,
             standing: status_to_proto(code.standing).into(),
+            ttl_ms: code.ttl_ms,
         });
         Self { attached, over: raws(&codes.over), until_ms: codes.until_ms }
     }
@@ -44,6 +64,7 @@ impl TryFrom<pb::Codes> for Codes {
                 requester: decode_required(code.requester, "requester of an attached code")?,
                 attached_at_ms: code.attached_at_ms,
                 standing: status_from_proto(code.standing)?,
+                ttl_ms: code.ttl_ms,
             })
         });
         Ok(Self { attached: attached.transpose()?, over: ids(&codes.over)?, until_ms: codes.until_ms })
@@ -58,7 +79,6 @@ impl From<&CodeAnswer> for shard_pb::CodeAnswer {
             age_ms: code.age_ms,
             ttl_ms: code.ttl_ms,
             standing: status_to_proto(code.state).into(),
-            closed: raws(&code.closed),
         }
     }
 }
@@ -72,7 +92,6 @@ impl TryFrom<shard_pb::CodeAnswer> for CodeAnswer {
             age_ms: code.age_ms,
             ttl_ms: code.ttl_ms,
             state: status_from_proto(code.standing)?,
-            closed: ids(&code.closed)?,
         })
     }
 }

@@ -36,7 +36,7 @@ struct_codec! { Requester = pb::Requester { device: required("device of a reques
 
 struct_codec! {
     Scan = pb::Scan {
-        account: account, home: region, approver: id, approver_key: id, auth_epoch, scanned_at_ms
+        account: account, home: region, approver: id, approver_key: id, auth_epoch, scanned_at_ms, location
     }
 }
 
@@ -231,6 +231,9 @@ impl From<&Rejection> for pb::Rejection {
             Rejection::CompanionLimitReached { now, max } => {
                 Reason::CompanionLimitReached(pb::CompanionLimitReached { now: *now, max: *max })
             }
+            Rejection::PolicyLimitReached { now, max } => {
+                Reason::PolicyLimitReached(pb::CompanionLimitReached { now: *now, max: *max })
+            }
             Rejection::DeviceKeyAlreadyLinked { session } => Reason::DeviceKeyAlreadyLinked(raw(session)),
             Rejection::QuarantinedActor { until_ms } => Reason::QuarantinedActor(*until_ms),
             Rejection::CallerNotAllowed => Reason::CallerNotAllowed(UNIT),
@@ -275,6 +278,7 @@ impl TryFrom<pb::Rejection> for Rejection {
             Reason::CompanionLimitReached(pb::CompanionLimitReached { now, max }) => {
                 Self::CompanionLimitReached { now, max }
             }
+            Reason::PolicyLimitReached(pb::CompanionLimitReached { now, max }) => Self::PolicyLimitReached { now, max },
             Reason::DeviceKeyAlreadyLinked(session) => Self::DeviceKeyAlreadyLinked { session: id(&session)? },
             Reason::QuarantinedActor(until_ms) => Self::QuarantinedActor { until_ms },
             Reason::CallerNotAllowed(_) => Self::CallerNotAllowed,

@@ -58,6 +58,7 @@ fn open_by(companion: u8, opened_by: u64) -> Command {
         requester: requester(),
         key: Some(TICKET_KEY.id()),
         terms: None,
+        code_digest: None,
     }
 }
 
@@ -355,6 +356,7 @@ fn cluster_commands_reject_other_principals() {
             device: device(),
             approval: fixture.approval(ApprovalKind::Link),
             approver_key: None,
+            companions_max: None,
         },
         Command::MarkDeleted { account: account.clone(), claim: claim(1) },
         Command::DecideTicket { account, ticket, decision: Decision::Cancelled },

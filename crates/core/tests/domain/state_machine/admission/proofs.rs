@@ -88,8 +88,15 @@ fn tampered_commands(command: &Command) -> Vec<Command> {
         Command::Open { ticket, device_key, method, requester, key, .. } => {
             let devices = other_device(&requester.device).map(|device| Requester { device, ..requester.clone() });
             let moved = Requester { location: "Nice".into(), ..requester };
-            let open =
-                |requester| Command::Open { ticket, device_key, method: method.clone(), requester, key, terms: None };
+            let open = |requester| Command::Open {
+                ticket,
+                device_key,
+                method: method.clone(),
+                requester,
+                key,
+                terms: None,
+                code_digest: None,
+            };
             devices.into_iter().chain([moved]).map(open).collect()
         }
         Command::Unlink { account, .. } => vec![Command::Unlink { account, session: unknown_session(6) }],
