@@ -21,6 +21,7 @@ mod admin;
 mod context;
 pub mod edge;
 mod handoff;
+mod linking;
 pub mod log_limiter;
 pub mod metrics;
 pub mod middleware;
@@ -39,12 +40,13 @@ pub use kindred_wire::calls::REQUEST_BYTES_MAX;
 use kindred_wire::pb::account::v1::account_recovery_server::AccountRecoveryServer;
 use kindred_wire::pb::account::v1::account_server::AccountServer;
 use kindred_wire::pb::admin::v1::admin_server::AdminServer;
+use kindred_wire::pb::admin::v1::linking_server::LinkingServer;
 use kindred_wire::pb::edge::v1::keys_server::KeysServer;
 use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
 use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
 use kindred_wire::pb::session::v1::session_server::SessionServer;
-use kindred_wire::shards::{FailpointHook, Shards};
+use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 
@@ -92,17 +94,30 @@ pub fn services_with(
     signing: Arc<TokenSigner>,
     limits: ServiceLimits,
 ) -> Routes {
+    services_and_controller(shards, failpoints, env, signing, limits).0
+}
+
+/// Like [`services_with`], and also returns the rollout controller, which the node must run until it stops.
+pub fn services_and_controller(
+    shards: Arc<dyn Shards>,
+    failpoints: Arc<dyn FailpointHook>,
+    env: Env,
+    signing: Arc<TokenSigner>,
+    limits: ServiceLimits,
+) -> (Routes, BoxFuture<'static, ()>) {
     metrics::describe();
     let ctx = context::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
     let (logged, bytes_max) = (Logged(ctx.clone()), limits.request_bytes_max);
     let recovery = AccountRecoveryService { ctx: ctx.clone(), wait: limits.account_recovery_wait };
     let handoff = handoff::HandoffService::new(ctx.clone());
+    let controller = Box::pin(linking::controller::run(ctx.clone()));
     // tonic applies the size limit both before and after decompression.
     let routes = REFLECTION
         .clone()
         .add_service(
             AdminServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(IMPORT_BYTES_MAX),
         )
+        .add_service(LinkingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(AccountRecoveryServer::new(recovery).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
@@ -110,7 +125,8 @@ pub fn services_with(
         .add_service(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(HandoffServer::new(handoff).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
-    middleware::error_details::with_error_details(middleware::deadline::with_deadline(routes, limits.call_timeout))
+    let routes = middleware::deadline::with_deadline(routes, limits.call_timeout);
+    (middleware::error_details::with_error_details(routes), controller)
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.

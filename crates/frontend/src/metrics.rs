@@ -1,11 +1,16 @@
 //! Names and descriptions of this crate's metrics.
 
-use metrics::{Unit, describe_counter, describe_histogram};
+use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
 pub const LINK_SECONDS: &str = "kindred_frontend_link_seconds";
 pub const CALL_SECONDS: &str = "kindred_frontend_call_seconds";
 pub const REFUSALS: &str = "kindred_frontend_refusals_total";
 pub const UNLINKS_HELD: &str = "kindred_frontend_unlinks_held_total";
+pub const POLICY_VERSION: &str = "kindred_frontend_policy_version";
+pub const ROLLOUT_PERCENT: &str = "kindred_frontend_rollout_percent";
+pub const ROLLOUT_ABORTED: &str = "kindred_frontend_rollout_aborted";
+pub const ROLLOUT_STEPS: &str = "kindred_frontend_rollout_steps_total";
+pub const INCIDENTS_OPEN: &str = "kindred_frontend_incidents_open";
 
 /// Every metric of this crate: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
@@ -18,6 +23,11 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     ),
     (REFUSALS, "counter", "reason: as in kindred.error.v1, or none", "Non-OK responses, by reason"),
     (UNLINKS_HELD, "counter", "", "Unlinks turned into suspensions because the account's home region was unreachable"),
+    (POLICY_VERSION, "gauge", "", "Version of the active linking policy"),
+    (ROLLOUT_PERCENT, "gauge", "", "Share of the current rollout stage that gets the new policy; 0 without a rollout"),
+    (ROLLOUT_ABORTED, "gauge", "", "1 if the guardrail rolled back the latest rollout"),
+    (ROLLOUT_STEPS, "counter", "action: advance, rollback", "Automatic rollout steps that this node proposed"),
+    (INCIDENTS_OPEN, "gauge", "", "Open incidents in the cluster"),
 ];
 
 /// Registers the descriptions with the metrics recorder.
@@ -25,6 +35,7 @@ pub fn describe() {
     for (name, kind, labels, help) in ALL {
         match *kind {
             "counter" => describe_counter!(*name, Unit::Count, *help),
+            "gauge" => describe_gauge!(*name, Unit::Count, *help),
             _ => describe_histogram!(*name, Unit::Seconds, *help),
         }
         // Export an initial zero, so that alerts detect the first increase.

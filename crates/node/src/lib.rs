@@ -38,7 +38,7 @@ use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
-use kindred_wire::shards::{FailpointHook, NoFailpoints, Shards};
+use kindred_wire::shards::{BoxFuture, FailpointHook, NoFailpoints, Shards};
 use kindred_wire::tasks::CriticalTasks;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -237,8 +237,9 @@ impl Node {
         let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
         let health = health_reporter();
         let policies = (options.account_recovery_wait, options.admission);
-        let public = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits, policies)
-            .add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
+        let (public, rollouts) = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits, policies);
+        let public =
+            public.add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let gateways = GrpcServer::new("gateway", public, role, limits, &env);
         let peers = Routes::new(replicas.peer_service());
@@ -257,6 +258,7 @@ impl Node {
         let mut monitors = vec![
             critical.spawn("health reporter", readiness.clone().report(health.0)),
             critical.spawn("gateway fencing", close_when_fenced(replicas.clone(), open)),
+            critical.spawn("rollout controller", rollouts),
         ];
         let web = web.map(|listener| web::run(listener, signer, limits.web_connections_max, env.clone()));
         monitors.extend(web.map(|web| critical.spawn("web listener", web)));
@@ -296,7 +298,7 @@ impl Node {
     }
 }
 
-/// The services for gateways and operators, except health.
+/// The services for gateways and operators, except health, and the rollout controller.
 fn public_routes(
     replicas: &Arc<Replicas>,
     (hook, failpoints): (Arc<dyn FailpointHook>, Option<FailpointRegistry>),
@@ -304,7 +306,7 @@ fn public_routes(
     signer: Arc<TokenSigner>,
     limits: Limits,
     (account_recovery_wait, admission): (Option<Duration>, kindred_admission::Config),
-) -> Routes {
+) -> (Routes, BoxFuture<'static, ()>) {
     let bounds = kindred_frontend::ServiceLimits {
         request_bytes_max: limits.request_bytes_max,
         call_timeout: limits.call_timeout,
@@ -312,11 +314,11 @@ fn public_routes(
         admission,
     };
     let shards: Arc<dyn Shards> = replicas.clone();
-    let routes = kindred_frontend::services_with(shards, hook, env.clone(), signer, bounds);
-    let Some(failpoints) = failpoints else { return routes };
+    let (routes, controller) = kindred_frontend::services_and_controller(shards, hook, env.clone(), signer, bounds);
+    let Some(failpoints) = failpoints else { return (routes, controller) };
     let replicas = replicas.clone();
     let status: failpoints::StatusSource = Arc::new(move || shard_status(&replicas));
-    routes.add_service(failpoints::Service::new(failpoints, status))
+    (routes.add_service(failpoints::Service::new(failpoints, status)), controller)
 }
 
 /// Closes the gateway listener once the cluster was recovered without this node. Clients accept the node's UNDETERMINED

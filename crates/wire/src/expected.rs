@@ -140,6 +140,7 @@ fn operation(field: &str) -> Option<String> {
         "name" => "a key name that `kindred ctl keys list` shows".into(),
         "key" => one_of(kindred_core::cluster::settings::CHANGEABLE),
         "cluster_version" => "a version that every node supports".into(),
+        "action" => variants(crate::pb::admin::v1::RolloutAction::as_str_name),
         "items" => "fewer accounts per request".into(),
         "recovery" => format!("no disaster recovery in the last {} h", REVOCATION_TTL_MS / 3_600_000),
         "command" | "request" => "a request that the account's or ticket's shard can apply".into(),

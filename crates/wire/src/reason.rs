@@ -72,7 +72,7 @@ reasons! {
     QuarantinedActor: PermissionDenied, AfterAct,
         "a newly linked companion may end only its own session; use the primary or wait";
     IncidentFrozen: FailedPrecondition, AfterAct,
-        "removals are frozen during an incident; wait, or ask an operator to force it";
+        "an incident is open; wait until it is closed, or confirm the call";
     ClientOutdated: FailedPrecondition, AfterAct, "this app version is too old; update the app";
     RateLimited: ResourceExhausted, After, "too many attempts; try again later";
     Overloaded: Unavailable, After, "the server is overloaded; the request had no effect; try again";

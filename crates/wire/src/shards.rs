@@ -133,6 +133,10 @@ pub trait Shards: Send + Sync + 'static {
     fn registry(&self) -> Arc<Registry> {
         Arc::default()
     }
+    /// How long a change takes to reach [`Self::registry`] on a healthy node.
+    fn registry_lag(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
     /// Whether this node believes that it leads the shard. Two nodes may briefly both do so.
     fn is_leader(&self, _shard: ShardId) -> bool {
         false

@@ -10,7 +10,7 @@ use crate::code::{AttachedCode, CodeState};
 use crate::crypto::region_keys::RegionKeys;
 use crate::crypto::ticket_keys::TicketKeys;
 use crate::handoff::query::{HandoffsAnswer, Selector};
-use crate::id::{AccountId, Digest, PublicKey, RegionKeyId, SessionId, ShardId, Signature, Slot, TicketId};
+use crate::id::{AccountId, Digest, PublicKey, RegionKeyId, RequestId, SessionId, ShardId, Signature, Slot, TicketId};
 use crate::limits::{
     ACCOUNTS_SCANNED_MAX, REF_WINDOW_FIRST_MS, REF_WINDOW_MS, REVOCATIONS_SEEN_MAX, SESSIONS_PER_QUERY_MAX,
 };
@@ -68,6 +68,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         }),
         Query::Directory(id) => Answer::Directory(record!(Directory, view.get(&Key::Directory(id.clone()))?)),
         Query::Outcome(id, ticket) => Answer::Outcome(record!(Outcome, view.get(&Key::Outcome(id.clone(), *ticket))?)),
+        Query::HasReply(id, request) => Answer::HasReply(view.get(&Key::AccountReply(id.clone(), *request))?.is_some()),
         Query::Export(after) => Answer::Export(Box::new(export_page(view, after.as_ref(), now_ms)?)),
         Query::Reconcile(id, client_view) => Answer::Reconcile(match account(view, id)? {
             Some(account) => {
@@ -242,6 +243,8 @@ pub enum Query {
     Directory(AccountId),
     /// A ticket's outcome, as recorded at the account.
     Outcome(AccountId, TicketId),
+    /// Whether the account has a stored reply for this request id. Needs cluster version 2.
+    HasReply(AccountId, RequestId),
     /// Checks whether a nonce is fresh. The id must be that of the queried shard.
     Nonce(ShardId, Vec<u8>),
     /// The account's latest code.
@@ -329,6 +332,7 @@ pub enum Answer {
     Ticket(Option<Box<TicketAnswer>>),
     Directory(Option<DirectoryEntry>),
     Outcome(Option<TicketOutcome>),
+    HasReply(bool),
     /// The account was deleted in this shard.
     Deleted(Deletion),
     /// Whether the nonce is fresh, and the one to use next (empty if this replica lacks the region's keys).
@@ -442,6 +446,7 @@ impl Query {
             | Self::SessionByKey(account, _)
             | Self::Changes(account, _)
             | Self::Outcome(account, _)
+            | Self::HasReply(account, _)
             | Self::Code(account)
             | Self::Handoffs(account, _)
             | Self::Reconcile(account, _) => Some(account),

@@ -19,6 +19,7 @@ use kindred_wire::status::{Failure, WHY};
 use tonic::{Request, Response, Status};
 
 use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid, reply, unexpected};
+use crate::linking::incident::Confirmation;
 
 /// Attempts at completing a recovery while the sessions that it ends keep changing.
 const COMPLETE_ATTEMPTS_MAX: u32 = 3;
@@ -43,7 +44,8 @@ impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
         &self,
         request: Request<pb::CompleteRecoveryRequest>,
     ) -> Result<Response<pb::CompleteRecoveryReply>, Status> {
-        let (progress, nonce) = self.complete(request.into_inner()).await?;
+        let confirmation = Confirmation::of(request.metadata());
+        let (progress, nonce) = self.complete(confirmation, request.into_inner()).await?;
         reply(Ok((pb::CompleteRecoveryReply { outcome: Some(progress) }, nonce)))
     }
 
@@ -73,7 +75,11 @@ impl AccountRecoveryService {
     }
 
     /// Answers from a linearizable read unless the recovery is ready, so that polling adds nothing to the log.
-    async fn complete(&self, request: pb::CompleteRecoveryRequest) -> NonceResult<Progress> {
+    async fn complete(
+        &self,
+        confirmation: Confirmation,
+        request: pb::CompleteRecoveryRequest,
+    ) -> NonceResult<Progress> {
         let (signed, id, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
         self.check_version().await?;
         if !self.ctx.is_valid_proof(&device_key, METHOD_COMPLETE, &signed.proof, &complete_hash(&id, &device_key)) {
@@ -84,6 +90,7 @@ impl AccountRecoveryService {
             let home_region = self.ctx.region_name(home);
             let progress = match account.recovery_status(&device_key, read.shard_time_ms) {
                 RecoveryStatus::Ready(recovery) => {
+                    self.ctx.require_confirmation(confirmation, (&id, home), signed.proof.request).await?;
                     match self.replace_primary(&signed, &account, recovery, &home_region).await {
                         Err(failure) if failure.reason == Reason::SetVersionConflict => continue,
                         result => return result,

@@ -12,6 +12,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
 use crate::context::{NonceResult, ServiceContext, SignedRequest, feed_position, invalid, unexpected};
+use crate::linking::incident::Confirmation;
 use crate::principal::{RequestPrincipal, possession_proof};
 
 impl ServiceContext {
@@ -54,6 +55,7 @@ impl ServiceContext {
     pub(crate) async fn change_primary(
         &self,
         extensions: &Extensions,
+        confirmation: Confirmation,
         request: account::ReplacePrimaryRequest,
     ) -> NonceResult<account::ReplacePrimaryReply> {
         let principal =
@@ -68,6 +70,7 @@ impl ServiceContext {
         let caller = principal.session();
         let (home, found, _) =
             self.account_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
+        self.require_confirmation(confirmation, (principal.account(), home), principal.request()).await?;
         let to_end = found.sessions.iter().filter(|s| s.role == Role::Primary || !keep_companions);
         let ends = to_end.map(|s| s.id).collect();
         let account = principal.account().clone();

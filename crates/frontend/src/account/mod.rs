@@ -17,6 +17,7 @@ use kindred_wire::status::{DELETED, Failure};
 use tonic::{Request, Response, Status};
 
 use crate::context::{NonceResult, ServiceContext, SignedRequest, reply, trusted_submission, unexpected};
+use crate::linking::incident::Confirmation;
 use crate::principal::require_operator;
 use crate::session::suspensions::without_request;
 
@@ -59,8 +60,8 @@ impl pb::account_server::Account for ServiceContext {
         &self,
         request: Request<pb::ReplacePrimaryRequest>,
     ) -> Result<Response<pb::ReplacePrimaryReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        reply(self.change_primary(&extensions, request).await)
+        let (metadata, extensions, request) = request.into_parts();
+        reply(self.change_primary(&extensions, Confirmation::of(&metadata), request).await)
     }
 
     async fn lock(&self, request: Request<pb::LockRequest>) -> Result<Response<pb::LockReply>, Status> {

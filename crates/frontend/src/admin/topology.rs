@@ -181,7 +181,7 @@ impl ServiceContext {
         }
     }
 
-    pub(super) fn directory_shard(&self) -> Result<ShardId, Failure> {
+    pub(crate) fn directory_shard(&self) -> Result<ShardId, Failure> {
         self.shards().map().directory.first().copied().ok_or_else(|| Failure::new(Reason::ShardUnavailable))
     }
 

@@ -101,7 +101,8 @@ impl ServiceContext {
         let mut results = vec![What::Nothing(pb::NothingDue {}); targets.len()];
         let mut by_shard = BTreeMap::<ShardId, Vec<usize>>::new();
         for (index, (account, _)) in targets.iter().enumerate() {
-            match self.directory_entry(account).await.and_then(|entry| self.account_shard(entry.home, account)) {
+            let home = self.directory_entry(account).await.map(|entry| entry.home);
+            match home.and_then(|home| self.check_sweep(home).and_then(|()| self.account_shard(home, account))) {
                 Ok(shard) => by_shard.entry(shard).or_default().push(index),
                 Err(failure) => results[index] = What::Refused(failure.refusal()),
             }

@@ -28,6 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::account::account_recovery::pending_recovery;
 use crate::context::{NonceResult, ServiceContext, feed_position, invalid, reply, unexpected};
+use crate::linking::incident::Confirmation;
 use crate::principal::RequestPrincipal;
 use crate::session::suspensions::{UnlinkResult, without_request};
 
@@ -80,8 +81,8 @@ impl pb::session_server::Session for ServiceContext {
         &self,
         request: Request<pb::UnlinkOthersRequest>,
     ) -> Result<Response<pb::UnlinkOthersReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        reply(self.unlink_all_others(&extensions, request).await)
+        let (metadata, extensions, request) = request.into_parts();
+        reply(self.unlink_all_others(&extensions, Confirmation::of(&metadata), request).await)
     }
 
     async fn pin(&self, request: Request<pb::PinRequest>) -> Result<Response<pb::PinReply>, Status> {
@@ -204,6 +205,7 @@ impl ServiceContext {
     async fn unlink_all_others(
         &self,
         extensions: &Extensions,
+        confirmation: Confirmation,
         request: pb::UnlinkOthersRequest,
     ) -> NonceResult<pb::UnlinkOthersReply> {
         let principal =
@@ -215,6 +217,7 @@ impl ServiceContext {
         let caller = principal.session();
         let (home, found, _) =
             self.account_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
+        self.require_confirmation(confirmation, (principal.account(), home), principal.request()).await?;
         let command =
             Command::UnlinkOthers { account: principal.account().clone(), keep, set_version: found.set_version };
         match self.submit_account(principal.account(), &self.region_name(home), principal.submission(command)).await? {

@@ -35,7 +35,7 @@ use crate::replica::Replica;
 use crate::transport::client::{CallError, PeerConnection, rejection_reason};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Timeout for an ANNOUNCE call, which may probe the name's previous owner and write to the directory shard.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for the registry write. Below [`ANNOUNCE_TIMEOUT`], so that a node can respond even without a leader.

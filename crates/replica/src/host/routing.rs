@@ -314,6 +314,10 @@ impl Shards for Replicas {
         self.registry.read().clone()
     }
 
+    fn registry_lag(&self) -> Duration {
+        crate::cluster::registry::POLL_INTERVAL * 3 / 2
+    }
+
     fn is_leader(&self, shard: ShardId) -> bool {
         self.replica(shard).is_some_and(|replica| replica.is_leader())
     }

@@ -110,6 +110,9 @@ impl From<&Query> for pb::Query {
             Query::Revoked(after) => Arm::Revoked(*after),
             Query::Registry => Arm::Registry(UNIT),
             Query::Handoffs(account, selector) => Arm::Handoffs(handoff::query_to_proto(account, selector)),
+            Query::HasReply(account, request) => {
+                Arm::HasReply(pb::HasReplyQuery { account: raw_account(account), request: raw(request) })
+            }
             Query::Map => Arm::ShardMap(UNIT),
             Query::FindSessions(after, sessions) => {
                 Arm::Holders(recovery::holders_query_to_proto(after.as_ref(), sessions))
@@ -146,6 +149,7 @@ impl TryFrom<pb::Query> for Query {
             Arm::Revoked(after) => Self::Revoked(after),
             Arm::Registry(_) => Self::Registry,
             Arm::Handoffs(query) => handoff::query_from_proto(query)?,
+            Arm::HasReply(q) => Self::HasReply(account(&q.account)?, id(&q.request)?),
             Arm::ShardMap(_) => Self::Map,
             Arm::Holders(query) => {
                 let (after, sessions) = recovery::holders_query_from_proto(&query)?;
@@ -195,6 +199,7 @@ impl From<&Answer> for pb::Answer {
             Answer::Map(Some(map)) => Arm::ShardMap(map.as_ref().into()),
             Answer::Map(None) => Arm::NoMap(UNIT),
             Answer::Handoffs(found) => Arm::Handoffs(found.as_ref().into()),
+            Answer::HasReply(is_stored) => Arm::HasReply(*is_stored),
             Answer::WrongShard => Arm::WrongShard(UNIT),
             Answer::Nonce { is_fresh, next } => {
                 Arm::Nonce(pb::NonceAnswer { is_fresh: *is_fresh, next: Bytes::copy_from_slice(next) })
@@ -243,6 +248,7 @@ impl TryFrom<pb::Answer> for Answer {
             Arm::ShardMap(map) => Self::Map(Some(map.try_into()?)),
             Arm::NoMap(_) => Self::Map(None),
             Arm::Handoffs(found) => Self::Handoffs(Box::new(found.try_into()?)),
+            Arm::HasReply(is_stored) => Self::HasReply(is_stored),
             Arm::WrongShard(_) => Self::WrongShard,
             Arm::Nonce(a) => Self::Nonce { is_fresh: a.is_fresh, next: a.next.into() },
             Arm::Code(pb::CodeAnswer { ticket: None, .. }) => Self::Code(None),

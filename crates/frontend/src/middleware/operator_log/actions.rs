@@ -311,3 +311,51 @@ impl Action for admin::SetClusterSettingRequest {
         Some(Subject { change: is_public.then(|| format!("value={}", self.value)), ..Subject::key(&self.key) })
     }
 }
+
+impl Action for admin::StartRolloutRequest {
+    type Reply = admin::StartRolloutReply;
+    const METHOD: &'static str = "StartRollout";
+
+    fn subject(&self) -> Option<Subject> {
+        let stages = self.plan.as_ref().map_or(0, |plan| plan.stages.len());
+        Some(Subject::default().with(format!("stages={stages} dry_run={}", self.dry_run)))
+    }
+
+    fn counts(reply: &Self::Reply) -> Option<String> {
+        Some(format!("policy_version={}", reply.rollout.as_ref()?.plan.as_ref()?.policy.as_ref()?.version))
+    }
+}
+
+impl Action for admin::ChangeRolloutRequest {
+    type Reply = admin::ChangeRolloutReply;
+    const METHOD: &'static str = "ChangeRollout";
+
+    fn subject(&self) -> Option<Subject> {
+        let (version, action) = (self.policy_version, self.action().as_str_name());
+        Some(Subject::default().with(format!("policy_version={version} action={action} note={}", self.note)))
+    }
+}
+
+impl Action for admin::OpenIncidentRequest {
+    type Reply = admin::OpenIncidentReply;
+    const METHOD: &'static str = "OpenIncident";
+
+    fn subject(&self) -> Option<Subject> {
+        let region = Some(self.region.clone()).filter(|region| !region.is_empty());
+        let change = format!("tickets_per_second={} message={}", self.tickets_per_second, self.message);
+        Some(Subject { region, ..Subject::default() }.with(change))
+    }
+
+    fn counts(reply: &Self::Reply) -> Option<String> {
+        Some(format!("incident={}", reply.incident.as_ref()?.id))
+    }
+}
+
+impl Action for admin::CloseIncidentRequest {
+    type Reply = admin::CloseIncidentReply;
+    const METHOD: &'static str = "CloseIncident";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("incident={} note={}", self.id, self.note)))
+    }
+}

@@ -1,7 +1,7 @@
 //! Implements the services that have operator actions for [`Logged`], by delegating to the context.
 
 use kindred_wire::pb::account::v1::{self as account, account_server};
-use kindred_wire::pb::admin::v1::{self as admin, admin_server};
+use kindred_wire::pb::admin::v1::{self as admin, admin_server, linking_server};
 use kindred_wire::pb::edge::v1::{self as edge, revocations_server};
 use kindred_wire::pb::session::v1::{self as session, session_server};
 use tonic::{Request, Response, Status, Streaming};
@@ -68,6 +68,21 @@ delegate! {
             list_region_keys(admin::ListRegionKeysRequest) -> admin::ListRegionKeysReply;
             get_topology(admin::GetTopologyRequest) -> admin::GetTopologyReply;
             get_cluster_status(admin::GetClusterStatusRequest) -> admin::GetClusterStatusReply;
+        }
+    }
+}
+
+delegate! {
+    linking_server::Linking {
+        streams {}
+        logged {
+            start_rollout(admin::StartRolloutRequest);
+            change_rollout(admin::ChangeRolloutRequest);
+            open_incident(admin::OpenIncidentRequest);
+            close_incident(admin::CloseIncidentRequest);
+        }
+        unlogged {
+            get_linking(admin::GetLinkingRequest) -> admin::GetLinkingReply;
         }
     }
 }

@@ -135,6 +135,7 @@ impl Fixture {
             "kindred.account.v1.Account" => account::request(self, name, case),
             "kindred.account.v1.AccountRecovery" => super::account_recovery::request(self, name, case),
             "kindred.admin.v1.Admin" => admin_calls::request(self, name, case),
+            "kindred.admin.v1.Linking" => super::linking::request(self, name, case),
             "kindred.edge.v1.Keys" => edge::v1::GetKeysRequest { version: 1 }.encode_to_vec(),
             "kindred.edge.v1.Revocations" => revocations::request(name, case),
             "kindred.handoff.v1.Handoff" => handoff::request(self, name, case),
@@ -245,7 +246,7 @@ pub fn padded(mut body: Vec<u8>, bytes: usize) -> Vec<u8> {
 }
 
 pub fn bytes_max(method: &str) -> usize {
-    if method.starts_with("kindred.admin.") { IMPORT_BYTES_MAX } else { REQUEST_BYTES_MAX }
+    if method.starts_with("kindred.admin.v1.Admin/") { IMPORT_BYTES_MAX } else { REQUEST_BYTES_MAX }
 }
 
 pub fn roles(method: &str) -> &'static [Role] {

@@ -8,6 +8,7 @@ mod calls;
 mod fixture;
 mod fuzzing;
 mod handoff;
+mod linking;
 mod memory;
 mod pairing;
 mod revocations;

@@ -142,8 +142,11 @@ const ACCOUNT_WRITE: Expectations = &[(C::WrongRegion, HINT_WRITE), (C::UnknownR
 const TICKET: Expectations = &[(C::WrongRegion, NO_TICKET), (C::UnknownRegion, NO_TICKET)];
 const CLUSTER_WIDE: Expectations =
     &[(C::ForeignAccount, NO_ACCOUNT), (C::WrongRegion, NO_REGION), (C::UnknownRegion, NO_REGION)];
+const ANY_REGION: Expectations =
+    &[(C::ForeignAccount, NO_ACCOUNT), (C::WrongRegion, NotApplicable("any existing region is valid"))];
 
 // Which fields the request has.
+const HAS_REQUEST_ID: Expectations = &[(C::Empty, Field("request_id")), (C::WrongLength, Field("request_id"))];
 const NAMES_ACCOUNT: Expectations = &[
     (C::Empty, Field("account")),
     (C::Oversized, Field("account")),
@@ -370,6 +373,31 @@ pub const TABLE: &[Row] = &[
         method: "kindred.admin.v1.Admin/TransferLeader",
         shared: &[OPERATOR, CLUSTER_WIDE],
         own: &[(C::Empty, Field("shard")), (C::Oversized, Field("node")), (C::WrongLength, NODE_NAMES)],
+    },
+    Row {
+        method: "kindred.admin.v1.Linking/ChangeRollout",
+        shared: &[OPERATOR, CLUSTER_WIDE, HAS_REQUEST_ID],
+        own: &[(C::Oversized, Field("note")), (C::UnknownEnum, Field("action"))],
+    },
+    Row {
+        method: "kindred.admin.v1.Linking/CloseIncident",
+        shared: &[OPERATOR, CLUSTER_WIDE, HAS_REQUEST_ID],
+        own: &[(C::Oversized, Field("note"))],
+    },
+    Row { method: "kindred.admin.v1.Linking/GetLinking", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
+    Row {
+        method: "kindred.admin.v1.Linking/OpenIncident",
+        shared: &[OPERATOR, ANY_REGION, HAS_REQUEST_ID],
+        own: &[(C::Oversized, Field("message")), (C::UnknownRegion, Field("region"))],
+    },
+    Row {
+        method: "kindred.admin.v1.Linking/StartRollout",
+        shared: &[OPERATOR, ANY_REGION, HAS_REQUEST_ID],
+        own: &[
+            (C::Oversized, Field("stages")),
+            (C::UnknownRegion, Field("stages[0].regions")),
+            (C::UnknownEnum, Field("policy.step_up")),
+        ],
     },
     Row {
         method: "kindred.edge.v1.Keys/GetKeys",

@@ -104,6 +104,13 @@ impl Groups {
         self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
     }
 
+    /// Commits an operator's change to a rollout or an incident.
+    pub fn change_linking(&self, step: kindred_core::linking::LinkingStep) {
+        let envelope = cluster_envelope(Command::Registry(RegistryStep::Linking(step)));
+        let envelope = Envelope { principal: Principal::Operator("root".into()), ..envelope };
+        self.propose(self.map.directory[0], 0, vec![envelope]).remove(0).reply.unwrap();
+    }
+
     /// Puts the nodes and the registry at the first cluster version, as during an upgrade.
     pub fn undo_finalization(&self) {
         *self.cluster_version.lock() = ClusterVersion::INITIAL;

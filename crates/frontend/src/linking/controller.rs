@@ -1,0 +1,112 @@
+//! The task that advances a rollout, or rolls it back when the guardrail is breached.
+//!
+//! Every node runs it, and the directory shard's leader acts. It keeps no state: a step names the rollout and stage
+//! that were measured, so a step from a former leader is harmless.
+
+use std::time::Duration;
+
+use kindred_core::cluster::registry::RegistryStep;
+use kindred_core::id::RequestId;
+use kindred_core::linking::{EventKind, Linking, LinkingStep};
+use kindred_core::state_machine::command::{Command, Principal};
+use kindred_wire::pb::admin::v1::RolloutProgress;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+
+use super::progress::Decision;
+use crate::context::{ServiceContext, trusted_submission};
+use crate::metrics;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+pub(crate) async fn run(ctx: ServiceContext) {
+    for action in ["advance", "rollback"] {
+        ::metrics::counter!(metrics::ROLLOUT_STEPS, "action" => action).increment(0);
+    }
+    let mut reported = None;
+    loop {
+        let registry = ctx.shards().registry();
+        if reported != Some(registry.version) {
+            export_gauges(&registry.linking);
+            reported = Some(registry.version);
+        }
+        if registry.linking.rollout().is_some()
+            && ctx.directory_shard().is_ok_and(|shard| ctx.shards().is_leader(shard))
+            && let Err(failure) = ctx.drive_rollout().await
+        {
+            tracing::debug!(reason = failure.reason.name(), "failed to evaluate or change the rollout; will retry");
+        }
+        tokio::time::sleep(INTERVAL).await;
+    }
+}
+
+fn export_gauges(linking: &Linking) {
+    let is_aborted = linking.rollouts.last().and_then(|rollout| rollout.events.last());
+    let is_aborted = is_aborted.is_some_and(|event| event.kind == EventKind::RolledBack && event.operator.is_none());
+    let percent = linking.rollout().and_then(|rollout| rollout.current_stage()).map_or(0, |stage| stage.percent);
+    ::metrics::gauge!(metrics::POLICY_VERSION).set(linking.active.version as f64);
+    ::metrics::gauge!(metrics::ROLLOUT_PERCENT).set(f64::from(percent));
+    ::metrics::gauge!(metrics::ROLLOUT_ABORTED).set(f64::from(u8::from(is_aborted)));
+    ::metrics::gauge!(metrics::INCIDENTS_OPEN).set(linking.open_incidents().count() as f64);
+}
+
+impl ServiceContext {
+    async fn drive_rollout(&self) -> Result<(), Failure> {
+        let (linking, now_ms) = self.read_linking(Consistency::Linearizable).await?;
+        let Some((progress, decision)) = self.assess_rollout(&linking, now_ms).await else { return Ok(()) };
+        let Some((rollout, stage)) = linking.rollout().map(|now| (now.version(), now.stage)) else { return Ok(()) };
+        let figures = figures(stage, &progress);
+        let (step, action) = match decision {
+            Decision::Wait => return Ok(()),
+            Decision::Advance => (LinkingStep::Advance { rollout, stage, note: figures.clone() }, "advance"),
+            Decision::RollBack => (LinkingStep::Abort { rollout, stage, note: figures.clone() }, "rollback"),
+        };
+        let command = Command::Registry(RegistryStep::Linking(step));
+        let submission = trusted_submission(RequestId([0; RequestId::LEN]), Principal::Cluster, command);
+        self.submit(self.directory_shard()?, submission).await?.reply.map_err(|rejection| Failure::from(&rejection))?;
+        ::metrics::counter!(metrics::ROLLOUT_STEPS, "action" => action).increment(1);
+        if matches!(decision, Decision::RollBack) {
+            tracing::warn!(policy_version = rollout, figures, "guardrail breached; rolled back the linking policy");
+        } else {
+            tracing::info!(policy_version = rollout, figures, "rollout stage passed");
+        }
+        Ok(())
+    }
+}
+
+/// The note of an automatic step.
+fn figures(stage: u8, progress: &RolloutProgress) -> String {
+    let number = |value: f64| if value < 1e6 { format!("{value:.1}") } else { format!("{value:.1e}") };
+    format!(
+        "stage {}: {} of {} attempts failed with the new policy, {} of {} in the control; e-value {}, threshold {}",
+        u32::from(stage) + 1,
+        progress.candidate_failures,
+        progress.candidate_attempts,
+        progress.control_failures,
+        progress.control_attempts,
+        number(progress.e_value),
+        number(progress.e_value_threshold),
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::linking::limits::TEXT_BYTES_MAX;
+
+    use super::*;
+
+    /// A longer note would be refused, and the rollback with it.
+    #[test]
+    fn largest_figures_fit_in_a_note() {
+        let progress = RolloutProgress {
+            candidate_attempts: u64::MAX,
+            candidate_failures: u64::MAX,
+            control_attempts: u64::MAX,
+            control_failures: u64::MAX,
+            e_value: f64::MAX,
+            e_value_threshold: 999_999.0,
+            ..RolloutProgress::default()
+        };
+        assert!(figures(u8::MAX, &progress).len() <= TEXT_BYTES_MAX);
+    }
+}

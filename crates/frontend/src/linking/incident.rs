@@ -1,0 +1,66 @@
+//! What an open incident does to account calls: idle sweeps pause, and calls that end several sessions or the
+//! primary's need a confirmation. Unlinking one named session is never checked.
+//!
+//! The checks read this node's copy of the registry, so they work while the directory shard has no leader.
+
+use kindred_core::id::{AccountId, RegionIndex, RequestId};
+use kindred_core::linking::Incident;
+use kindred_core::state_machine::query::{Answer, Query};
+use kindred_wire::caller::CONFIRM_INCIDENT_METADATA;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::{Failure, INCIDENT, INCIDENT_MESSAGE, WHY};
+use tonic::metadata::MetadataMap;
+
+use crate::context::{ServiceContext, unexpected};
+
+/// The incident that a call confirms, if any. A value that is not a number confirms none.
+#[derive(Clone, Copy)]
+pub(crate) struct Confirmation(Option<u64>);
+
+impl Confirmation {
+    pub(crate) fn of(metadata: &MetadataMap) -> Self {
+        Self(metadata.get(CONFIRM_INCIDENT_METADATA).and_then(|id| id.to_str().ok()?.trim().parse().ok()))
+    }
+}
+
+fn frozen(incident: &Incident, consequence: &str) -> Failure {
+    let Incident { id, message, .. } = incident;
+    Failure::new(Reason::IncidentFrozen)
+        .with(INCIDENT, id)
+        .with(INCIDENT_MESSAGE, message)
+        .with(WHY, format!("incident {id} is open ({message}); {consequence}"))
+}
+
+impl ServiceContext {
+    /// Fails if an incident affects `home`, unless the call confirms it or retries a request that was already decided.
+    pub(crate) async fn require_confirmation(
+        &self,
+        Confirmation(confirmed): Confirmation,
+        (account, home): (&AccountId, RegionIndex),
+        request: RequestId,
+    ) -> Result<(), Failure> {
+        let registry = self.shards().registry();
+        let Some(incident) = registry.linking.incident(home) else { return Ok(()) };
+        if registry.linking.open_incidents().any(|open| open.affects(home) && Some(open.id) == confirmed) {
+            return Ok(());
+        }
+        // A refusal says that nothing happened, which would be false if an earlier attempt has committed.
+        let query = Query::HasReply(account.clone(), request);
+        match self.query_account(account, &self.region_name(home), query, Consistency::Linearizable).await?.1.answer {
+            Answer::HasReply(true) => Ok(()),
+            Answer::HasReply(false) => {
+                let id = incident.id;
+                Err(frozen(incident, &format!("wait, or repeat the call with {CONFIRM_INCIDENT_METADATA}: {id}")))
+            }
+            _ => Err(unexpected()),
+        }
+    }
+
+    /// Fails if an incident pauses the idle sweep for accounts of this home region.
+    pub(crate) fn check_sweep(&self, home: RegionIndex) -> Result<(), Failure> {
+        let registry = self.shards().registry();
+        let incident = registry.linking.incident(home);
+        incident.map_or(Ok(()), |incident| Err(frozen(incident, "idle sweeps are paused until it is closed")))
+    }
+}
