@@ -103,6 +103,11 @@ impl ClusterArgs {
         self.client_over(self.tls.net(role)?)
     }
 
+    /// Returns a transport that authenticates as `role`.
+    pub fn net(&self, role: Role) -> anyhow::Result<Arc<dyn Net>> {
+        self.tls.net(role)
+    }
+
     /// The nodes' addresses, in order of preference.
     pub fn addresses(&self) -> &[String] {
         &self.address

@@ -25,7 +25,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("node", "core wire store replica admission health frontend"),
     ("client", "core wire"),
     ("gateway", "core wire client"),
-    ("console", "core wire health client"),
+    ("console", "core wire health client cli"),
     ("cli", "core wire admission health node client"),
     // `bench` and `chaos` only with the `tools` feature.
     ("kindred", "core wire store rocks replica admission health node client gateway console cli bench chaos"),

@@ -2,6 +2,7 @@
 
 pub(crate) mod account;
 mod account_migration;
+mod console;
 mod export;
 pub(crate) mod file;
 mod idle;
@@ -32,6 +33,10 @@ pub struct Args {
 enum Command {
     /// Inspect or manage an account.
     Account(account::Args),
+    /// Serve the read-only web console on loopback, and print its URL.
+    ///
+    /// Pass several nodes in --address, so that the pages keep working while one is down.
+    Console(console::Args),
     /// Export all accounts to a file.
     Export(export::Args),
     /// Import accounts from an export file.
@@ -69,6 +74,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let client = args.nodes.client_as(Role::Operator)?;
     match args.command {
         Command::Account(account) => account::run(&client, account, args.output).await,
+        Command::Console(console) => console::run(&args.nodes, &console, args.output).await,
         Command::Export(export) => export::run(&client, &export, args.output).await,
         Command::Import(import) => import::run(&client, &import, args.output).await,
         Command::Idle(idle) => idle::run(&client, &idle, args.output).await,

@@ -1,5 +1,6 @@
 //! `kindred dev`: a local cluster of three processes in three regions, with a public gateway and the demo app.
 
+mod console;
 mod gateway;
 mod ports;
 
@@ -14,6 +15,7 @@ use kindred_cli::process::signals::{self, Hangup};
 use kindred_cli::records::json_list;
 use serde_json::json;
 
+use self::console::ConsoleArgs;
 use self::gateway::GatewayArgs;
 use self::ports::{PortArgs, Ports};
 
@@ -40,6 +42,8 @@ pub struct Args {
     #[command(flatten)]
     gateway: GatewayArgs,
     #[command(flatten)]
+    console: ConsoleArgs,
+    #[command(flatten)]
     ports: PortArgs,
 }
 
@@ -50,6 +54,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let shards_per_region = shards_per_region(args.shards, stored.as_ref())?;
     let mut ports = Ports::reserve(&args.ports, stored.as_ref())?;
     let listener = args.gateway.listen(&mut ports, &args.ports, args.data.as_deref()).await?;
+    let console_listener = args.console.listen(&mut ports, &args.ports).await?;
     let options = Options {
         binary: std::env::current_exe()?,
         data: args.data.clone(),
@@ -67,13 +72,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let Some(started) = signals::unless_interrupted(Cluster::start(options, &env)).await else { return Ok(()) };
     let mut cluster = started?;
     let (url, serving) = args.gateway.start(listener, &cluster, args.data.as_deref(), &env)?;
+    let console = console::start(console_listener, &cluster, &env)?;
     let text = match args.output {
-        Output::Json => cluster_json(&cluster, &url).to_string(),
-        Output::Table => instructions(&cluster, &url, is_persistent),
+        Output::Json => cluster_json(&cluster, &url, &console.url()).to_string(),
+        Output::Table => instructions(&cluster, &url, &console.url(), is_persistent),
     };
     // The cluster runs, and can be stopped, whether or not anyone reads this.
     std::thread::spawn(move || std::io::stdout().write_all(format!("{text}\n").as_bytes()));
-    signals::unless_interrupted(serving).await;
+    signals::unless_interrupted(futures::future::join(serving, console.serve())).await;
     if is_persistent {
         cluster.stop(Duration::from_secs(15)).await;
     }
@@ -81,17 +87,20 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn cluster_json(cluster: &Cluster, url: &str) -> serde_json::Value {
+fn cluster_json(cluster: &Cluster, url: &str, console_url: &str) -> serde_json::Value {
     let node = |n: &NodeProcess| {
         json!({
             "name": n.name, "region": n.region, "gateway": n.gateway, "operations": n.operations,
             "web": n.web, "pid": n.pid(), "dir": n.dir,
         })
     };
-    json!({ "nodes": json_list(&cluster.nodes, node), "tls": cluster.tls, "url": url, "open_registration": true })
+    json!({
+        "nodes": json_list(&cluster.nodes, node), "tls": cluster.tls, "url": url, "open_registration": true,
+        "console_url": console_url,
+    })
 }
 
-fn instructions(cluster: &Cluster, url: &str, is_persistent: bool) -> String {
+fn instructions(cluster: &Cluster, url: &str, console_url: &str, is_persistent: bool) -> String {
     let mut rows = table(&["node", "region", "gateway (gRPC)", "operations", "pid", "data directory"]);
     for n in &cluster.nodes {
         let pid = n.pid().map_or_else(String::new, |p| p.to_string());
@@ -113,7 +122,8 @@ fn instructions(cluster: &Cluster, url: &str, is_persistent: bool) -> String {
     }
     let data = if is_persistent { "; restart it with the same --data to continue" } else { " and removes its data" };
     format!(
-        "{rows}\nFrom another terminal:\n  {}\n\nTo link a browser, open {url}\n\
+        "{rows}\nFrom another terminal:\n  {}\n\nThe operator's console is at {console_url}\n\
+         To link a browser, open {url}\n\
          Registration is open: anyone on this machine can register or recover any account.\n\
          Ctrl-C stops the cluster{data}.",
         commands.join("\n  ")

@@ -80,6 +80,15 @@ impl Ports {
         }
     }
 
+    /// Chooses the console's port. It is not remembered, because the console's URL changes with every start anyway.
+    pub(super) fn console(&mut self, flag: Option<u16>, args: &PortArgs) -> anyhow::Result<u16> {
+        match (flag, args.port) {
+            (Some(port), _) => self.requested("--console-port", port, 0),
+            (None, Some(0)) => self.any(),
+            (None, _) => self.preferred(kindred_console::DEFAULT_PORT),
+        }
+    }
+
     fn requested(&mut self, flag: &str, first: u16, offset: u16) -> anyhow::Result<u16> {
         if first == 0 {
             return self.any();

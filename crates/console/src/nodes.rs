@@ -1,0 +1,151 @@
+//! Reads from whichever node answers first.
+//!
+//! A timeout per attempt cannot tell a frozen node from one that is waiting for a leader and will answer. So a slow
+//! call keeps running while the next node is asked too, which is safe because the console only reads.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kindred_cli::connect::is_final;
+use kindred_client::{Client, Error, RetryPolicy};
+use kindred_health::snapshot::Snapshot;
+use kindred_wire::net::Net;
+use kindred_wire::pb::admin::v1::{GetClusterStatusReply, GetLinkingReply};
+use kindred_wire::pb::status::v1::GetSummaryReply;
+use tokio::time::{Instant, sleep, sleep_until};
+use tonic::{Code, Status};
+
+use crate::limits::{HEDGE_DELAY, READ_TIMEOUT};
+
+pub(crate) struct Nodes {
+    /// One client per address.
+    clients: Vec<Client>,
+    /// Index of the client that answered last.
+    preferred: AtomicUsize,
+}
+
+impl Nodes {
+    pub(crate) fn connect(net: &Arc<dyn Net>, addresses: &[String]) -> Result<Self, Error> {
+        if addresses.is_empty() {
+            return Err(Error::NoAddress);
+        }
+        // The second attempt replaces a connection that the node has closed, or outlasts an election.
+        let policy = RetryPolicy { attempts: 2, attempt: READ_TIMEOUT, ..RetryPolicy::default() };
+        let mut clients = Vec::new();
+        for address in addresses {
+            clients.push(Client::connect(net.clone(), std::slice::from_ref(address))?.with_retry_policy(policy));
+        }
+        Ok(Self { clients, preferred: AtomicUsize::new(0) })
+    }
+
+    /// Returns the first reply or definite refusal, or else the most informative failure.
+    pub(crate) async fn read<T, F>(&self, call: impl Fn(Client) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let (first, count) = (self.preferred.load(Ordering::Relaxed), self.clients.len());
+        let deadline = Instant::now() + READ_TIMEOUT;
+        let (mut calls, mut started) = (FuturesUnordered::new(), 0);
+        let mut failure: Option<Error> = None;
+        while started < count || !calls.is_empty() {
+            if started < count {
+                let node = (first + started) % count;
+                let reply = call(self.clients[node].clone());
+                calls.push(async move { (node, reply.await) });
+                started += 1;
+            }
+            let (node, result) = tokio::select! {
+                biased;
+                Some(finished) = calls.next() => finished,
+                () = sleep_until(deadline) => break,
+                () = sleep(HEDGE_DELAY) => continue,
+            };
+            match result {
+                // During an upgrade, another node may have the RPC.
+                Err(error) if !is_final(&error) || is_unimplemented(&error) => {
+                    if failure.is_none() || error.reason().is_some() {
+                        failure = Some(error);
+                    }
+                }
+                answer => {
+                    self.preferred.store(node, Ordering::Relaxed);
+                    return answer;
+                }
+            }
+        }
+        let timed_out = || Status::deadline_exceeded(format!("timed out after {} s", READ_TIMEOUT.as_secs())).into();
+        Err(failure.unwrap_or_else(timed_out))
+    }
+
+    pub(crate) async fn cluster_status(&self) -> Result<GetClusterStatusReply, Error> {
+        self.read(|client| async move { client.cluster_status().await }).await
+    }
+
+    pub(crate) async fn linking(&self) -> Result<GetLinkingReply, Error> {
+        self.read(|client| async move { client.get_linking().await }).await
+    }
+
+    pub(crate) async fn summary(&self) -> Result<GetSummaryReply, Error> {
+        self.read(|client| async move { client.health_summary().await }).await
+    }
+
+    pub(crate) async fn health(&self, window_seconds: u32) -> Result<Snapshot, Error> {
+        self.read(|client| async move { client.health(window_seconds).await }).await.map(Snapshot::from)
+    }
+}
+
+pub(crate) fn is_unimplemented(error: &Error) -> bool {
+    error.status().is_some_and(|status| status.code() == Code::Unimplemented)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use kindred_wire::net::Tcp;
+    use kindred_wire::reason::Reason;
+    use kindred_wire::status::Failure;
+
+    use super::*;
+
+    #[derive(Clone, Copy)]
+    enum Behavior {
+        Answers,
+        Hangs,
+        Down,
+        Fails(Reason),
+    }
+
+    /// Reads with one behavior per call, in the order of the calls. Returns the outcome and the number of calls.
+    async fn read(behaviors: &[Behavior]) -> (Result<(), Option<Reason>>, usize) {
+        // Clients connect on first use, and these are never used.
+        let net: Arc<dyn Net> = Arc::new(Tcp);
+        let nodes = Nodes::connect(&net, &vec!["127.0.0.1:1".to_owned(); behaviors.len()]).unwrap();
+        let calls = Cell::new(0);
+        let result = nodes.read(|_| {
+            let behavior = behaviors[calls.replace(calls.get() + 1)];
+            async move {
+                match behavior {
+                    Behavior::Answers => Ok(()),
+                    Behavior::Hangs => std::future::pending().await,
+                    Behavior::Down => Err(Error::from(Status::unavailable("connection refused"))),
+                    Behavior::Fails(reason) => Err(Error::from(Status::from(Failure::new(reason)))),
+                }
+            }
+        });
+        (result.await.map_err(|error| error.reason()), calls.get())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_passes_over_dead_and_hanging_nodes() {
+        use Behavior::{Answers, Down, Fails, Hangs};
+        let (unavailable, unknown) = (Reason::ShardUnavailable, Reason::AccountNotFound);
+        assert_eq!(read(&[Answers, Down]).await, (Ok(()), 1));
+        assert_eq!(read(&[Hangs, Down, Fails(unavailable), Answers]).await, (Ok(()), 4));
+        assert_eq!(read(&[Hangs, Fails(unknown), Answers]).await, (Err(Some(unknown)), 2));
+        assert_eq!(read(&[Down, Fails(unavailable), Down, Hangs]).await, (Err(Some(unavailable)), 4));
+        assert_eq!(read(&[Hangs, Hangs]).await, (Err(None), 2));
+    }
+}

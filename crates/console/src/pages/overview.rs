@@ -1,0 +1,162 @@
+//! The overview: the service's condition, open incidents, nodes, shards and leaders.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use http::Uri;
+use kindred_cli::topology::{self, Tolerance, has_leader};
+use kindred_health::snapshot::Snapshot;
+use kindred_wire::pb::admin::v1::{
+    GetClusterStatusReply, GetLinkingReply, GetTopologyReply, NodeStanding, NodeState, RolloutState, ShardStanding,
+};
+use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
+
+use super::health::{DEFAULT_WINDOW_SECONDS, segments};
+use super::{incidents, rollouts};
+use crate::nodes::Nodes;
+use crate::view::Tone;
+use crate::view::blocks::{Figure, Figures, Notice};
+use crate::view::page::{Page, Section};
+use crate::view::table::{Cell, Table};
+use crate::view::text::{count, duration, or, percent};
+
+pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
+    let (summary, health, linking, status) =
+        tokio::join!(nodes.summary(), nodes.health(DEFAULT_WINDOW_SECONDS), nodes.linking(), nodes.cluster_status());
+    let mut page = Page::live("Overview", &uri);
+    page.push(summary.map_or_else(|error| Notice::failed("the service's condition", &error), condition));
+    let [reachable, led] = match status.as_ref().ok().and_then(|status| status.topology.as_ref()) {
+        Some(topology) => cluster_figures(topology),
+        None => ["Nodes reachable", "Shards with a leader"].map(Figure::unknown),
+    };
+    let success = health.as_ref().map_or_else(|_| Figure::unknown("Link success"), success_figure);
+    let policy = linking.as_ref().map_or_else(|_| Figure::unknown("Linking policy"), policy_figure);
+    page.push(Figures { figures: vec![success, reachable, led, policy] });
+    for incident in linking.iter().flat_map(|linking| &linking.incidents).filter(|incident| incident.closed.is_none()) {
+        page.push(incidents::notice(incident.id, &incident.region, &incident.message));
+    }
+    if let Ok(snapshot) = &health {
+        if let Some(worst) = segments::worst_notice(&snapshot.segments) {
+            page.push(worst.link("See pairing health", "/health"));
+        }
+        if !snapshot.nodes_missing.is_empty() {
+            page.push(Notice::nodes_missing(&snapshot.nodes_missing));
+        }
+    }
+    match &status {
+        Ok(status) => push_cluster(&mut page, status),
+        Err(error) => page.push(Section::new("Nodes and shards").with(Notice::failed("the cluster's status", error))),
+    }
+    page
+}
+
+fn condition(summary: GetSummaryReply) -> Notice {
+    let (tone, title) = match summary.condition() {
+        Condition::Operational => (Tone::Good, "Operational"),
+        Condition::Degraded => (Tone::Warning, "Degraded"),
+        Condition::Outage => (Tone::Bad, "Outage"),
+        Condition::Unspecified => (Tone::Neutral, "Little traffic"),
+    };
+    Notice::new(tone, title, &summary.message)
+}
+
+fn success_figure(snapshot: &Snapshot) -> Figure {
+    let all = segments::total(&snapshot.segments);
+    let window = duration(u64::from(snapshot.window_seconds) * 1000);
+    let note = format!("{} in {window}", count(all.attempts(), "attempt"));
+    Figure::new("Link success", &percent(all.linked, all.attempts()), &note, segments::tone(&all))
+}
+
+fn policy_figure(linking: &GetLinkingReply) -> Figure {
+    let active = linking.active.as_ref().map_or(0, |policy| policy.version);
+    let latest = linking.rollouts.first();
+    let note = latest.map_or_else(
+        || "no rollout yet".to_owned(),
+        |rollout| format!("rollout of v{}: {}", rollouts::version(rollout), rollouts::state(rollout).1),
+    );
+    let is_halted = latest.is_some_and(|rollout| rollout.state() == RolloutState::Halted);
+    Figure::new("Linking policy", &format!("v{active}"), &note, if is_halted { Tone::Warning } else { Tone::Neutral })
+}
+
+fn is_unreachable(node: &NodeStanding) -> bool {
+    !node.is_heard && node.state() != NodeState::Gone
+}
+
+fn cluster_figures(topology: &GetTopologyReply) -> [Figure; 2] {
+    let figure = |label: &'static str, all: usize, faulty: Vec<String>, fault: &str, fine: &str| {
+        let value = format!("{} of {all}", all - faulty.len());
+        match faulty.len() {
+            0 => Figure::new(label, &value, fine, Tone::Good),
+            1..=3 => Figure::new(label, &value, &format!("{fault}: {}", faulty.join(", ")), Tone::Bad),
+            many => Figure::new(label, &value, &format!("{fault}: {many}, listed below"), Tone::Bad),
+        }
+    };
+    let members = topology.nodes.iter().filter(|node| node.state() != NodeState::Gone).count();
+    let down = topology.nodes.iter().filter(|node| is_unreachable(node)).map(|node| node.name.clone()).collect();
+    let leaderless = topology.shards.iter().filter(|shard| !has_leader(shard)).map(|shard| shard.shard.to_string());
+    [
+        figure("Nodes reachable", members, down, "unreachable", "none is missing"),
+        figure("Shards with a leader", topology.shards.len(), leaderless.collect(), "no leader", "all accept writes"),
+    ]
+}
+
+fn push_cluster(page: &mut Page, status: &GetClusterStatusReply) {
+    let Some(topology) = &status.topology else { return };
+    if status.is_stale {
+        page.push(Notice::stale("the directory shard"));
+    }
+    let mut nodes: Vec<_> = topology.nodes.iter().collect();
+    nodes.sort_by_key(|node| !is_unreachable(node));
+    let labels = ["Node", "Status", "Region", ">Leading", ">Voting", ">Replicas", "Release"];
+    let table = Table::new("Nodes", labels, nodes.into_iter().map(|node| node_row(node, status)));
+    page.push(Section::new("Nodes").hint(&format!("Cluster version {}", status.cluster_version)).with(table));
+
+    let mut shards: Vec<_> = topology.shards.iter().collect();
+    shards.sort_by_key(|shard| (has_leader(shard), has_all_voters(shard)));
+    let labels = ["Shard", "Region", "Leader", "Quorum", "Voters", ">Lag", "Survives loss of"];
+    let table = Table::new("Shards", labels, shards.into_iter().map(|shard| shard_row(shard, topology)));
+    let transfer = topology.transfer.map(topology::progress).unwrap_or_default();
+    page.push(Section::new("Shards").hint(&transfer).with(table));
+}
+
+fn node_row(node: &NodeStanding, status: &GetClusterStatusReply) -> [Cell; 7] {
+    let details = status.nodes.iter().find(|details| details.name == node.name).cloned().unwrap_or_default();
+    let state = topology::node_state(node);
+    let badge = match node.state() {
+        _ if is_unreachable(node) => Cell::badge(Tone::Bad, "unreachable"),
+        _ if details.is_short_of_disk => Cell::badge(Tone::Warning, "short of disk").note(state),
+        NodeState::Active => Cell::badge(Tone::Good, state),
+        _ => Cell::badge(Tone::Neutral, state),
+    };
+    [
+        Cell::name(&node.name).note(&node.address),
+        badge,
+        Cell::text(&node.region).note(&node.zone),
+        Cell::text(node.leads),
+        Cell::text(node.votes),
+        Cell::text(node.replicas),
+        Cell::text(&details.version).note(&details.commit),
+    ]
+}
+
+fn has_all_voters(shard: &ShardStanding) -> bool {
+    shard.members.iter().all(|member| member.is_heard || !member.votes)
+}
+
+fn shard_row(shard: &ShardStanding, cluster: &GetTopologyReply) -> [Cell; 7] {
+    let (leader, tone) = match (has_leader(shard), has_all_voters(shard)) {
+        (false, _) => (Cell::badge(Tone::Bad, "no leader"), Tone::Bad),
+        (true, false) => (Cell::text(&shard.leader), Tone::Warning),
+        (true, true) => (Cell::text(&shard.leader), Tone::Good),
+    };
+    let pending = topology::pending_change(shard).filter(|_| has_leader(shard));
+    [
+        Cell::name(shard.shard),
+        Cell::text(or(&shard.region, "directory")),
+        leader,
+        Cell::badge(tone, topology::quorum(shard)),
+        Cell::text(topology::voters(shard)).note(pending.unwrap_or_default()),
+        topology::lag(shard).map_or_else(|| Cell::text(""), Cell::number),
+        Cell::text(Tolerance::of(shard, cluster)),
+    ]
+}

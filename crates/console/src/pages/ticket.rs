@@ -1,0 +1,125 @@
+//! Ticket lookup: where is this pairing stuck?
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use http::{StatusCode, Uri};
+use kindred_client::Qr;
+use kindred_core::id::{AccountId, TicketId};
+use kindred_wire::pasted;
+use kindred_wire::pb::status::v1::{Cohort, GetTicketReply};
+use kindred_wire::reason::Reason;
+
+use super::{account, refuse};
+use crate::nodes::Nodes;
+use crate::query::Query;
+use crate::view::Tone;
+use crate::view::blocks::{Empty, Facts, Field, Lookup, Notice, Steps};
+use crate::view::page::{Page, Section};
+use crate::view::table::Cell;
+use crate::view::text::{duration, sentence};
+
+const STEPS: [&str; 4] = ["Opened", "Scanned", "Approved", "Linked"];
+
+pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
+    let mut page = Page::new("Ticket lookup", &uri);
+    let input = Query::of(&uri).get("id").unwrap_or_default().trim().to_owned();
+    let parsed = parse(&input);
+    // A QR payload lets its holder scan the ticket, so only the id is shown again.
+    let value = parsed.map_or_else(|_| input.clone(), |ticket| ticket.to_string());
+    let field = Field { name: "id", label: "Ticket id, or text of the QR code", value, is_required: true };
+    page.push(Lookup { action: "/ticket", fields: vec![field] });
+    if input.is_empty() {
+        let text = "Find out where a pairing is stuck. Enter the ticket's 32 hex digits, or paste the text of its QR \
+            code, which starts like this:";
+        page.push(Empty { text, command: "kindred://link/1?r=…" });
+        return page;
+    }
+    let ticket = match parsed {
+        Ok(ticket) => ticket,
+        Err(help) => return refuse(page, StatusCode::BAD_REQUEST, "This is not a ticket", &sentence(help)),
+    };
+    match nodes.read(|client| async move { client.ticket_status(&ticket).await }).await {
+        Ok(reply) => push_ticket(&mut page, &ticket, &reply),
+        Err(error) if matches!(error.reason(), Some(Reason::TicketNotFound | Reason::InvalidRequest)) => {
+            let help = "Check the id. A ticket that was never scanned is removed soon after it expires, and any \
+                other after 24 hours.";
+            return refuse(page, StatusCode::NOT_FOUND, "No such ticket", help);
+        }
+        Err(error) => page.push(Notice::failed("the ticket", &error)),
+    }
+    page
+}
+
+fn parse(input: &str) -> Result<TicketId, &'static str> {
+    const NEITHER: &str = "enter a ticket id of 32 hex digits, or the whole text of a QR code";
+    if let Some(id) = pasted::hex_id(input) {
+        return Ok(TicketId(id));
+    }
+    match input.parse::<Qr>() {
+        Ok(qr) => qr.ticket().ok_or(NEITHER),
+        Err(problem) if input.to_ascii_lowercase().contains("kindred") => Err(problem),
+        Err(_) => Err(NEITHER),
+    }
+}
+
+fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
+    if reply.is_stale {
+        page.push(Notice::stale(&format!("shard {}", reply.shard)));
+    }
+    // A ticket that ended does not say how far it got.
+    let (tone, title, done) = match reply.state.as_str() {
+        "OPEN" => (Tone::Neutral, "Waiting to be scanned", Some(1)),
+        "SCANNED" => (Tone::Warning, "Waiting for approval", Some(2)),
+        "APPROVED" => (Tone::Warning, "Waiting for the link to commit", Some(3)),
+        "LINKED" => (Tone::Good, "The device was linked", Some(4)),
+        "REFUSED" | "LOCKED" => (Tone::Bad, "The pairing failed", None),
+        _ => (Tone::Neutral, "The pairing ended without a link", None),
+    };
+    let mut section = Section::new("Pairing").badge(tone, &reply.state.to_lowercase());
+    if let Some(done) = done {
+        section = section.with(Steps::new(&STEPS, done));
+    }
+    page.push(section.with(Notice::new(tone, title, &sentence(&reply.explanation))));
+
+    let cohort = match reply.cohort() {
+        Cohort::Candidate => "candidate cohort of a rollout",
+        Cohort::Control => "control cohort of a rollout",
+        Cohort::Unspecified => "",
+    };
+    let owner = AccountId::new(&reply.account);
+    let owner = owner.map_or_else(|| Cell::text(""), |id| Cell::text(&id).link(account::href(&id)));
+    let is_pending = done.is_some_and(|done| done < STEPS.len());
+    let facts = Facts::default()
+        .with("Device", account::device(reply.device.as_ref()))
+        .with("Location", Cell::text(&reply.location))
+        .with("Account", owner)
+        .with("Method", Cell::text(if reply.method == "CODE" { "typed code" } else { reply.method.as_str() }))
+        .with("Opened", Cell::text(format!("{} ago", duration(reply.age_ms))))
+        .with("Expires in", Cell::text(if is_pending { duration(reply.ttl_ms) } else { String::new() }))
+        .with("Region", Cell::text(&reply.region).note(format!("shard {}", reply.shard)))
+        .with("Policy", Cell::text(format!("v{}", reply.policy_version)).note(cohort))
+        .with("Ticket", Cell::code(ticket))
+        .with("New session", Cell::id(&reply.session));
+    page.push(Section::new("Details").with(facts));
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::id::hex;
+
+    use super::*;
+
+    #[test]
+    fn ids_are_accepted_as_people_paste_them() {
+        let ticket = TicketId([0xc7; 16]);
+        let id = hex(ticket.as_bytes());
+        for pasted in [id.clone(), id.to_uppercase(), format!("`0x{id}`"), format!("\"{}\n{}\",", &id[..9], &id[9..])] {
+            assert_eq!(parse(&pasted), Ok(ticket), "{pasted}");
+        }
+        for length in 0..id.len() {
+            assert!(parse(&id[..length]).unwrap_err().contains("32 hex digits"), "{length}");
+        }
+        assert!(parse("kindred://link/1?r=AA").unwrap_err().contains("damaged"));
+    }
+}
