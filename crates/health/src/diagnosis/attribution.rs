@@ -2,7 +2,7 @@
 
 use super::regression::{Fault, Regression};
 use super::sample::{Group, Sample, Tally};
-use super::{ATTEMPTS_MIN, Evidence, GROUP_ATTEMPTS_MIN, Report};
+use super::{ATTEMPTS_MIN, Evidence, GROUP_ATTEMPTS_MIN, GROUP_FAILURES_MIN, Report};
 
 /// The smallest effect that counts as a fault, however significant a smaller one is.
 const EFFECT_MIN: f64 = 0.05;
@@ -53,7 +53,8 @@ impl<'a> Analysis<'a> {
         let tally = self.sample.tally(|key| group.contains(key));
         let rival = self.regression.rival(&group).filter(|(_, margin)| *margin < RIVAL_MARGIN).map(|(rival, _)| rival);
         let is_contested = rival.is_some() && tally.failures < CONTESTED_FAILURES_MIN;
-        if group.is_placeholder() || tally.attempts < GROUP_ATTEMPTS_MIN || is_contested {
+        let is_small = tally.attempts < GROUP_ATTEMPTS_MIN && tally.failures < GROUP_FAILURES_MIN;
+        if group.is_placeholder() || is_small || is_contested {
             return Finding::Inconclusive;
         }
         Finding::Fault { group, tally, rival }

@@ -21,6 +21,9 @@ use crate::snapshot::{IncidentNotice, Snapshot, Stage};
 pub const ATTEMPTS_MIN: u64 = 30;
 /// Fewest attempts with which a region, platform, app version or policy is called faulty or healthy.
 pub const GROUP_ATTEMPTS_MIN: u64 = 20;
+/// Failures with which a smaller group may still be called faulty. The guardrail waits for as many, so a rollback does
+/// not leave its policy with too few attempts to be named.
+pub const GROUP_FAILURES_MIN: u64 = crate::guardrail::CANDIDATE_FAILURES_MIN;
 /// Smallest clock offset that counts as a cause.
 pub const CLOCK_OFFSET_MS_MIN: u64 = 60_000;
 /// Most segments that are analysed. Those with the fewest attempts are left out.

@@ -11,6 +11,7 @@ mod keys;
 mod nodes;
 mod settings;
 mod shards;
+mod status;
 mod timeline;
 mod upgrade;
 
@@ -37,6 +38,10 @@ enum Command {
     ///
     /// Pass several nodes in --address, so that the pages keep working while one is down.
     Console(console::Args),
+    /// Show the pairing funnel by region, platform, app version and policy, worst first.
+    Health(status::health::Args),
+    /// Find the most likely cause of a client's failure, from the cluster or offline from a saved snapshot.
+    Diagnose(status::diagnose::Args),
     /// Export all accounts to a file.
     Export(export::Args),
     /// Import accounts from an export file.
@@ -71,10 +76,14 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     if let Command::Recover(recovery) = &args.command {
         return crate::recover::recover(recovery, args.output);
     }
+    if let Command::Diagnose(diagnose) = &args.command {
+        return status::diagnose::run(&args.nodes, diagnose, args.output).await;
+    }
     let client = args.nodes.client_as(Role::Operator)?;
     match args.command {
         Command::Account(account) => account::run(&client, account, args.output).await,
         Command::Console(console) => console::run(&args.nodes, &console, args.output).await,
+        Command::Health(health) => status::health::run(&client, &health, args.output).await,
         Command::Export(export) => export::run(&client, &export, args.output).await,
         Command::Import(import) => import::run(&client, &import, args.output).await,
         Command::Idle(idle) => idle::run(&client, &idle, args.output).await,
@@ -85,6 +94,6 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Setting(command) => settings::run(&client, command, args.output).await,
         Command::Upgrade(command) => upgrade::run(&client, command, args.output).await,
         // Handled above.
-        Command::Recover(_) => Ok(()),
+        Command::Diagnose(_) | Command::Recover(_) => Ok(()),
     }
 }

@@ -1,6 +1,7 @@
 mod account_recovery;
 mod accounts;
 mod dev;
+mod diagnose;
 mod import;
 mod messages;
 mod quickstart;

@@ -36,3 +36,20 @@ async fn demo_passes_and_its_history_is_clean() {
     assert_eq!(summary["failover_ms"], report.failover_ms.unwrap());
     assert_eq!(summary["operations"], report.operations);
 }
+
+#[tokio::test]
+async fn story_names_the_bad_rollout_and_loses_no_session() {
+    let dir = temp_dir();
+    let (_, story) = super::run(&["demo", "--story"], dir.path(), 4 * TIMEOUT).await;
+    let count = |pointer: &str| story.pointer(pointer).and_then(Value::as_u64).expect(pointer);
+    let steps: Vec<_> = story["steps"].as_array().unwrap().iter().map(|step| step["name"].as_str().unwrap()).collect();
+    assert_eq!(steps.join(" "), "start normal_traffic rollout failures diagnose rollback recovery sessions");
+    assert!(count("/candidate/attempts") >= 10 && count("/candidate/linked") == 0, "{story}");
+    assert!(count("/control/linked") > 0 && count("/recovered/linked") >= 100, "{story}");
+    assert_eq!(story["diagnosis"]["cause"], "ROLLOUT", "{story}");
+    assert_eq!(story["diagnosis"]["subject"], count("/policy_version").to_string(), "{story}");
+    assert_eq!(story["rollback"]["is_automatic"], true, "{story}");
+    assert_eq!(count("/refused_devices_linked"), count("/devices_refused"), "{story}");
+    assert!(count("/sessions_validated") > count("/sessions_before_rollout") + 100, "{story}");
+    assert_eq!((count("/sessions_lost"), &story["ok"]), (0, &Value::from(true)), "{story}");
+}

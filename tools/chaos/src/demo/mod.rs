@@ -13,6 +13,7 @@ mod narrator;
 mod outcome;
 mod placement;
 mod steps;
+mod story;
 mod validators;
 
 use std::time::Duration;
@@ -31,6 +32,9 @@ use crate::harness::{Run, RunArgs, supervise};
 #[command(name = "demo", bin_name = "kindred demo", max_term_width = 110)]
 #[command(mut_arg("log", |log| log.default_value("info,openraft=error")))]
 pub struct Args {
+    /// Replay an outage instead, in about a minute: a bad rollout, its diagnosis and its automatic rollback.
+    #[arg(long)]
+    story: bool,
     #[command(flatten)]
     run: RunArgs,
 }
@@ -40,6 +44,9 @@ pub fn main() -> std::process::ExitCode {
 }
 
 async fn run(args: Args) -> anyhow::Result<()> {
+    if args.story {
+        return story::run(&args.run).await;
+    }
     let run = Run::new(&args.run, "kindred-demo-")?;
     let mut narrator = Narrator::new(args.run.output, STEPS);
     narrator.welcome(&[

@@ -1,0 +1,104 @@
+//! `kindred ctl health` and `kindred ctl diagnose`.
+
+use std::path::Path;
+use std::process::Output;
+
+use kindred_core::model::{Device, Requester};
+use kindred_tests::{REGIONS, kindred, run_test};
+use serde_json::{Value, json};
+
+use crate::support::{ctl, json_output, start_with_users, temp_dir, wait_for};
+
+/// The code blocks of the reference page's example: the snapshot, the report, the text output and the JSON output.
+fn example() -> [String; 4] {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/diagnosis.md");
+    let page = std::fs::read_to_string(page).unwrap();
+    let blocks = page.split("```").skip(1).step_by(2).filter(|block| !block.starts_with("sh"));
+    let blocks: Vec<_> = blocks.map(|block| block.split_once('\n').unwrap().1.to_owned()).collect();
+    blocks.try_into().unwrap()
+}
+
+/// Runs `ctl diagnose` without a cluster, an address or a certificate.
+fn diagnose_offline(snapshot: impl AsRef<[u8]>, report: impl AsRef<[u8]>, output: &str) -> Output {
+    let dir = temp_dir();
+    std::fs::write(dir.path().join("snapshot.json"), snapshot).unwrap();
+    std::fs::write(dir.path().join("report.json"), report).unwrap();
+    let args = ["ctl", "diagnose", "--snapshot", "snapshot.json", "--report", "report.json", "--output", output];
+    kindred().unwrap().current_dir(&dir).args(args).output().unwrap()
+}
+
+#[test]
+fn the_documented_example_gives_the_documented_output() {
+    let [snapshot, report, text, json] = example();
+    assert_eq!(String::from_utf8(diagnose_offline(&snapshot, &report, "table").stdout).unwrap(), text);
+    let expected: Value = serde_json::from_str(&json).unwrap();
+    assert_eq!(json_output(&diagnose_offline(&snapshot, &report, "json")), expected);
+
+    // As PowerShell and Notepad save them.
+    let windows = |text: &str| format!("\u{feff}{}", text.replace('\n', "\r\n"));
+    let utf16: Vec<_> = windows(&snapshot).encode_utf16().flat_map(u16::to_le_bytes).collect();
+    assert_eq!(json_output(&diagnose_offline(utf16, windows(&report), "json")), expected);
+}
+
+#[test]
+fn a_bad_file_is_a_usage_error_that_names_the_file_and_field() {
+    let [snapshot, report, ..] = example();
+    for (snapshot, report, expected) in [
+        (r#"{"segments":[{"linked":"9"}]}"#, report.as_str(), "--snapshot snapshot.json: `segments[0].linked`"),
+        (snapshot.as_str(), r#"{"clock_offset_ms":"5s"}"#, "--report report.json: `clock_offset_ms`"),
+        (report.as_str(), snapshot.as_str(), "--report report.json: this is a snapshot"),
+        ("", report.as_str(), "--snapshot snapshot.json: the file is empty"),
+    ] {
+        let output = diagnose_offline(snapshot, report, "table");
+        assert_eq!((output.status.code(), output.stdout.len()), (Some(2), 0), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(expected), "{output:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_saved_snapshot_gives_the_same_diagnosis_as_the_cluster() {
+    run_test(async {
+        let (mut cluster, _, users) = start_with_users().await;
+        let client = cluster.client(&[0]).unwrap();
+        for account in 0..10 {
+            let mut phone = users.register(&client, &format!("user-{account}"), REGIONS[0]).await.unwrap();
+            for _ in 0..3 {
+                users.link(&mut phone, &client, &client).await.unwrap();
+            }
+        }
+        let device = Device { platform: "web".into(), app_version: "2\u{1b}[2J".into(), display_name: Vec::new() };
+        let requester = Requester { device, location: "test".into() };
+        client.open(&users.new_device(), &requester, users.request_id()).await.unwrap();
+
+        let snapshot = ctl(&cluster, &["health", "--window", "10m"]).await.unwrap().unwrap();
+        let total = |key: &str| -> u64 {
+            snapshot["segments"].as_array().unwrap().iter().map(|segment| segment[key].as_u64().unwrap()).sum()
+        };
+        assert_eq!((total("opened"), total("linked"), &snapshot["window_seconds"]), (31, 30, &json!(600)));
+        let report = json!({"error": "NETWORK", "region": REGIONS[0], "platform": "web", "app_version": "1.0"});
+        let replayed = diagnose_offline(snapshot.to_string(), report.to_string(), "json");
+        assert!(replayed.stderr.is_empty(), "{replayed:?}");
+        let replayed = json_output(&replayed);
+        assert_eq!(replayed["cause"], "LOCAL_NETWORK", "{replayed}");
+        let file = cluster.root().join("report.json");
+        std::fs::write(&file, report.to_string()).unwrap();
+        wait_for("the cluster's diagnosis", async || {
+            let live = ctl(&cluster, &["diagnose", "--report", file.to_str().unwrap()]).await.unwrap()?;
+            if live == replayed { Ok(()) } else { Err(live.to_string()) }
+        })
+        .await;
+
+        cluster.nodes[2].kill();
+        let partial = format!("Partial: no answer from {}.", cluster.nodes[2].name);
+        let text = wait_for("health to report the missing node", async || {
+            let mut health = kindred().unwrap();
+            health.args(["ctl", "health", "--by", "platform,app-version", "--address", &cluster.nodes[0].gateway]);
+            let text = String::from_utf8(health.arg("--tls").arg(cluster.tls_dir()).output().unwrap().stdout).unwrap();
+            if text.contains(&partial) { Ok(text) } else { Err(text) }
+        })
+        .await;
+        assert!(text.contains("31 opened, 30 scanned, 30 approved, 30 linked"), "{text}");
+        assert!(text.contains("100.0 %") && text.contains("p99") && !text.contains('\u{1b}'), "{text}");
+    })
+    .await;
+}

@@ -1,0 +1,82 @@
+//! `kindred demo --story`: a bad rollout on a real cluster, from the first failure to the automatic rollback.
+//!
+//! Users link devices throughout, while [`steps`] acts as the operator. Each step waits for a condition that it reads
+//! from the cluster, and fails if the condition is never met.
+
+mod outcome;
+mod steps;
+mod traffic;
+
+use std::time::Duration;
+
+use kindred_cli::cluster::Topology;
+use kindred_cli::connect;
+use kindred_cli::output::{self, Output};
+use kindred_client::Client;
+use kindred_recorder::driver::Timing;
+use kindred_wire::caller::Role;
+
+use self::outcome::{Figures, Outcome};
+use self::steps::{STEPS, Story};
+use self::traffic::Traffic;
+use super::narrator::Narrator;
+use crate::harness::{Run, RunArgs, supervise};
+
+/// Generous, because no node is killed and a retry on a busy machine only adds load.
+const TIMING: Timing =
+    Timing { deadline: Duration::from_secs(60), attempt: Duration::from_secs(15), ..Timing::DEFAULT };
+
+pub(super) async fn run(args: &RunArgs) -> anyhow::Result<()> {
+    let run = Run::new(args, "kindred-story-")?;
+    let mut narrator = Narrator::new(args.output, STEPS);
+    narrator.welcome(&[
+        "A mistake in a new linking policy stops some users from linking their browsers. Nobody is watching.",
+        "This demo replays that outage on a real local cluster. Every figure is measured as it happens.",
+    ]);
+    let mut figures = Figures::default();
+    // Every step has its own timeout.
+    let error = supervise(Duration::MAX, run_steps(&run, &mut narrator, &mut figures)).await;
+    let steps = narrator.close();
+    let error = error?;
+    let history = run.kept_history(error.is_some());
+    let report = kindred_check::check_history(&kindred_check::read_file(&run.history)?);
+    let outcome = Outcome::new(figures, report, steps, history, error);
+    match args.output {
+        Output::Json => output::json(&outcome)?,
+        Output::Table => print!("{}", outcome.table()),
+    }
+    if let Some(reason) = outcome.error {
+        return Err(run.fail(&reason));
+    }
+    if args.output == Output::Table {
+        println!("\nThe cluster found and reverted the bad policy by itself, and no session was lost.");
+    }
+    Ok(())
+}
+
+async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures) -> anyhow::Result<()> {
+    narrator.begin("start", "start a cluster of three nodes, one process per region", &[]);
+    narrator.wait("the nodes to elect leaders");
+    let (mut cluster, _, harness) = run.start(Topology::Loopback, None, TIMING).await?;
+    for node in &cluster.nodes {
+        narrator.say(&format!("{:12} {:16} pid {}", node.name, node.gateway, node.pid().unwrap_or_default()));
+    }
+    narrator.end(&run.recorder);
+    let net = connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
+    let operator = Client::connect(net, &cluster.gateways())?;
+    let traffic = Traffic::new(&harness);
+    let mut story = Story { harness: &harness, traffic: &traffic, operator, narrator, figures };
+    let outage = async {
+        let result = story.replay_outage().await;
+        harness.end();
+        result
+    };
+    let (result, ()) = tokio::join!(outage, traffic.run());
+    let result = match result {
+        Ok(()) => story.validate_sessions().await,
+        failed => failed,
+    };
+    cluster.kill_all();
+    harness.recorder.finish()?;
+    result
+}
