@@ -169,6 +169,7 @@ pub struct Client {
     preferred: Arc<AtomicUsize>,
     retry_policy: RetryPolicy,
     retries: Arc<RetryBudget>,
+    confirmed_incident: Option<u64>,
 }
 
 impl Client {
@@ -180,7 +181,14 @@ impl Client {
         let channels = addresses.iter().map(|a| calls(net.clone(), a)).collect::<Result<Vec<_>, _>>()?;
         let batchers = addresses.iter().map(|_| ApprovalBatcher::default()).collect();
         let retries = Arc::new(RetryBudget::new(env::real()));
-        Ok(Self { channels, batchers, preferred: Arc::default(), retry_policy: RetryPolicy::default(), retries })
+        Ok(Self {
+            channels,
+            batchers,
+            preferred: Arc::default(),
+            retry_policy: RetryPolicy::default(),
+            retries,
+            confirmed_incident: None,
+        })
     }
 
     /// Takes backoff jitter from `env` and starts a new retry budget. For deterministic simulations.

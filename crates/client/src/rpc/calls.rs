@@ -256,7 +256,8 @@ impl Client {
             ..Default::default()
         };
         let signers = [linked.signing()];
-        let reply = self.signed(&signers, message, async |c, r| SessionClient::new(c).unlink_others(r).await).await?;
+        let call = self.confirming(async |c, r| SessionClient::new(c).unlink_others(r).await);
+        let reply = self.signed(&signers, message, call).await?;
         linked.auth_epoch = reply.auth_epoch;
         Ok(reply)
     }

@@ -1,11 +1,38 @@
 //! Operator calls for rollouts of the linking policy and for incident mode. Reuse a request id until it has a reply.
 
+use kindred_wire::caller::CONFIRM_INCIDENT_METADATA;
+use kindred_wire::calls::RpcChannel;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::linking_client::LinkingClient;
+use tonic::Request;
 
 use crate::{Client, Error};
 
 impl Client {
+    /// Lets this client sign out all other sessions, replace a primary and complete an account recovery while the
+    /// incident is open. Without it they fail with INCIDENT_FROZEN, where `error.number("incident")` is the id. Ask the
+    /// user first, and confirm on a clone: `client.clone().with_confirmed_incident(id)`.
+    #[must_use]
+    pub fn with_confirmed_incident(mut self, id: u64) -> Self {
+        self.confirmed_incident = Some(id);
+        self
+    }
+
+    /// Adds the confirmation, if there is one, to each attempt of `call`.
+    pub(crate) fn confirming<Req, F, C: Fn(RpcChannel, Request<Req>) -> F>(
+        &self,
+        call: C,
+    ) -> impl Fn(RpcChannel, Req) -> F + use<Req, F, C> {
+        let confirmed = self.confirmed_incident;
+        move |channel, message| {
+            let mut request = Request::new(message);
+            if let Some(id) = confirmed {
+                request.metadata_mut().insert(CONFIRM_INCIDENT_METADATA, id.into());
+            }
+            call(channel, request)
+        }
+    }
+
     /// Returns the active policy, the rollouts and the incidents, even without a quorum.
     pub async fn get_linking(&self) -> Result<pb::GetLinkingReply, Error> {
         self.call(pb::GetLinkingRequest {}, async |c, r| LinkingClient::new(c).get_linking(r).await).await

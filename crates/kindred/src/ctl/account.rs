@@ -19,7 +19,7 @@ use kindred_wire::{pasted, token};
 use serde_json::json;
 
 use super::{account_migration, timeline};
-use crate::session::manage::{Companions, open_new_primary, print_deletion, print_replacement};
+use crate::session::manage::{Companions, IncidentConfirmation, open_new_primary, print_deletion, print_replacement};
 use crate::session::wait::Wait;
 use crate::session::why::{self, SessionSelector};
 
@@ -84,6 +84,8 @@ enum Command {
         /// Id of the session to keep.
         #[arg(long, value_name = "SESSION")]
         keep: String,
+        #[command(flatten)]
+        incident: IncidentConfirmation,
     },
     /// Replace the primary device with a new phone.
     ReplacePrimary {
@@ -96,6 +98,8 @@ enum Command {
         /// Whether to keep or end the companions' sessions.
         #[arg(long, value_enum)]
         companions: Companions,
+        #[command(flatten)]
+        incident: IncidentConfirmation,
     },
     /// Move the account to another home region, without ending any session.
     Move(account_migration::MoveArgs),
@@ -105,6 +109,15 @@ enum Command {
         #[arg(long)]
         yes: bool,
     },
+}
+
+impl Command {
+    fn client(&self, client: Client) -> Client {
+        match self {
+            Self::UnlinkOthers { incident, .. } | Self::ReplacePrimary { incident, .. } => incident.apply(client),
+            _ => client,
+        }
+    }
 }
 
 /// Returns the command line. The id in `ctl account lock show` is rewritten as hex, because clap would take it for the
@@ -140,6 +153,7 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
         Some(text) => request_id(text)?,
         None => kindred_client::request_id(&kindred_client::env::real()),
     };
+    let client = &args.command.client(client.clone());
     let commands = AccountCommands { operator: Operator { client, account: &account, request }, output };
     match args.command {
         Command::Show => {
@@ -172,12 +186,12 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
             let Some(wait) = wait else { return Ok(()) };
             wait.until_rejected(client, reply.position, output).await
         }
-        Command::UnlinkOthers { keep } => {
+        Command::UnlinkOthers { keep, .. } => {
             let keep = session_id(&keep).map_err(Exit::usage)?;
             let reply = commands.check_reply("unlink-others", commands.operator.unlink_others(&keep).await)?;
             commands.print_ended(&reply.tombstones)
         }
-        Command::ReplacePrimary { new_keys, key_type, companions } => {
+        Command::ReplacePrimary { new_keys, key_type, companions, .. } => {
             commands.replace(&new_keys, key_type, companions).await
         }
         Command::Move(move_args) => {

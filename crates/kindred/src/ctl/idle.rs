@@ -2,7 +2,7 @@
 
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table, timestamp};
-use kindred_cli::records::{json_list, session_device, session_json};
+use kindred_cli::records::{json_list, printable, session_device, session_json};
 use kindred_client::Client;
 use kindred_core::account::activity::{IdleAction, due_action};
 use kindred_core::id::{RegionIndex, hex};
@@ -12,6 +12,7 @@ use kindred_wire::convert::bundle::decode_bundle;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::swept_session::What;
 use kindred_wire::pb::session::v1::{Role, SessionRecord};
+use kindred_wire::reason::Reason;
 use serde_json::{Value, json};
 
 use super::export::format_account;
@@ -84,6 +85,10 @@ struct SweepCounts {
     /// Sessions left alone because they were active since the scan or had already ended.
     spared: usize,
     refused: usize,
+    /// Sessions left alone because an incident affects their account's home region.
+    paused: usize,
+    #[serde(skip)]
+    paused_because: String,
 }
 
 pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result<()> {
@@ -109,6 +114,9 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     match counts {
         Some(SweepCounts { refused, .. }) if refused > 0 => {
             Err(Exit::unavailable(format!("{refused} sessions could not be processed; run the command again")))
+        }
+        Some(SweepCounts { paused, paused_because, .. }) if paused > 0 => {
+            Err(Exit::refused(format!("{paused} sessions were left alone: {}", printable(&paused_because))))
         }
         _ => Ok(()),
     }
@@ -154,6 +162,10 @@ async fn sweep(client: &Client, found: &[IdleSession]) -> anyhow::Result<SweepCo
                 Some(What::WarnedEndsInMs(_)) => counts.warned += 1,
                 Some(What::Ended(_)) => counts.ended += 1,
                 Some(What::Nothing(_)) => counts.spared += 1,
+                Some(What::Refused(refusal)) if refusal.reason() == Reason::IncidentFrozen.proto() => {
+                    counts.paused += 1;
+                    counts.paused_because = refusal.advice;
+                }
                 Some(What::Refused(_)) | None => counts.refused += 1,
             }
         }
@@ -198,7 +210,7 @@ fn print(scan: &Scan, counts: Option<&SweepCounts>) {
         println!("accounts not checked, because they are too large or unreadable: {skipped}");
     }
     match counts {
-        Some(SweepCounts { warned, ended, spared, refused }) => {
+        Some(SweepCounts { warned, ended, spared, refused, .. }) => {
             println!("warned: {warned}, ended: {ended}, no longer due: {spared}, failed: {refused}");
         }
         None if found.is_empty() => {}

@@ -7,8 +7,10 @@ mod export;
 pub(crate) mod file;
 mod idle;
 pub(crate) mod import;
+mod incident;
 mod keys;
 mod nodes;
+mod rollout;
 mod settings;
 mod shards;
 mod status;
@@ -50,6 +52,12 @@ enum Command {
     Import(import::Args),
     /// Find idle sessions; with --apply, warn their owners and eventually end them.
     Idle(idle::Args),
+    /// Roll out a new linking policy in stages, or roll one back.
+    #[command(subcommand)]
+    Rollout(rollout::Command),
+    /// Open, close or list incidents.
+    #[command(subcommand)]
+    Incident(incident::Command),
     /// List, rotate or retire the regions' token and ticket keys.
     #[command(subcommand)]
     Keys(keys::Command),
@@ -87,6 +95,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Export(export) => export::run(&client, &export, args.output).await,
         Command::Import(import) => import::run(&client, &import, args.output).await,
         Command::Idle(idle) => idle::run(&client, &idle, args.output).await,
+        Command::Rollout(command) => rollout::run(&client, command, args.output).await,
+        Command::Incident(command) => incident::run(&client, command, args.output).await,
         Command::Keys(command) => keys::run(&client, command, args.output).await,
         Command::Node(command) => nodes::run(&client, command, args.output).await,
         Command::Shard(command) => shards::run(&client, command, args.output).await,

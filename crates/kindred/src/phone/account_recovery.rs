@@ -13,7 +13,7 @@ use kindred_wire::pb::session::v1::PendingRecovery;
 use serde_json::json;
 
 use super::{Args, Phone, finish_request};
-use crate::session::manage::{Companions, open_new_primary};
+use crate::session::manage::{Companions, IncidentConfirmation, open_new_primary};
 
 /// Bounds on the pause between polls. The upper one is how late `--wait` may learn of an objection.
 const POLL_MS_MIN: u64 = 200;
@@ -32,6 +32,8 @@ pub(super) struct RecoverArgs {
     /// Keep running until the recovery has completed or a device has objected.
     #[arg(long)]
     wait: bool,
+    #[command(flatten)]
+    pub(super) incident: IncidentConfirmation,
 }
 
 /// Starts the recovery, or continues the one that the key has. Both calls are idempotent by key, so no request id is

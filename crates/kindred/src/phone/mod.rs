@@ -25,7 +25,7 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 
 use self::code::TypedCode;
-use crate::session::manage::Companions;
+use crate::session::manage::{Companions, IncidentConfirmation};
 use crate::session::wait::Wait;
 use crate::session::why::{self, SessionSelector};
 
@@ -137,7 +137,7 @@ enum Command {
         wait: Option<Wait>,
     },
     /// End all sessions except this phone's.
-    UnlinkOthers,
+    UnlinkOthers(IncidentConfirmation),
     /// Set the maximum number of companions.
     Limit {
         /// New limit, 1 to 64. Lowering it ends no session.
@@ -168,6 +168,8 @@ enum Command {
         /// Device name of the new phone. Defaults to its key file's name.
         #[arg(long)]
         name: Option<String>,
+        #[command(flatten)]
+        incident: IncidentConfirmation,
     },
     /// Make this phone the primary of an account whose primary is lost.
     ///
@@ -189,8 +191,18 @@ enum Command {
     Why(SessionSelector),
 }
 
+impl Command {
+    fn client(&self, client: Client) -> Client {
+        match self {
+            Self::UnlinkOthers(incident) | Self::Replace { incident, .. } => incident.apply(client),
+            Self::Recover(recover) => recover.incident.apply(client),
+            _ => client,
+        }
+    }
+}
+
 pub async fn run(args: Args) -> anyhow::Result<()> {
-    let client = args.nodes.client()?;
+    let client = args.command.client(args.nodes.client()?);
     let output = args.output;
     if let Command::Register { account, home, name } = &args.command {
         return register(&client, &args, account, home, name.as_deref()).await;
@@ -234,12 +246,12 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::List => phone.list().await,
         Command::Reconcile { list, adopt } => phone.reconcile(list, adopt).await,
         Command::Unlink { session, wait } => phone.unlink(&session_id(&session).map_err(Exit::usage)?, wait).await,
-        Command::UnlinkOthers => phone.unlink_others().await,
+        Command::UnlinkOthers(_) => phone.unlink_others().await,
         Command::Limit { limit } => phone.limit(limit).await,
         Command::Pin { session } => phone.pin(&session_id(&session).map_err(Exit::usage)?, true).await,
         Command::Unpin { session } => phone.pin(&session_id(&session).map_err(Exit::usage)?, false).await,
         Command::RotateKey => phone.rotate(args.key_type).await,
-        Command::Replace { new_keys, companions, name } => {
+        Command::Replace { new_keys, companions, name, .. } => {
             phone.replace(&new_keys, args.key_type, companions, name.as_deref()).await
         }
         Command::Object { recovery } => phone.object(recovery.as_deref()).await,

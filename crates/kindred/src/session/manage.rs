@@ -76,3 +76,20 @@ pub fn print_deletion(account: &str, reply: &DeleteReply, output: Output) -> any
     }
     Ok(())
 }
+
+// The option of the commands that an incident refuses without it.
+#[derive(Debug, clap::Args)]
+pub(crate) struct IncidentConfirmation {
+    /// Proceed although this incident is open. The refusal names its id.
+    #[arg(long, value_name = "ID")]
+    confirm_incident: Option<u64>,
+}
+
+impl IncidentConfirmation {
+    pub(crate) fn apply(&self, client: Client) -> Client {
+        match self.confirm_incident {
+            Some(id) => client.with_confirmed_incident(id),
+            None => client,
+        }
+    }
+}

@@ -1,0 +1,132 @@
+//! `kindred ctl incident`: incident mode for the cluster or a region.
+
+use kindred_cli::connect::RpcContext as _;
+use kindred_cli::output::{self, Exit, Output, lines, table, timestamp};
+use kindred_cli::records::{json_list, printable};
+use kindred_client::Client;
+use kindred_core::linking::limits::{INCIDENT_TICKETS_PER_SECOND_DEFAULT, INCIDENT_TICKETS_PER_SECOND_MAX};
+use kindred_wire::pb::admin::v1 as pb;
+use serde_json::{Value, json};
+
+use super::rollout::new_request_id;
+use super::rollout::show::{STALE_WARNING, author, event_json};
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Command {
+    /// Enter incident mode: pause idle sweeps and rollouts, throttle new tickets, and ask for confirmation before
+    /// signing out all others or replacing a primary.
+    Open {
+        /// One line for users, of at most 256 bytes. It is shown in the public status and in refusals.
+        #[arg(long, value_name = "TEXT")]
+        message: String,
+        /// The affected region. Defaults to the whole cluster.
+        #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        region: Option<String>,
+        /// New tickets that each affected node admits per second.
+        #[arg(
+            long,
+            value_name = "RATE",
+            default_value_t = INCIDENT_TICKETS_PER_SECOND_DEFAULT,
+            value_parser = clap::value_parser!(u32).range(1..=i64::from(INCIDENT_TICKETS_PER_SECOND_MAX))
+        )]
+        tickets_per_second: u32,
+    },
+    /// Close an incident.
+    Close {
+        /// Incident id. Defaults to the only open incident.
+        id: Option<u64>,
+        /// Note to record with the incident. Users do not see it.
+        #[arg(long, value_name = "TEXT")]
+        note: Option<String>,
+    },
+    /// List the open and recent incidents, and who opened and closed them.
+    List,
+}
+
+pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
+    let request_id = new_request_id();
+    match command {
+        Command::Open { message, region, tickets_per_second } => {
+            let region = region.unwrap_or_default();
+            let request = pb::OpenIncidentRequest { request_id, region, message, tickets_per_second };
+            let incident = client.open_incident(request).await.rpc_context("open")?.incident.unwrap_or_default();
+            let (id, scope) = (incident.id, scope(&incident));
+            let text = format!("Incident {id} is open for {scope}. Close it with `kindred ctl incident close {id}`.");
+            output.print(&json!({ "incident": incident_json(&incident) }), text)
+        }
+        Command::Close { id, note } => {
+            let id = match id {
+                Some(id) => id,
+                None => only_open_incident(client).await?,
+            };
+            let request = pb::CloseIncidentRequest { request_id, id, note: note.unwrap_or_default() };
+            let incident = client.close_incident(request).await.rpc_context("close")?.incident.unwrap_or_default();
+            let text = format!("Incident {id} for {} is closed.", scope(&incident));
+            output.print(&json!({ "incident": incident_json(&incident) }), text)
+        }
+        Command::List => list(&client.get_linking().await.rpc_context("list")?, output),
+    }
+}
+
+async fn only_open_incident(client: &Client) -> anyhow::Result<u64> {
+    let state = client.get_linking().await.rpc_context("close")?;
+    let open: Vec<_> = state.incidents.iter().filter(|incident| incident.closed.is_none()).collect();
+    match open.as_slice() {
+        _ if state.is_stale => Err(Exit::unavailable("close: the directory shard has no leader; try again")),
+        [] => Err(Exit::refused("close: no incident is open")),
+        [only] => Ok(only.id),
+        all => {
+            let all: Vec<_> = all.iter().map(|incident| format!("{} ({})", incident.id, scope(incident))).collect();
+            Err(Exit::usage(format!("close: several incidents are open; pass one of these ids: {}", all.join(", "))))
+        }
+    }
+}
+
+fn scope(incident: &pb::Incident) -> String {
+    if incident.region.is_empty() { "the whole cluster".to_owned() } else { format!("region {}", incident.region) }
+}
+
+fn list(state: &pb::GetLinkingReply, output: Output) -> anyhow::Result<()> {
+    if output == Output::Json {
+        let incidents = json_list(&state.incidents, incident_json);
+        return output::json(&json!({ "incidents": incidents, "stale": state.is_stale }));
+    }
+    let when = |event: &pb::LinkingEvent| format!("{} by {}", timestamp(event.wall_ms), author(event));
+    let mut rows = table(&[">id", "region", "opened", "closed", ">tickets/s", "message"]);
+    for incident in &state.incidents {
+        let note = incident.closed.as_ref().map(|closed| printable(&closed.note)).filter(|note| !note.is_empty());
+        rows.add_row([
+            incident.id.to_string(),
+            if incident.region.is_empty() { "all".to_owned() } else { incident.region.clone() },
+            incident.opened.as_ref().map(when).unwrap_or_default(),
+            incident.closed.as_ref().map_or_else(|| "still open".to_owned(), when),
+            incident.tickets_per_second.to_string(),
+            format!(
+                "{}{}",
+                printable(&incident.message),
+                note.map(|note| format!("\nnote: {note}")).unwrap_or_default()
+            ),
+        ]);
+    }
+    if state.incidents.is_empty() {
+        println!("No incident has been opened.");
+    } else {
+        print!("{}", lines(&rows));
+    }
+    if state.is_stale {
+        println!("{STALE_WARNING}");
+    }
+    Ok(())
+}
+
+fn incident_json(incident: &pb::Incident) -> Value {
+    json!({
+        "id": incident.id,
+        "open": incident.closed.is_none(),
+        "region": Some(&incident.region).filter(|region| !region.is_empty()),
+        "message": incident.message,
+        "tickets_per_second": incident.tickets_per_second,
+        "opened": incident.opened.as_ref().map(event_json),
+        "closed": incident.closed.as_ref().map(event_json),
+    })
+}
