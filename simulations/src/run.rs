@@ -7,12 +7,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kindred_check::{Body, Event, Note, Operation, Outcome};
+use kindred_check::{Body, Event, Note, Outcome, STORM_CLIENT_PREFIX};
 use kindred_machine::SimulatedClock;
 
 use crate::faults::Fault;
 use crate::scenarios::file::Scenario;
-use crate::summary::{OutcomeCounts, PlannedFaultSummary, Summary, Violation};
+use crate::summary::{OutcomeCounts, PlannedFaultSummary, STORM_OPERATION, Summary, Violation, measures_availability};
 use crate::workload::checks::log_checks::LogObserver;
 use crate::workload::plan::{self, ClientFault, Filter, PlannedFault};
 use crate::workload::run_state::RunState;
@@ -129,7 +129,7 @@ fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> an
     check_plan_indexes(args, scenario.workload_spec(args.seed, &Filter::default())?.plan.len())?;
     let spec = Rc::new(scenario.workload_spec(args.seed, filter)?);
     let mut world = scenario.build((args.seed, args.network), filter)?;
-    let run_state = RunState::new(history)?;
+    let run_state = RunState::new(history, &spec.nodes)?;
     start_cluster_and_clients(&mut world, &run_state, &spec).map_err(|error| anyhow::anyhow!("{error}"))?;
     let mut log_checker = LogObserver::new(&mut world);
     let result = Runner { world: &mut world, run_state: &run_state, observer: &mut log_checker }.run(&spec);
@@ -167,8 +167,7 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
     let mut violations = [world.violations(), &run_state.violations()].concat();
     violations.extend(report.violations.iter().map(|violation| convert_violation(violation, &events)));
     let operations = count_operations(&events);
-    // Checks that a gateway answers locally succeed during any outage, so they do not count.
-    let node_operations = || operations.iter().filter(|(op, _)| !Operation::GATEWAY_LOCAL.contains(&op.as_str()));
+    let node_operations = || operations.iter().filter(|(op, _)| measures_availability(op));
     let calls: u64 = node_operations().map(|(_, tally)| tally.total()).sum();
     let answered: u64 = node_operations().map(|(_, tally)| tally.ok).sum();
     let mut counts = world.fault_counts();
@@ -177,13 +176,15 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
         events.iter().filter(|event| matches!(&event.body, Body::Note(Note::Step { name, .. }) if name == word)).count()
     };
     let topology_events = spec.topology_events.iter().map(|kind| (kind.name().to_owned(), steps(kind.name()) as u64));
+    let milestones = spec.drill.iter().flat_map(|drill| drill.milestones());
     let stats = world.stats();
     Summary {
-        vacuous: answered * 2 < calls,
+        vacuous: answered * 2 < calls || run_state.is_vacuous(),
         violations,
         simulated_ms: u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX),
         operations,
         faults: counts.iter().map(|(fault, times)| (fault.as_str().to_owned(), times)).chain(topology_events).collect(),
+        milestones: milestones.map(|name| (name.to_owned(), steps(name) as u64)).collect(),
         points: world.failpoint_crashes().clone(),
         leader_changes: stats.leader_changes,
         snapshots_installed: stats.snapshots_installed,
@@ -207,14 +208,16 @@ fn convert_violation(found: &kindred_check::Violation, events: &[Event]) -> Viol
 fn count_operations(events: &[Event]) -> BTreeMap<String, OutcomeCounts> {
     let mut operations: BTreeMap<String, OutcomeCounts> = BTreeMap::new();
     for event in events {
+        let label =
+            |op: &str| if event.client.starts_with(STORM_CLIENT_PREFIX) { STORM_OPERATION } else { op }.to_owned();
         match &event.body {
             // A call counts as unknown until it returns.
-            Body::Call(op) => operations.entry(op.name().to_owned()).or_default().unknown += 1,
+            Body::Call(op) => operations.entry(label(op.name())).or_default().unknown += 1,
             Body::Return { op, outcome } => {
-                let tally = operations.entry(op.clone()).or_default();
+                let tally = operations.entry(label(op)).or_default();
                 match outcome {
                     Outcome::Ok(_) => tally.ok += 1,
-                    Outcome::Refused(_) => tally.refused += 1,
+                    Outcome::Refused(_) | Outcome::Throttled(_) => tally.refused += 1,
                     Outcome::Unknown => continue,
                 }
                 tally.unknown = tally.unknown.saturating_sub(1);
@@ -240,7 +243,7 @@ mod tests {
 
     #[test]
     fn call_without_return_counts_as_unknown() {
-        let run_state = RunState::new(None).unwrap();
+        let run_state = RunState::new(None, &[]).unwrap();
         let op = || kindred_check::Operation::Cancel { ticket: "t".into() };
         drop(run_state.recorder.call("a", op()));
         let answered = run_state.recorder.call("b", op());

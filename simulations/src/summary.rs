@@ -3,7 +3,17 @@
 
 use std::collections::BTreeMap;
 
+use kindred_check::Operation;
 use serde::{Deserialize, Serialize};
+
+/// The name under which all calls of a retry storm are counted.
+pub const STORM_OPERATION: &str = "storm";
+
+/// Whether an operation's success shows that the nodes work. Gateways answer some locally, during any outage, and the
+/// calls of a storm are meant to be refused.
+pub fn measures_availability(op: &str) -> bool {
+    !Operation::GATEWAY_LOCAL.contains(&op) && op != STORM_OPERATION
+}
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
@@ -30,6 +40,9 @@ pub struct Summary {
     pub faults: BTreeMap<String, u64>,
     /// Crashes per failpoint.
     pub points: BTreeMap<String, u64>,
+    /// How often each milestone of the run's drill was reached, including those that never were.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub milestones: BTreeMap<String, u64>,
     pub leader_changes: u64,
     pub snapshots_installed: u64,
     pub restarts: u64,
@@ -45,7 +58,7 @@ pub struct Summary {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Violation {
-    /// The name of a checker, or `liveness`, `convergence`, `binding`, `scenario`, `tickets` or `one_cluster`.
+    /// The name of a checker, or `liveness`, `convergence`, `binding`, `scenario`, `drill`, `tickets` or `one_cluster`.
     pub rule: String,
     pub detail: String,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -70,7 +83,7 @@ impl Violation {
 #[serde(default)]
 pub struct OutcomeCounts {
     pub ok: u64,
-    /// Calls that were refused and had no effect.
+    /// Calls that were refused or throttled, and had no effect.
     pub refused: u64,
     /// Calls that may or may not have taken effect.
     pub unknown: u64,

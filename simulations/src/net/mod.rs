@@ -8,6 +8,7 @@
 //! For the message-level network read [`fabric`], [`calls`], [`rules`] and [`lockstep`]. [`tonic`] is independent.
 
 pub mod calls;
+pub mod client_address;
 pub mod digest;
 pub mod fabric;
 pub mod lockstep;

@@ -1,5 +1,6 @@
 //! Parses scenario files (`simulations/scenarios/*.toml`). `docs/testing/scenarios.md` describes the format.
 
+use std::num::NonZeroU64;
 use std::path::Path;
 use std::time::Duration;
 
@@ -7,10 +8,12 @@ use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use toml::Table;
 
+use super::admission::RawAdmission;
 use super::fault_table::{node_index, parse_fault, parse_planned_fault};
 use super::names::Names;
 use crate::faults::{Fault, Injection};
 use crate::workload::clients::mix::Mix;
+use crate::workload::drills::Drill;
 use crate::workload::plan::{Event, Filter, TopologyEvent, numbered};
 use crate::workload::script::steps::{PRIMARY, Step, Verb};
 use crate::workload::spec::{LoadProfile, WorkloadSpec};
@@ -30,6 +33,7 @@ built_in! {
     "abandoned",
     "accepted-and-completed",
     "add-only",
+    "bad-policy",
     "change-cut-short",
     "changes-that-race",
     "cut-off-leaders",
@@ -69,6 +73,7 @@ built_in! {
     "regions",
     "registered-too-soon",
     "replays-end-nobody",
+    "retry-storm",
     "rolling-restart",
     "rot-does-not-travel",
     "shown-codes-hold",
@@ -92,6 +97,8 @@ const RUN_TIME_MAX: Duration = Duration::from_secs(3 * 3_600);
 pub struct Scenario {
     #[serde(default)]
     world: RawWorld,
+    #[serde(default)]
+    admission: RawAdmission,
     #[serde(default)]
     run: RawRun,
     mix: Option<Mix>,
@@ -159,6 +166,9 @@ struct RawRun {
     hasty_per_mille: u32,
     /// Topology events: region failures and operator actions.
     upheavals: Vec<TopologyEvent>,
+    drill: Option<Drill>,
+    /// The drill runs in one of this many seeds.
+    drill_every: NonZeroU64,
 }
 
 impl Default for RawRun {
@@ -172,6 +182,8 @@ impl Default for RawRun {
             breath: "800ms".into(),
             hasty_per_mille: 0,
             upheavals: Vec::new(),
+            drill: None,
+            drill_every: NonZeroU64::MIN,
         }
     }
 }
@@ -250,6 +262,11 @@ impl Scenario {
         let is_supported = *founders == 0 || *networks == [Network::Messages];
         anyhow::ensure!(is_supported, "world.founders requires networks = [\"messages\"]");
         anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse requires swarm = true");
+        let is_storm = scenario.run.drill == Some(Drill::RetryStorm);
+        anyhow::ensure!(
+            !is_storm || *networks == [Network::Messages],
+            "the drill retry_storm requires networks = [\"messages\"]"
+        );
         // Validates the rest of the file. Any seed will do.
         scenario.workload_spec(1, &Filter::default())?;
         Ok(scenario)
@@ -280,6 +297,7 @@ impl Scenario {
         setup.bootstrap_nodes = Some(self.world.founders).filter(|founders| *founders > 0);
         setup.replace_after = Duration::from_millis(parse_ms(&self.world.replace_after)?);
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
+        setup.admission = self.admission.config(seed);
         Ok(setup)
     }
 
@@ -335,6 +353,9 @@ impl Scenario {
             spec.mix = mix.clone();
         }
         spec.topology_events.clone_from(&self.run.upheavals);
+        // The last seed of each round, because even seeds already have unusual Raft settings.
+        spec.drill = self.run.drill.filter(|_| seed % self.run.drill_every == self.run.drill_every.get() - 1);
+        spec.admission = setup.admission;
         let mut names = Names::new(setup.region_names());
         for (raw, number) in self.step.iter().zip(1_usize..) {
             let step = parse_step(raw, &nodes).and_then(|step| names.check(&step).map(|()| step));
@@ -487,5 +508,8 @@ mod tests {
         assert!(fault("fault = 'leader_transfer'\nnode = 'boston-0'\nto = 'boston-0'").contains("twice"));
         assert!(parse_error("[[fault]]\nat = '1h'\nfault = 'stampede'").contains("run.storm"));
         assert!(parse_error("[[step]]\ndo = \"dance\"").contains("dance"));
+        assert!(parse_error("[run]\ndrill = 'fire'").contains("retry_storm"));
+        assert!(parse_error("[run]\ndrill = 'retry_storm'").contains("messages"));
+        assert!(parse_error("[admission]\nevery = 0").contains("nonzero"));
     }
 }

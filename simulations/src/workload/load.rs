@@ -23,7 +23,7 @@ use super::clients::mix::Action;
 use super::injectors::topology_events;
 use super::run_state::{Phase, Rollout};
 use super::spec::WorkloadSpec;
-use super::{extra_load, handoffs, script};
+use super::{drills, extra_load, handoffs, script};
 
 /// Gateways validate only this many of the latest sessions, which are the most likely to change.
 const RECENT_SESSIONS: usize = 40;
@@ -32,7 +32,7 @@ const GIVE_UP_RATIO: f64 = 0.3;
 /// Share of operations before which a P-256 device tries to pair, while the cluster version rules that out.
 const GATED_KEY_RATIO: f64 = 0.03;
 
-/// Runs the load, the script and the topology events until the fault phase ends.
+/// Runs the load, the script and the topology events until the fault phase ends, and the drill to its end.
 pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
     let sim_accounts = clients.sim_accounts();
     let mut tasks: FuturesUnordered<LocalBoxFuture<'_, ()>> = FuturesUnordered::new();
@@ -53,6 +53,7 @@ pub async fn run(clients: &Arc<Clients>, spec: &Rc<WorkloadSpec>) {
     for node in 0..clients.gateway_count {
         tasks.push(Box::pin(run_validator(clients, node, spec)));
     }
+    tasks.push(Box::pin(drills::run(clients, spec)));
     tasks.push(Box::pin(script::run(clients, spec)));
     tasks.push(Box::pin(topology_events::run(clients, spec)));
     while tasks.next().await.is_some() {}

@@ -17,6 +17,7 @@
 
 pub mod checks;
 pub mod clients;
+pub mod drills;
 mod extra_load;
 mod handoffs;
 mod injectors;
@@ -97,6 +98,7 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
     run_state.wait(Phase::Serve).await;
     run_state.recorder.note("world", Note::Step { name: SERVE.into(), ms: 0 });
     final_checks::check_links(clients).await;
+    Box::pin(drills::check_recovery(clients, spec)).await;
     final_checks::check_sessions(clients).await;
     // A script decides itself which accounts and keys exist.
     if spec.script.is_empty() {

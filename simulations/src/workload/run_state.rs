@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kindred_check::{Note, Recorder};
@@ -49,6 +49,10 @@ pub struct RunState {
     client_faults: Mutex<Vec<(usize, ClientFault)>>,
     commands: Mutex<CommandQueue>,
     members: watch::Sender<Vec<usize>>,
+    node_names: Vec<String>,
+    /// What the drill is waiting for.
+    drill_goal: Mutex<String>,
+    is_vacuous: AtomicBool,
 }
 
 #[derive(Default)]
@@ -74,7 +78,7 @@ pub enum WorldCommand {
 
 impl RunState {
     /// Keeps the history in memory and, if `history` is set, also writes it to that file.
-    pub fn new(history: Option<&Path>) -> Result<Arc<Self>, kindred_check::Error> {
+    pub fn new(history: Option<&Path>, node_names: &[String]) -> Result<Arc<Self>, kindred_check::Error> {
         let now_us = Arc::new(AtomicU64::new(0));
         let clock = now_us.clone();
         let read = move || clock.load(Ordering::Relaxed);
@@ -92,6 +96,9 @@ impl RunState {
             client_faults: Mutex::default(),
             commands: Mutex::default(),
             members: watch::Sender::default(),
+            node_names: node_names.to_vec(),
+            drill_goal: Mutex::new("its clients".to_owned()),
+            is_vacuous: AtomicBool::new(false),
         }))
     }
 
@@ -136,6 +143,27 @@ impl RunState {
 
     pub fn violations(&self) -> Vec<Violation> {
         self.violations.lock().clone()
+    }
+
+    pub fn drill_goal(&self) -> String {
+        self.drill_goal.lock().clone()
+    }
+
+    pub fn set_drill_goal(&self, goal: String) {
+        *self.drill_goal.lock() = goal;
+    }
+
+    /// Marks a run whose faults kept its drill from starting.
+    pub fn mark_vacuous(&self) {
+        self.is_vacuous.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_vacuous(&self) -> bool {
+        self.is_vacuous.load(Ordering::Relaxed)
+    }
+
+    pub fn node_name(&self, node: usize) -> String {
+        self.node_names.get(node).cloned().unwrap_or_default()
     }
 
     /// Counts a fault that clients injected.

@@ -46,6 +46,7 @@ impl Runner<'_> {
     /// Runs all phases. An error means that the simulation itself failed; violations are reported to the [`RunState`].
     pub fn run(&mut self, spec: &WorkloadSpec) -> Result<(), SimError> {
         self.run_state.record_step("world", TRANSIT, TRANSIT_MAX);
+        self.run_state.recorder.note("world", Note::Limits { account_per_minute: spec.admission.account_per_minute });
         let mut plan = spec.plan.iter().peekable();
         let (fault_phase, is_scripted) = (Duration::from_millis(spec.fault_phase_ms), !spec.script.is_empty());
         while self.world.elapsed() < fault_phase && !(is_scripted && self.run_state.is_script_done()) {

@@ -6,6 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::clients::mix::Mix;
+use super::drills::Drill;
 use super::plan::{self, Filter, PlanBounds, PlannedFault, TopologyEvent};
 use super::script::steps::Step;
 
@@ -46,6 +47,9 @@ pub struct WorkloadSpec {
     pub plan: Vec<PlannedFault>,
     /// Kinds of topology events to draw from.
     pub topology_events: Vec<TopologyEvent>,
+    pub drill: Option<Drill>,
+    /// The limits of every node.
+    pub admission: kindred_admission::Config,
     /// Scripted steps. The fault phase ends when they do.
     pub script: Vec<Step>,
     /// Node names, by index.
@@ -69,6 +73,8 @@ impl WorkloadSpec {
             fault_phase_ms,
             waits_for_tickets: rng.random_range(0..12_u32) == 0,
             plan: filter.apply(plan::draw(seed, bounds)),
+            drill: None,
+            admission: kindred_admission::Config::default(),
             script: Vec::new(),
             topology_events: Vec::new(),
             nodes,

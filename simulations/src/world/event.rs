@@ -57,6 +57,13 @@ pub enum EventKind {
         /// The snapshot's last entry.
         log_index: u64,
     },
+    /// A node's copy of the linking state changed.
+    Linking {
+        node: usize,
+        /// The version of the registry that holds it.
+        revision: u64,
+        state: kindred_check::LinkingState,
+    },
     /// Disaster recovery rebuilt a shard.
     Recovered {
         shard: u32,
@@ -108,6 +115,9 @@ impl EventKind {
             Self::Leader { shard, node, term } => Note::Leader { shard: *shard, node: name(*node), term: *term },
             Self::Installed { shard, node, log_index } => {
                 Note::Installed { shard: *shard, node: name(*node), log_index: *log_index }
+            }
+            Self::Linking { node, revision, state } => {
+                Note::Linking { node: name(*node), revision: *revision, state: state.clone() }
             }
             Self::Recovered { shard, node, log_index, accounts, tickets } => Note::Recovered {
                 shard: *shard,

@@ -117,5 +117,5 @@ fn stored_ticket(ticket: &Ticket) -> StoredTicket {
         State::Cancelled => (TicketState::Cancelled, None),
         State::Locked => (TicketState::Locked, None),
     };
-    StoredTicket { ticket: ticket.id.to_string(), state, session }
+    StoredTicket { ticket: ticket.id.to_string(), state, session, device_key: Some(ticket.device_key.to_string()) }
 }

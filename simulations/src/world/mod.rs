@@ -19,6 +19,7 @@ mod dns_faults;
 pub mod event;
 mod fault_injection;
 pub mod final_state;
+mod linking_views;
 mod network;
 mod node;
 mod observer;
@@ -30,6 +31,7 @@ mod upgrades;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::net::Ipv4Addr;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -51,6 +53,7 @@ pub use node::{ACCOUNT_RECOVERY_WAIT, ExitCause};
 pub use setup::{Network, RaftSettings, Setup};
 
 use crate::faults::{Fault, FaultCounts, Injection};
+use crate::net::client_address::FromAddress;
 use crate::net::digest::TrafficDigest;
 use crate::world::fault_injection::ScheduledAction;
 use crate::world::network::SimNetwork;
@@ -88,6 +91,7 @@ pub struct World {
     disk_copies: BTreeMap<usize, silent_faults::DiskCopy>,
     upgrade: upgrades::Upgrade,
     observer: WorldObserver,
+    linking_views: BTreeMap<usize, linking_views::LinkingView>,
     checks: checks::Checks,
     restarts: u64,
     failpoint_crashes: BTreeMap<String, u64>,
@@ -135,6 +139,7 @@ impl World {
             disk_copies: BTreeMap::new(),
             upgrade: upgrades::Upgrade::default(),
             observer,
+            linking_views: BTreeMap::new(),
             checks: checks::Checks::default(),
             restarts: 0,
             failpoint_crashes: BTreeMap::new(),
@@ -283,6 +288,7 @@ impl World {
         self.paused.remove(&node);
         self.network.stop(&sim_node, is_machine_down);
         sim_node.clear_process();
+        self.linking_views.remove(&node);
         self.checks.failures.on_exit(node);
         let disk = sim_node.disk();
         let unsynced = disk.unsynced() as u64;
@@ -358,6 +364,7 @@ impl World {
         self.restore_due_copies()?;
         kindred_machine::set_time(self.elapsed());
         self.network.step()?;
+        self.observe_linking();
         self.reap_dead_processes()?;
         self.observe();
         self.run_checks();
@@ -466,6 +473,11 @@ impl ClientConnector {
     /// Creates a client. Call this on the client's host, because tonic spawns its tasks there.
     pub fn connect(&self) -> Result<Client, kindred_client::Error> {
         Ok(Client::connect(self.net.clone(), &self.addresses)?.with_env(&self.env))
+    }
+
+    /// Like [`Self::connect`], for calls that a gateway relays from `address`.
+    pub fn connect_from(&self, address: Ipv4Addr) -> Result<Client, kindred_client::Error> {
+        Self { net: Arc::new(FromAddress { net: self.net.clone(), address }), ..self.clone() }.connect()
     }
 
     /// Like [`Self::connect`], but uses only the addresses with these indexes, in this order.

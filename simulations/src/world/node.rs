@@ -259,7 +259,7 @@ impl SimNode {
             bootstrap_window: setup.bootstrap_window.saturating_sub(clock::now()),
             replace_after: setup.replace_after,
             account_recovery_wait: Some(ACCOUNT_RECOVERY_WAIT),
-            admission: Default::default(),
+            admission: setup.admission,
             map: setup.map(),
             keks: setup.keks(self.index, self.misconfigured.load(Ordering::Relaxed)),
             listen_gateway: format!("0.0.0.0:{GATEWAY_PORT}"),

@@ -128,6 +128,7 @@ pub struct Setup {
     pub key_regions: BTreeMap<usize, Vec<usize>>,
     /// The role that nodes grant to every client.
     pub client_role: Role,
+    pub admission: kindred_admission::Config,
 }
 
 impl Setup {
@@ -147,6 +148,7 @@ impl Setup {
             raft_settings: RaftSettings::default(),
             key_regions: BTreeMap::new(),
             client_role: Role::Operator,
+            admission: kindred_admission::Config::default(),
         }
     }
 

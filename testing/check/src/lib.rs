@@ -31,11 +31,14 @@ pub mod timeline;
 mod violation;
 
 pub use history::handoff::{HandoffLimits, HandoffState, HandoffStatus, Party};
+pub use history::linking::{IncidentStatus, LinkingState, RolloutAction, RolloutState, RolloutStatus};
 pub use history::note::{Note, RecoveredAccount, StoredTicket, TicketState};
 pub use history::operation::{Level, Operation};
 pub use history::reader::{read, read_file};
 pub use history::recorder::{PendingCall, Recorder};
-pub use history::{Answer, Body, Event, Outcome, Refusal, SetMember, Tombstone, Verdict, WatchEvent};
+pub use history::{
+    Answer, Body, Event, Outcome, Refusal, STORM_CLIENT_PREFIX, SetMember, Throttle, Tombstone, Verdict, WatchEvent,
+};
 pub use report::{Report, check_history, check_history_file};
 pub use violation::Violation;
 

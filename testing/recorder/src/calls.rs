@@ -9,7 +9,7 @@ use kindred_wire::pb::account::v1 as account;
 use kindred_wire::pb::session::v1 as session;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 
-use crate::{record, refusal};
+use crate::{failure, record};
 
 /// A client that records each call and its outcome in the history. It does not retry.
 #[derive(Clone, Copy)]
@@ -18,6 +18,8 @@ pub struct RecordingClient<'a> {
     /// The client that sends the calls. Its internal retries are recorded as one operation.
     pub client: &'a Client,
     pub actor: &'a str,
+    /// The name of the client's node.
+    pub node: &'a str,
 }
 
 impl RecordingClient<'_> {
@@ -31,7 +33,7 @@ impl RecordingClient<'_> {
         let result = call.await;
         let outcome = match &result {
             Ok(reply) => Outcome::Ok(Box::new(answer(reply))),
-            Err(error) => refusal(error).map_or(Outcome::Unknown, Outcome::Refused),
+            Err(error) => failure(error),
         };
         self.recorder.done(pending, outcome);
         result

@@ -17,21 +17,22 @@ mod calls;
 pub mod driver;
 mod gateway;
 mod handoff;
+mod linking;
 mod manage;
 mod pairing;
 pub mod record;
 mod tokens;
 mod watch;
 
-use kindred_check::Refusal;
+use kindred_check::{Outcome, Refusal, Throttle};
 use kindred_client::Error;
-use kindred_wire::reason::Retry;
-use kindred_wire::status::{LOST_REGION, metadata, tombstone};
+use kindred_wire::reason::{Reason, Retry};
+use kindred_wire::status::{LOST_REGION, POLICY_VERSION, SCOPE, metadata, retry_after, tombstone};
 
 pub use calls::RecordingClient;
 pub use gateway::{FeedFollower, RecordingGateway};
 pub use handoff::HandoffWatcher;
-pub use pairing::{DisplayedTicket, PreparedApproval, ticket_outcome};
+pub use pairing::{DisplayedTicket, PreparedApproval};
 pub use tokens::Token;
 pub use watch::Watcher;
 
@@ -45,12 +46,28 @@ pub fn refusal(error: &Error) -> Option<Refusal> {
         return None;
     }
     let tombstone = error.status().and_then(tombstone).map(|t| record::tombstone(&t));
-    Some(Refusal { reason: reason.name().to_owned(), tombstone })
+    Some(Refusal { reason: reason.name().to_owned(), tombstone, policy_version: error.number(POLICY_VERSION) })
+}
+
+/// Converts a refusal by a rate limit or a full queue.
+pub fn throttle(error: &Error) -> Option<Throttle> {
+    let reason = error.reason().filter(|reason| matches!(reason, Reason::RateLimited | Reason::Overloaded))?;
+    let status = error.status()?;
+    Some(Throttle {
+        reason: reason.name().to_owned(),
+        scope: metadata(status).get(SCOPE).cloned(),
+        retry_after_ms: retry_after(status).and_then(|delay| u64::try_from(delay.as_millis()).ok()),
+    })
+}
+
+/// How the history records a failed call.
+fn failure(error: &Error) -> Outcome {
+    let throttled = || throttle(error).map_or(Outcome::Unknown, Outcome::Throttled);
+    refusal(error).map_or_else(throttled, Outcome::Refused)
 }
 
 #[cfg(test)]
 mod tests {
-    use kindred_wire::reason::Reason;
     use kindred_wire::status::Failure;
 
     use super::*;
@@ -62,5 +79,15 @@ mod tests {
         assert_eq!(refusal_of(Failure::new(Reason::ShardUnavailable)), None);
         assert_eq!(refusal(&Error::from(tonic::Status::unavailable("broken pipe"))), None);
         assert_eq!(refusal_of(Failure::new(Reason::TicketExpired)).unwrap().reason, "TICKET_EXPIRED");
+    }
+
+    #[test]
+    fn throttle_keeps_its_scope_and_delay() {
+        let outcome = |it: Failure| failure(&Error::from(tonic::Status::from(it)));
+        let expected =
+            Throttle { reason: "RATE_LIMITED".into(), scope: Some("device".into()), retry_after_ms: Some(70) };
+        let limited = Failure::new(Reason::RateLimited).with(SCOPE, "device").after(70);
+        assert_eq!(outcome(limited), Outcome::Throttled(expected));
+        assert_eq!(outcome(Failure::new(Reason::ShardUnavailable)), Outcome::Unknown);
     }
 }

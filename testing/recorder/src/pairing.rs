@@ -46,7 +46,7 @@ impl RecordingClient<'_> {
         request: RequestId,
     ) -> Result<pairing::OpenTicketReply, Error> {
         let op = Operation::Open { device_key: device.key().to_string() };
-        self.attempt(op, self.client.open(device, requester, request), record::opened).await
+        self.attempt(op, self.client.open(device, requester, request), |reply| record::opened(reply, self.node)).await
     }
 
     /// Opens a ticket whose code is to be typed on a device of this account.
@@ -57,7 +57,10 @@ impl RecordingClient<'_> {
         request: RequestId,
     ) -> Result<pairing::OpenTicketReply, Error> {
         let op = Operation::OpenCode { device_key: device.key().to_string(), account: account_id.to_string() };
-        self.attempt(op, self.client.open_code(device, requester, account_id, request), record::opened).await
+        self.attempt(op, self.client.open_code(device, requester, account_id, request), |reply| {
+            record::opened(reply, self.node)
+        })
+        .await
     }
 
     /// Submits a typed code. Set `wrong` if no companion was given this code for the account.
@@ -113,8 +116,9 @@ impl RecordingClient<'_> {
         timeout: Duration,
     ) -> Result<(AccountId, Receipt), Error> {
         let op = Operation::WatchLinked { ticket: ticket.to_string(), device_key: device.key().to_string() };
-        let answer = |(account, receipt): &(AccountId, Receipt)| Answer {
+        let answer = |(account, receipt, policy_version): &(AccountId, Receipt, Option<u64>)| Answer {
             account: Some(account.to_string()),
+            policy_version: *policy_version,
             ..record::receipt(receipt)
         };
         let watch = self.client.watch_ticket_as(device, ticket, request);
@@ -124,7 +128,7 @@ impl RecordingClient<'_> {
                 Err(Error::from(Status::deadline_exceeded("timed out waiting for the ticket's outcome")))
             })
         };
-        self.attempt(op, watching, answer).await
+        self.attempt(op, watching, answer).await.map(|(account, receipt, _)| (account, receipt))
     }
 
     pub async fn deny(
@@ -149,13 +153,14 @@ impl RecordingClient<'_> {
     }
 }
 
-/// Follows a ticket watch to its end. Returns the receipt, or the ticket's refusal as an error.
-pub async fn ticket_outcome(mut watch: TicketWatch) -> Result<(AccountId, Receipt), Error> {
+/// Follows a ticket watch to its end. Returns the receipt and its policy version, or the ticket's refusal as an error.
+async fn ticket_outcome(mut watch: TicketWatch) -> Result<(AccountId, Receipt, Option<u64>), Error> {
     while let Some(pairing::WatchTicketReply { event, .. }) = watch.next().await? {
         match event {
             Some(Event::Linked(linked)) => {
                 let account = convert::account_id(&linked.account, "account")?;
-                return Ok((account, convert::decode_receipt(linked.receipt)?));
+                let policy_version = linked.receipt.as_ref().map(|receipt| receipt.policy_version);
+                return Ok((account, convert::decode_receipt(linked.receipt)?, policy_version));
             }
             Some(Event::Refused(refusal)) => {
                 let reason = Reason::from_name(refusal.reason().as_str_name()).ok_or(Invalid("reason"))?;

@@ -20,8 +20,13 @@ pub fn registered(reply: &RegisterReply) -> Answer {
     }
 }
 
-pub fn opened(reply: &pairing::OpenTicketReply) -> Answer {
-    Answer { ticket: Some(hex(&reply.ticket)), ..Answer::default() }
+pub fn opened(reply: &pairing::OpenTicketReply, node: &str) -> Answer {
+    Answer {
+        ticket: Some(hex(&reply.ticket)),
+        policy_version: Some(reply.policy_version),
+        node: Some(node.to_owned()),
+        ..Answer::default()
+    }
 }
 
 pub fn scanned(reply: &pairing::ScanTicketReply) -> Answer {

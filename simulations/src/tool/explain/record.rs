@@ -131,7 +131,11 @@ impl Row {
     fn set_reply(&mut self, at_us: u64, mut json: Map<String, Value>) {
         json.remove("op");
         self.done_us = Some(at_us);
-        self.outcome = json.get("outcome").and_then(Value::as_str).unwrap_or_default().to_owned();
+        self.outcome = match json.get("outcome").and_then(Value::as_str).unwrap_or_default() {
+            "throttled" => "refused",
+            outcome => outcome,
+        }
+        .to_owned();
         self.answer = format::fields(&json, &["outcome", "account"]);
         if self.account.is_none() {
             self.account = json.get("account").and_then(Value::as_str).map(str::to_owned);

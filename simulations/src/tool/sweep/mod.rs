@@ -66,7 +66,8 @@ pub struct Args {
     #[arg(long, value_name = "N", default_value_t = 80)]
     minimise_runs: usize,
     /// Coverage that the sweep must reach: `faults` (every kind fired), `points` (a crash at every failpoint),
-    /// `operations` (half succeeded), `leaders` (a leader changed), `snapshots` (one was installed), or `none`
+    /// `operations` (half succeeded), `leaders` (a leader changed), `snapshots` (one was installed),
+    /// `milestones` (a drill reached each), or `none`
     /// [default: all if the seed generates the faults, none for a scripted or Rust scenario, otherwise operations].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     gates: Option<Vec<String>>,
@@ -183,7 +184,7 @@ fn gates(requested: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gat
     let gate = |word: &String| {
         Gate::from_str(word, true).map_err(|_| {
             Exit::usage(format!(
-                "unknown gate `{word}`: expected faults, points, operations, leaders, snapshots or none"
+                "unknown gate `{word}`: expected faults, points, operations, leaders, snapshots, milestones or none"
             ))
         })
     };

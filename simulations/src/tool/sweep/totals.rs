@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use kindred_check::Operation;
 use serde::Serialize;
 
 use crate::faults::FAILPOINTS;
+use crate::summary::measures_availability;
 use crate::tool::child::{RunResult, RunStatus};
 use crate::tool::output::{duration, fields, lines, table, thousands};
 use crate::tool::summary::OutcomeCounts;
@@ -27,6 +27,9 @@ pub struct Totals {
     pub faults: BTreeMap<String, u64>,
     /// Crashes by failpoint, including failpoints that never fired.
     pub points: BTreeMap<String, u64>,
+    /// How often each milestone of a drill was reached.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub milestones: BTreeMap<String, u64>,
     pub operations: BTreeMap<String, OutcomeCounts>,
     pub leader_changes: u64,
     pub snapshots_installed: u64,
@@ -47,6 +50,8 @@ pub enum Gate {
     Leaders,
     /// A replica installed a snapshot.
     Snapshots,
+    /// The scenario's drill reached each of its milestones.
+    Milestones,
 }
 
 impl Totals {
@@ -81,6 +86,9 @@ impl Totals {
         for (point, times) in &summary.points {
             *self.points.entry(point.clone()).or_default() += times;
         }
+        for (milestone, times) in &summary.milestones {
+            *self.milestones.entry(milestone.clone()).or_default() += times;
+        }
         for (op, counts) in &summary.operations {
             self.operations.entry(op.clone()).or_default().add(*counts);
         }
@@ -90,10 +98,10 @@ impl Totals {
         self.faults.values().sum()
     }
 
-    /// Sums the operations sent to nodes. Gateway-local checks are excluded, because they succeed during any outage.
+    /// Sums the operations sent to nodes, except those of a retry storm.
     pub fn operations_total(&self) -> OutcomeCounts {
         let mut total = OutcomeCounts::default();
-        let of_nodes = self.operations.iter().filter(|(op, _)| !Operation::GATEWAY_LOCAL.contains(&op.as_str()));
+        let of_nodes = self.operations.iter().filter(|(op, _)| measures_availability(op));
         of_nodes.for_each(|(_, counts)| total.add(*counts));
         total
     }
@@ -109,6 +117,10 @@ impl Totals {
         }
         if gates.contains(&Gate::Points) && !points.is_empty() {
             failures.push(format!("points: these failpoints never fired: {points}"));
+        }
+        let milestones = unfired(&self.milestones);
+        if gates.contains(&Gate::Milestones) && !milestones.is_empty() {
+            failures.push(format!("milestones: these were never reached: {milestones}"));
         }
         let total = self.operations_total();
         if gates.contains(&Gate::Operations) && total.ok * 2 < total.total().max(1) {
@@ -159,6 +171,13 @@ impl Totals {
             faults.add_row([format!("crash at {point}"), thousands(*times)]);
         }
         text.push_str(&format!("\n{}\n{}", lines(&operations), lines(&faults)));
+        if !self.milestones.is_empty() {
+            let mut milestones = table(&["milestone", ">times"]);
+            for (milestone, times) in &self.milestones {
+                milestones.add_row([milestone.clone(), thousands(*times)]);
+            }
+            text.push_str(&format!("\n{}", lines(&milestones)));
+        }
         text
     }
 }
@@ -171,7 +190,8 @@ mod tests {
     use crate::tool::child::Job;
     use crate::tool::summary::Summary;
 
-    const ALL: [Gate; 5] = [Gate::Faults, Gate::Points, Gate::Operations, Gate::Leaders, Gate::Snapshots];
+    const ALL: [Gate; 6] =
+        [Gate::Faults, Gate::Points, Gate::Operations, Gate::Leaders, Gate::Snapshots, Gate::Milestones];
 
     fn run_result(status: RunStatus, change: impl FnOnce(&mut Summary)) -> RunResult {
         let mut summary =
@@ -202,6 +222,7 @@ mod tests {
         };
         one(fails(&["pause", "wipe"], |_| ()), "wipe");
         one(fails(&["pause"], |s| _ = s.points.remove("purge.mid")), "purge.mid");
+        one(fails(&["pause"], |s| s.milestones = [("guardrail_rollback".to_owned(), 0)].into()), "guardrail_rollback");
         one(fails(&["pause"], |s| s.leader_changes = 0), "leader");
         one(fails(&["pause"], |s| s.snapshots_installed = 0), "snapshots");
         one(

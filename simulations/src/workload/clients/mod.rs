@@ -6,10 +6,11 @@ pub mod mix;
 pub mod revocations;
 pub mod watches;
 
+use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::sync::Arc;
 
-use kindred_client::Error;
+use kindred_client::{Client, Error, RetryPolicy};
 use kindred_core::env::Env;
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
 use kindred_recorder::refusal;
@@ -38,6 +39,7 @@ pub struct Clients {
     pub revocations: ReceivedRevocations,
     /// The gateway that verifies tokens locally.
     pub gateway: CurrentGateway,
+    connectors: Vec<ClientConnector>,
 }
 
 impl Deref for Clients {
@@ -53,6 +55,10 @@ impl NodeSelector for RunState {
     fn select(&self, node: usize) -> usize {
         let serving = self.members();
         if serving.contains(&node) { node } else { serving.get(node % serving.len().max(1)).copied().unwrap_or(0) }
+    }
+
+    fn name(&self, node: usize) -> String {
+        self.node_name(node)
     }
 
     fn on_abandoned(&self) {
@@ -84,7 +90,14 @@ impl Clients {
             sim_accounts: Mutex::default(),
             revocations: ReceivedRevocations::default(),
             gateway: CurrentGateway::default(),
+            connectors: node_clients.nodes,
         }))
+    }
+
+    /// One client per node, whose calls a gateway relays from `address`. They do not retry.
+    pub fn connect_from(&self, address: Ipv4Addr) -> Result<Vec<Client>, Error> {
+        let once = RetryPolicy { attempts: 1, attempt: Timing::DEFAULT.attempt, ..RetryPolicy::default() };
+        self.connectors.iter().map(|node| Ok(node.connect_from(address)?.with_retry_policy(once))).collect()
     }
 
     pub fn node_count(&self) -> usize {

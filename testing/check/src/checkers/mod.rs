@@ -37,13 +37,26 @@
 //! | [`handoff::false_blame`] | only a silent device owns a stall (I28) | `stall_misattributed` |
 //! | [`handoff::missed_stall`] | a silent device stalls its handoff (I28) | `stall_not_reported` |
 //! | [`handoff::outages`] | the server owns a stall in an outage (I28) | `outage_not_reported` |
+//! | [`linking::membership`] | no policy, rollback or incident ends a session (I15) | `policy_ended_session` |
+//! | [`linking::policy_versions`] | a ticket's policy was in force (I15) | `wrong_policy_version` |
+//! | [`linking::rollback`] | a node stops using a policy that was rolled back (I15) | `rollback_ignored` |
+//! | [`linking::incident_unlink`] | an incident blocks no unlink of one device (I30) | `unlink_frozen` |
+//! | [`linking::rollout_order`] | rollouts and incidents never go backwards (I31) | `rollout_regressed` |
+//! | [`linking::rollout_durability`] | their changes persist and reach every node (I31) | `rollout_change_lost` |
+//! | [`admission::throttle_effects`] | a throttled call has no effect (I17) | `throttled_with_effect` |
+//! | [`admission::exempt_calls`] | link budgets spare existing sessions (I17) | `budget_blocked_session` |
+//! | [`admission::issued_tickets`] | an issued ticket is served (I17) | `issued_ticket_refused` |
+//! | [`admission::owner_budget`] | a stranger cannot spend an account's budget (I17) | `owner_locked_out` |
+//! | [`admission::retry_hints`] | a refusal has a delay and a scope (I17) | `refusal_without_hint` |
 //!
 //! [`mod@crate::log`] and [`crate::raft`] check replica state instead of histories.
 
 pub mod account;
+pub mod admission;
 pub mod cluster;
 pub mod gateway;
 pub mod handoff;
+pub mod linking;
 pub mod pairing;
 pub mod session_set;
 
@@ -52,7 +65,7 @@ use crate::timeline::Timeline;
 
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
 
-pub const ALL: [Check; 34] = [
+pub const ALL: [Check; 45] = [
     session_set::siblings::check,
     session_set::tombstones::check,
     session_set::duplicates::check,
@@ -87,6 +100,17 @@ pub const ALL: [Check; 34] = [
     handoff::false_blame::check,
     handoff::missed_stall::check,
     handoff::outages::check,
+    linking::membership::check,
+    linking::policy_versions::check,
+    linking::rollback::check,
+    linking::incident_unlink::check,
+    linking::rollout_order::check,
+    linking::rollout_durability::check,
+    admission::throttle_effects::check,
+    admission::exempt_calls::check,
+    admission::issued_tickets::check,
+    admission::owner_budget::check,
+    admission::retry_hints::check,
 ];
 
 #[cfg(test)]

@@ -1,6 +1,7 @@
 //! The history format: one JSON object per line. See `docs/testing/history-format.md`.
 
 pub mod handoff;
+pub mod linking;
 pub mod note;
 pub mod operation;
 pub mod reader;
@@ -9,11 +10,16 @@ pub mod recorder;
 use serde::{Deserialize, Serialize};
 
 pub use crate::history::handoff::{HandoffLimits, HandoffState, HandoffStatus, Party};
+pub use crate::history::linking::{IncidentStatus, LinkingState, RolloutAction, RolloutState, RolloutStatus};
 pub use crate::history::note::{Note, RecoveredAccount, StoredTicket, TicketState};
 pub use crate::history::operation::{Level, Operation};
 
 /// Maximum events per history. A recorder drops further events and reports that from [`crate::Recorder::finish`].
 pub const EVENTS_MAX: usize = 4_000_000;
+
+/// Clients whose name begins with this flood the nodes on purpose. Their calls are checked like any other, but are no
+/// measure of availability.
+pub const STORM_CLIENT_PREFIX: &str = "storm/";
 
 /// One line of a history.
 ///
@@ -52,6 +58,9 @@ pub enum Outcome {
     Ok(Box<Answer>),
     /// The operation had no effect and never will. If it *may* have had one, the outcome is [`Outcome::Unknown`].
     Refused(Refusal),
+    /// A rate limit or a full queue refused this attempt. Only the admission checkers rely on that; to the others the
+    /// outcome is unknown.
+    Throttled(Throttle),
     /// No reply, or OUTCOME_UNKNOWN. The operation may take effect at any time after its call, or never.
     Unknown,
 }
@@ -120,6 +129,15 @@ pub struct Answer {
     /// The status in the reply to a handoff call. `resume_handoffs` may return any number.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub handoffs: Vec<HandoffStatus>,
+    /// The linking policy of the ticket (`open`, `open_code`, `watch_linked`), or of the rollout (`start_rollout`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub policy_version: Option<u64>,
+    /// The node that issued the ticket (`open`, `open_code`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The new incident's id (`open_incident`).
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub incident: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -183,6 +201,45 @@ pub struct Refusal {
     /// The ended session's tombstone, if the reason is SIGNED_OUT (the caller's session) or SESSION_ENDED.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tombstone: Option<Tombstone>,
+    /// The linking policy that applied, if the refusal names one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub policy_version: Option<u64>,
+}
+
+impl Refusal {
+    pub fn new(reason: &str) -> Self {
+        Self { reason: reason.to_owned(), tombstone: None, policy_version: None }
+    }
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Throttle {
+    /// RATE_LIMITED or OVERLOADED.
+    pub reason: String,
+    /// The limit or queue that refused the call.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub scope: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after_ms: Option<u64>,
+}
+
+impl Throttle {
+    /// The scopes of the limits on new links.
+    pub const BUDGET_SCOPES: [&str; 6] = ["account", "device", "address", "gateway", "tickets", "incident"];
+    /// The scopes of the queues, which any call may find full.
+    pub const QUEUE_SCOPES: [&str; 2] = ["shard", "node"];
+
+    /// Whether a limit on new links refused the call.
+    pub fn is_budget(&self) -> bool {
+        self.reason == "RATE_LIMITED" || self.scope.as_deref().is_some_and(|scope| Self::BUDGET_SCOPES.contains(&scope))
+    }
+}
+
+impl std::fmt::Display for Throttle {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let (scope, delay_ms) = (self.scope.as_deref().unwrap_or("none"), self.retry_after_ms.unwrap_or(0));
+        write!(f, "{} with scope {scope} and a delay of {delay_ms} ms", self.reason)
+    }
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -247,7 +304,7 @@ mod tests {
             Body::Return { op: "list".into(), outcome: Outcome::Unknown },
             r#""kind":"return","op":"list","outcome":"unknown""#,
         );
-        let refusal = Refusal { reason: "TICKET_EXPIRED".into(), tombstone: None };
+        let refusal = Refusal::new("TICKET_EXPIRED");
         assert_round_trip(
             Body::Return { op: "approve".into(), outcome: Outcome::Refused(refusal) },
             r#""kind":"return","op":"approve","outcome":"refused","reason":"TICKET_EXPIRED""#,
@@ -271,6 +328,28 @@ mod tests {
         assert_round_trip(
             Body::Return { op: "revocations".into(), outcome: Outcome::Ok(Box::new(answer)) },
             r#""kind":"return","op":"revocations","outcome":"ok","shard":100,"snapshot":true"#,
+        );
+    }
+
+    #[test]
+    fn admission_and_linking_events_round_trip() {
+        let throttle =
+            Throttle { reason: "RATE_LIMITED".into(), scope: Some("device".into()), retry_after_ms: Some(9) };
+        assert_round_trip(
+            Body::Return { op: "open".into(), outcome: Outcome::Throttled(throttle) },
+            concat!(
+                r#""kind":"return","op":"open","outcome":"throttled","#,
+                r#""reason":"RATE_LIMITED","scope":"device","retry_after_ms":9"#
+            ),
+        );
+        let rollouts = vec![RolloutStatus { policy_version: 1, state: RolloutState::RolledBack, stage: 0 }];
+        let state = LinkingState { rollouts, ..LinkingState::default() };
+        assert_round_trip(
+            Body::Note(Note::Linking { node: "n1".into(), revision: 4, state }),
+            concat!(
+                r#""kind":"note","note":"linking","node":"n1","revision":4,"active":0,"#,
+                r#""rollouts":[{"policy_version":1,"state":"rolled_back","stage":0}],"incidents":[]"#
+            ),
         );
     }
 

@@ -2,6 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use crate::history::LinkingState;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "note", rename_all = "snake_case")]
 pub enum Note {
@@ -73,6 +75,18 @@ pub enum Note {
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         tickets: Vec<String>,
     },
+    /// A node's copy of the linking state changed. A new process starts with the default state.
+    Linking {
+        node: String,
+        /// Grows with every change, and is the same on all nodes.
+        revision: u64,
+        #[serde(flatten)]
+        state: LinkingState,
+    },
+    /// The rate limits of every node; 0 means none.
+    Limits {
+        account_per_minute: u32,
+    },
     /// A scenario step finished.
     Step {
         name: String,
@@ -99,6 +113,9 @@ pub struct StoredTicket {
     pub state: TicketState,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session: Option<String>,
+    /// The companion's key.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub device_key: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]

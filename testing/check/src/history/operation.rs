@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::history::HandoffLimits;
+use crate::history::{HandoffLimits, RolloutAction};
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "op", rename_all = "snake_case")]
@@ -202,6 +202,26 @@ pub enum Operation {
         account: String,
         companion: String,
     },
+    /// A stranger scans a ticket in the account's name, with a proof that no device of the account signed.
+    ForgedScan {
+        account: String,
+    },
+    /// An operator starts the rollout of a linking policy.
+    StartRollout {
+        request: String,
+    },
+    ChangeRollout {
+        policy_version: u64,
+        action: RolloutAction,
+        request: String,
+    },
+    OpenIncident {
+        request: String,
+    },
+    CloseIncident {
+        incident: u64,
+        request: String,
+    },
     /// Deletes the account and ends all its sessions.
     Delete {
         account: String,
@@ -260,6 +280,11 @@ impl Operation {
             Self::SkipHandoff { .. } => "skip_handoff",
             Self::FailHandoff { .. } => "fail_handoff",
             Self::WatchHandoff { .. } => "watch_handoff",
+            Self::ForgedScan { .. } => "forged_scan",
+            Self::StartRollout { .. } => "start_rollout",
+            Self::ChangeRollout { .. } => "change_rollout",
+            Self::OpenIncident { .. } => "open_incident",
+            Self::CloseIncident { .. } => "close_incident",
             Self::Delete { .. } => "delete",
         }
     }
@@ -294,11 +319,16 @@ impl Operation {
             | Self::SkipHandoff { account, .. }
             | Self::FailHandoff { account, .. }
             | Self::WatchHandoff { account, .. }
+            | Self::ForgedScan { account }
             | Self::Delete { account, .. } => Some(account),
             Self::Open { .. }
             | Self::Cancel { .. }
             | Self::WatchLinked { .. }
             | Self::TurnKey { .. }
+            | Self::StartRollout { .. }
+            | Self::ChangeRollout { .. }
+            | Self::OpenIncident { .. }
+            | Self::CloseIncident { .. }
             | Self::Revocations => None,
         }
     }
@@ -324,6 +354,14 @@ impl Operation {
             | Self::MoveHome { request, .. }
             | Self::Pin { request, .. }
             | Self::Delete { request, .. } => Some(request),
+            _ => None,
+        }
+    }
+
+    /// The companion's key, if the operation opens a ticket.
+    pub fn opening_key(&self) -> Option<&str> {
+        match self {
+            Self::Open { device_key } | Self::OpenCode { device_key, .. } => Some(device_key),
             _ => None,
         }
     }

@@ -7,7 +7,9 @@ use std::path::Path;
 use parking_lot::Mutex;
 
 use crate::Error;
-use crate::history::{Answer, Body, EVENTS_MAX, Event, Note, Operation, Outcome, Refusal, Tombstone};
+use crate::history::{
+    Answer, Body, EVENTS_MAX, Event, Note, Operation, Outcome, Refusal, STORM_CLIENT_PREFIX, Tombstone,
+};
 
 /// Collects events in memory. With a file, it also writes each event at once, so that the history survives a crash of
 /// the recording process.
@@ -62,7 +64,7 @@ impl Recorder {
         let name = op.name();
         let mut inner = self.inner.lock();
         let id = inner.take_id();
-        inner.node_calls += u64::from(!Operation::GATEWAY_LOCAL.contains(&name));
+        inner.node_calls += u64::from(measures_availability(client, name));
         inner.push(&self.now_us, id, client, Body::Call(op));
         PendingCall { id, client: client.to_owned(), op: name }
     }
@@ -71,7 +73,7 @@ impl Recorder {
     pub fn done(&self, pending: PendingCall, outcome: Outcome) {
         let mut inner = self.inner.lock();
         let is_success = matches!(outcome, Outcome::Ok(_));
-        inner.node_successes += u64::from(is_success && !Operation::GATEWAY_LOCAL.contains(&pending.op));
+        inner.node_successes += u64::from(is_success && measures_availability(&pending.client, pending.op));
         let body = Body::Return { op: pending.op.to_owned(), outcome };
         inner.push(&self.now_us, pending.id, &pending.client, body);
     }
@@ -82,7 +84,7 @@ impl Recorder {
 
     /// Records a refusal that had no effect and never will.
     pub fn refused(&self, pending: PendingCall, reason: &str, tombstone: Option<Tombstone>) {
-        self.done(pending, Outcome::Refused(Refusal { reason: reason.to_owned(), tombstone }));
+        self.done(pending, Outcome::Refused(Refusal { tombstone, ..Refusal::new(reason) }));
     }
 
     pub fn unknown(&self, pending: PendingCall) {
@@ -116,6 +118,10 @@ impl Recorder {
             None => Ok(()),
         }
     }
+}
+
+fn measures_availability(client: &str, op: &str) -> bool {
+    !Operation::GATEWAY_LOCAL.contains(&op) && !client.starts_with(STORM_CLIENT_PREFIX)
 }
 
 impl Inner {

@@ -1,6 +1,7 @@
 //! Builds short histories for tests.
 
 use crate::history::{Answer, Body, Event, Level, Note, Operation, Outcome, Refusal, SetMember, Tombstone, Verdict};
+use crate::history::{IncidentStatus, LinkingState, RolloutState, RolloutStatus, Throttle};
 
 /// Builds a history event by event, for account `a` unless stated otherwise.
 #[derive(Default)]
@@ -35,7 +36,7 @@ impl HistoryBuilder {
         history.validate("s4", Verdict::Undetermined, 5, None);
         let refused = history.call("web2", Self::unlink("s3", "r7"));
         let tombstone = Some(Self::tombstone("s2", "r2", 5));
-        history.ret(refused, Outcome::Refused(Refusal { reason: "SIGNED_OUT".into(), tombstone }));
+        history.ret(refused, Outcome::Refused(Refusal { tombstone, ..Refusal::new("SIGNED_OUT") }));
         // A link that never returns may or may not appear in later sets.
         history.call("phone", Self::approve("t5", "k5"));
         history.list(6, &["s1", "s3", "s4", "s5"]);
@@ -67,7 +68,39 @@ impl HistoryBuilder {
 
     pub(crate) fn refuse(&mut self, client: &str, op: Operation, reason: &str) {
         let id = self.call(client, op);
-        self.ret(id, Outcome::Refused(Refusal { reason: reason.into(), tombstone: None }));
+        self.ret(id, Outcome::Refused(Refusal::new(reason)));
+    }
+
+    pub(crate) fn throttle(&mut self, client: &str, op: Operation, reason: &str, scope: &str) {
+        let id = self.call(client, op);
+        let throttle = Throttle { reason: reason.into(), scope: Some(scope.into()), retry_after_ms: Some(100) };
+        self.ret(id, Outcome::Throttled(throttle));
+    }
+
+    /// Has `node` issue a ticket under a policy, to the device key `k-TICKET`.
+    pub(crate) fn open_under(&mut self, node: &str, ticket: &str, policy_version: u64) {
+        let (node, policy_version) = (Some(node.into()), Some(policy_version));
+        let answer = Answer { ticket: Some(ticket.into()), node, policy_version, ..Answer::default() };
+        self.ok("web", Operation::Open { device_key: format!("k-{ticket}") }, answer);
+    }
+
+    pub(crate) fn start_rollout(&mut self, policy_version: u64) {
+        let answer = Answer { policy_version: Some(policy_version), ..Answer::default() };
+        self.ok("operator", Operation::StartRollout { request: format!("start-{policy_version}") }, answer);
+    }
+
+    /// Records a node's view. Each rollout is given by its policy version, state and stage.
+    pub(crate) fn linking(&mut self, node: &str, revision: u64, active: u64, rollouts: &[(u64, RolloutState, u32)]) {
+        let rollouts =
+            rollouts.iter().map(|&(policy_version, state, stage)| RolloutStatus { policy_version, state, stage });
+        let state = LinkingState { active, rollouts: rollouts.collect(), incidents: Vec::new() };
+        self.note(Note::Linking { node: node.into(), revision, state });
+    }
+
+    /// Records a node's view with incident 1 and no rollout.
+    pub(crate) fn incident(&mut self, node: &str, revision: u64, is_open: bool) {
+        let state = LinkingState { incidents: vec![IncidentStatus { id: 1, is_open }], ..LinkingState::default() };
+        self.note(Note::Linking { node: node.into(), revision, state });
     }
 
     pub(crate) fn unanswered(&mut self, client: &str, op: Operation) {

@@ -5,13 +5,16 @@
 
 mod commands;
 pub(crate) mod healthy_periods;
+pub(crate) mod linking_views;
 pub(crate) mod recovery;
 pub mod watch_views;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Error;
-use crate::history::{Answer, Body, Event, Note, Operation, Outcome, SetMember, Tombstone, Verdict, WatchEvent};
+use crate::history::{
+    Answer, Body, Event, Note, Operation, Outcome, SetMember, Throttle, Tombstone, Verdict, WatchEvent,
+};
 use crate::timeline::commands::Commands;
 use crate::timeline::recovery::RecoveryLosses;
 use crate::timeline::watch_views::{Gap, View};
@@ -47,8 +50,10 @@ pub struct Op<'a> {
     pub done: Option<Position>,
     pub done_us: u64,
     pub op: &'a Operation,
-    /// The operation's result; unknown if there is no return.
+    /// The operation's result; unknown if there is no return, or if it was throttled.
     pub outcome: &'a Outcome,
+    /// The refusal by a rate limit or a full queue, if there was one.
+    pub throttle: Option<&'a Throttle>,
     /// The operation's account, taken from the call, the reply, or an approval of the same ticket.
     pub account: Option<&'a str>,
     /// Whether this is an unlink that the home region has yet to decide. Its outcome is unknown.
@@ -125,6 +130,7 @@ impl<'a> Timeline<'a> {
                         done_us: 0,
                         op,
                         outcome: NO_ANSWER,
+                        throttle: None,
                         account: op.account(),
                         is_held: false,
                     });
@@ -142,7 +148,11 @@ impl<'a> Timeline<'a> {
                     called.done_us = event.at_us;
                     let is_unlink = matches!(called.op, Operation::Unlink { .. });
                     called.is_held = matches!(outcome, Outcome::Ok(answer) if answer.held && is_unlink);
-                    called.outcome = if called.is_held { NO_ANSWER } else { outcome };
+                    match outcome {
+                        Outcome::Throttled(throttle) => called.throttle = Some(throttle),
+                        _ if called.is_held => {}
+                        _ => called.outcome = outcome,
+                    }
                 }
             }
         }
@@ -246,7 +256,7 @@ impl<'a> Timeline<'a> {
             let shown: Vec<&Tombstone> = match op.outcome {
                 Outcome::Ok(answer) => answer.tombstones.iter().chain(answer.told.iter().flat_map(ended)).collect(),
                 Outcome::Refused(refusal) => refusal.tombstone.iter().collect(),
-                Outcome::Unknown => Vec::new(),
+                Outcome::Throttled(_) | Outcome::Unknown => Vec::new(),
             };
             shown.into_iter().filter_map(move |tombstone| Some((op, op.done?, tombstone)))
         })
@@ -260,6 +270,16 @@ impl<'a> Timeline<'a> {
     /// Whether a disaster recovery, which may undo acknowledged writes, lies between two positions.
     pub(crate) fn has_recovery(&self, from: Position, until: Position) -> bool {
         self.notes.iter().any(|(_, at, note)| matches!(note, Note::Recovered { .. }) && (from..until).contains(at))
+    }
+
+    /// Whether the node was killed or paused, and has not run since.
+    pub(crate) fn is_down_at_end(&self, name: &str) -> bool {
+        let is_down = self.notes.iter().rev().find_map(|(.., note)| match note {
+            Note::Kill { node, .. } | Note::Freeze { node } if node == name => Some(true),
+            Note::Restart { node } | Note::Thaw { node } if node == name => Some(false),
+            _ => None,
+        });
+        is_down.unwrap_or(false)
     }
 
     fn find_accounts(&mut self) {
@@ -329,7 +349,7 @@ impl<'a> Op<'a> {
     pub fn answer(&self) -> Option<&'a Answer> {
         match self.outcome {
             Outcome::Ok(answer) => Some(answer),
-            Outcome::Refused(_) | Outcome::Unknown => None,
+            Outcome::Refused(_) | Outcome::Throttled(_) | Outcome::Unknown => None,
         }
     }
 
@@ -342,8 +362,13 @@ impl<'a> Op<'a> {
     pub fn reason(&self) -> Option<&'a str> {
         match self.outcome {
             Outcome::Refused(refusal) => Some(&refusal.reason),
-            Outcome::Ok(_) | Outcome::Unknown => None,
+            Outcome::Ok(_) | Outcome::Throttled(_) | Outcome::Unknown => None,
         }
+    }
+
+    /// The limit or queue that refused the operation, if one did and the refusal names it.
+    pub fn throttle_scope(&self) -> Option<&'a str> {
+        self.throttle?.scope.as_deref()
     }
 
     /// Whether the operation returned before `position`.

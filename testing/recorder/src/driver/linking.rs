@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kindred_client::{Approve, Device, LinkedDevice, Qr, request_id};
 use kindred_core::id::{PublicKey, SessionId, TicketId};
-use kindred_core::model::{Receipt, Requester};
+use kindred_core::model::{Device as DeviceInfo, Receipt, Requester};
 use tokio::sync::oneshot;
 
 use super::{Actor, Route, TestAccount, device_info, push_bounded};
@@ -60,8 +60,14 @@ impl TestAccount {
     }
 
     pub async fn open_as(&self, device: Device, platform: &str, node: usize) -> Option<DisplayedTicket> {
+        self.open_with(device, device_info(platform, ""), node).await
+    }
+
+    /// Opens a ticket for an app with the platform and version of `info`.
+    pub async fn open_with(&self, device: Device, info: DeviceInfo, node: usize) -> Option<DisplayedTicket> {
         let name = self.next_companion();
-        let requester = Requester { device: device_info(platform, &name), location: "somewhere".into() };
+        let info = DeviceInfo { display_name: name.as_bytes().to_vec(), ..info };
+        let requester = Requester { device: info, location: "somewhere".into() };
         let (request, actor) = (request_id(&self.driver.env), Actor::new(&name));
         let reply = self
             .driver

@@ -23,7 +23,10 @@ use tokio::time::{Instant, sleep, timeout};
 
 pub use self::account::{TestAccount, device_info, ended_sessions, push_bounded};
 pub use self::linking::{LinkOptions, SignedApproval};
-use crate::{RecordingClient, refusal};
+use crate::{RecordingClient, refusal, throttle};
+
+/// The longest that a retry waits for the delay in a refusal, so that it still gets several attempts.
+const RETRY_HINT_MAX: Duration = Duration::from_secs(2);
 
 pub trait NodeSelector: Send + Sync {
     /// The node that takes a request meant for `node`. Both numbers wrap around the number of nodes.
@@ -176,6 +179,7 @@ pub struct Driver {
     pub any_node: Client,
     cluster: ClusterId,
     nodes: Vec<Client>,
+    node_names: Vec<String>,
     selector: Arc<dyn NodeSelector>,
     timing: Timing,
     sessions: Arc<Mutex<Vec<KnownSession>>>,
@@ -193,6 +197,7 @@ impl Driver {
         timing: Timing,
     ) -> Arc<Self> {
         let once = RetryPolicy { attempts: 1, attempt: timing.attempt, ..RetryPolicy::default() };
+        let node_names = (0..nodes.len()).map(|node| selector.name(node)).collect();
         let nodes = nodes.into_iter().map(|client| client.with_retry_policy(once)).collect();
         let (sessions, suspended, in_flight) = Default::default();
         Arc::new(Self {
@@ -202,6 +207,7 @@ impl Driver {
             any_node,
             cluster,
             nodes,
+            node_names,
             selector,
             timing,
             sessions,
@@ -236,7 +242,8 @@ impl Driver {
     }
 
     pub fn recording<'a>(&'a self, node: usize, actor: &'a str) -> RecordingClient<'a> {
-        RecordingClient { recorder: &self.recorder, client: self.client(node), actor }
+        let index = self.index(node);
+        RecordingClient { recorder: &self.recorder, client: &self.nodes[index], actor, node: &self.node_names[index] }
     }
 
     /// Repeats `attempt` until it succeeds, is refused, or the deadline passes.
@@ -305,7 +312,8 @@ impl Driver {
             if route.gives_up {
                 return (Reply::Unknown, last);
             }
-            sleep(self.timing.backoff).await;
+            let hint = Duration::from_millis(throttle(&error).and_then(|it| it.retry_after_ms).unwrap_or(0));
+            sleep(self.timing.backoff.max(hint.min(RETRY_HINT_MAX))).await;
             node += usize::from(!route.is_pinned);
         }
         (Reply::Unknown, format!("no answer within {} s: {last}", self.timing.deadline.as_secs()))

@@ -235,7 +235,7 @@ pub(super) fn count_operations(events: &[Event]) -> Vec<OperationCounts> {
             Body::Return { outcome, .. } => {
                 let Some(counts) = called.get(&event.id).and_then(|label| by_op.get_mut(label)) else { continue };
                 match outcome {
-                    CallOutcome::Unknown => continue,
+                    CallOutcome::Throttled(_) | CallOutcome::Unknown => continue,
                     CallOutcome::Refused(refusal) => {
                         counts.refused += 1;
                         *counts.reasons.entry(refusal.reason.clone()).or_default() += 1;

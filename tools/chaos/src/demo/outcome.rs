@@ -125,7 +125,7 @@ impl Validations {
             }
             let verdict = match outcome {
                 CallOutcome::Ok(answer) => answer.verdict,
-                CallOutcome::Refused(_) | CallOutcome::Unknown => None,
+                CallOutcome::Refused(_) | CallOutcome::Throttled(_) | CallOutcome::Unknown => None,
             };
             match verdict {
                 Some(Verdict::Valid) => counts.valid += 1,

@@ -41,7 +41,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             Outcome::Ok(answer) => answer.verdict != Some(Verdict::Undetermined),
             Outcome::Refused(_) => true,
             // The next fault may have dropped it.
-            Outcome::Unknown => healthy.until < Position::MAX && op.done.is_none_or(|done| done > healthy.until),
+            Outcome::Throttled(_) | Outcome::Unknown => {
+                healthy.until < Position::MAX && op.done.is_none_or(|done| done > healthy.until)
+            }
         };
         let client = op.client.split('~').next().unwrap_or_default();
         let key = (healthy.from, client, op.op.name(), format!("{:?}", op.op));

@@ -105,7 +105,7 @@ fn first_call(timeline: &Timeline<'_>, op: &Op<'_>) -> Position {
 /// The number of requests that may have been counted against the ticket by the reply to `locked`.
 fn possible_mismatches(timeline: &Timeline<'_>, ticket: &CodeTicket<'_>, locked: &Op<'_>) -> usize {
     let may_count = |op: &&Op<'_>| match op.outcome {
-        Outcome::Unknown => true,
+        Outcome::Throttled(_) | Outcome::Unknown => true,
         Outcome::Refused(refusal) => refusal.reason == "CODE_MISMATCH" && !op.is_done_before(ticket.from),
         Outcome::Ok(_) => false,
     };

@@ -52,7 +52,7 @@ mod tests {
         history.serve();
         history.advance(after_us);
         for (node, state) in states.iter().enumerate() {
-            let tickets = vec![StoredTicket { ticket: "t4".into(), state: *state, session: None }];
+            let tickets = vec![StoredTicket { ticket: "t4".into(), state: *state, session: None, device_key: None }];
             history.note(Note::Tickets { shard: 200, node: format!("n{node}"), tickets });
         }
         findings(check, &history)

@@ -116,7 +116,7 @@ mod tests {
     use crate::history::Answer;
 
     fn stored(ticket: &str, state: TicketState, session: Option<&str>) -> StoredTicket {
-        StoredTicket { ticket: ticket.into(), state, session: session.map(str::to_owned) }
+        StoredTicket { ticket: ticket.into(), state, session: session.map(str::to_owned), device_key: None }
     }
 
     fn opened(ticket: &str) -> HistoryBuilder {

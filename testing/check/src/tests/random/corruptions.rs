@@ -98,6 +98,7 @@ pub(super) fn corrupt_notes(events: &[Event], which: usize) -> Option<Vec<Event>
                     ticket: format!("ghost {n}"),
                     state: TicketState::Open,
                     session: None,
+                    device_key: None,
                 }));
                 return Some(changed);
             }
@@ -333,7 +334,7 @@ fn unlink_shown(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
 }
 
 fn refuse(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
-    *outcome = Outcome::Refused(Refusal { reason: "QUARANTINED_ACTOR".into(), tombstone: None });
+    *outcome = Outcome::Refused(Refusal::new("QUARANTINED_ACTOR"));
 }
 
 fn starts_with_change(_: &Timeline<'_>, op: &Op<'_>) -> bool {
@@ -377,7 +378,7 @@ fn registered(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
 }
 
 fn lose_account(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
-    *outcome = Outcome::Refused(Refusal { reason: "ACCOUNT_NOT_FOUND".into(), tombstone: None });
+    *outcome = Outcome::Refused(Refusal::new("ACCOUNT_NOT_FOUND"));
 }
 
 fn is_final_list(_: &Timeline<'_>, op: &Op<'_>) -> bool {

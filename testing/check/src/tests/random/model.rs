@@ -59,7 +59,7 @@ pub(super) struct Model {
 }
 
 fn refused(reason: &str) -> Outcome {
-    Outcome::Refused(Refusal { reason: reason.into(), tombstone: None })
+    Outcome::Refused(Refusal::new(reason))
 }
 
 fn ok(answer: Answer) -> Outcome {
@@ -145,7 +145,7 @@ impl Model {
                 Some(Outcome::Ok(answer)) => answer.session.clone(),
                 _ => None,
             };
-            StoredTicket { ticket: id.clone(), state: ticket.state, session }
+            StoredTicket { ticket: id.clone(), state: ticket.state, session, device_key: None }
         };
         self.tickets.iter().map(stored).collect()
     }

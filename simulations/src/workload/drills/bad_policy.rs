@@ -1,0 +1,181 @@
+//! A rollout whose policy breaks linking for its cohort. The guardrail must roll it back.
+//!
+//! The cohort is a platform of its own. Unless the policy forbids QR codes, its newest app version still links, so some
+//! live sessions stem from the policy that is rolled back.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kindred_core::model::Device as DeviceInfo;
+use kindred_recorder::driver::{LinkOptions, Route, TestAccount, device_info};
+use kindred_wire::pb::admin::v1 as pb;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::time::sleep;
+
+use super::operator::Operator;
+use super::{DrillResult, reach};
+use crate::clock;
+use crate::faults::Injection;
+use crate::workload::clients::Clients;
+use crate::workload::run_state::{Phase, Rollout, WorldCommand};
+use crate::workload::spec::WorkloadSpec;
+
+const ROLLED_BACK: &str = "guardrail_rollback";
+const UNDER_FAULTS: &str = "guardrail_rollback_under_faults";
+const RECOVERED: &str = "cohort_recovered";
+pub(super) const MILESTONES: [&str; 3] = [ROLLED_BACK, UNDER_FAULTS, RECOVERED];
+
+const RNG_STREAM: u64 = 1_510;
+const PLATFORM: &str = "tv";
+const OLD_APP: &str = "2.9";
+const NEW_APP: &str = "2.10";
+const NEW_APP_RATIO: f64 = 0.2;
+const COHORT_ACCOUNTS: usize = 6;
+/// An account of the cohort unlinks its oldest companion beyond this number.
+const COMPANIONS_KEPT: usize = 2;
+/// The planned upgrades and rollbacks run their course until this time. Then the operator finishes the upgrade.
+const UPGRADE_AT: Duration = Duration::from_secs(25);
+/// Tickets that the old app must get from each node after the rollback. The policy would refuse about half of them.
+const RECOVERY_TICKETS: usize = 4;
+
+pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
+    let mut operator = Operator::new(clients, spec);
+    operator.pause(1_000..6_000).await;
+    if !finish_upgrade(clients, &mut operator).await {
+        clients.run_state.mark_vacuous();
+        return Ok(());
+    }
+    let [first, second, third] = operator.shuffled_tasks();
+    let is_first_before = operator.rng.random_bool(0.3);
+    if is_first_before {
+        operator.perform(first).await?;
+    }
+    let cohort = (0..COHORT_ACCOUNTS).map(|index| link_repeatedly(clients, index, spec.rng(RNG_STREAM + index as u64)));
+    tokio::select! {
+        biased;
+        result = roll_out_bad_policy(clients, &mut operator) => result?,
+        _ = join_all(cohort) => {}
+    }
+    for task in [first, second, third].into_iter().skip(usize::from(is_first_before)) {
+        if clients.run_state.phase() == Phase::Faults {
+            operator.perform(task).await?;
+        }
+    }
+    Ok(())
+}
+
+/// Brings the cluster to the version that has policies. Returns false if the fault phase ends first.
+async fn finish_upgrade(clients: &Clients, operator: &mut Operator<'_>) -> bool {
+    let run_state = &clients.run_state;
+    if run_state.rollout() == Rollout::Mixed {
+        operator.try_before_upgrade().await;
+    }
+    for round in 0_usize.. {
+        if run_state.rollout() == Rollout::Finalized || run_state.phase() != Phase::Faults {
+            break;
+        }
+        if clock::now() >= UPGRADE_AT {
+            let node = round % clients.node_count();
+            // The world refuses to upgrade a node that already runs the current release.
+            if !run_state.send_command(WorldCommand::Inject(Injection::Upgrade { node, down_ms: 200 })).await {
+                run_state.send_command(WorldCommand::Inject(Injection::FinalizeUpgrade { node })).await;
+            }
+        }
+        sleep(Duration::from_secs(1)).await;
+    }
+    run_state.rollout() == Rollout::Finalized
+}
+
+async fn roll_out_bad_policy(clients: &Clients, operator: &mut Operator<'_>) -> DrillResult {
+    let plan = bad_plan(&mut operator.rng);
+    let version = operator.start(&plan).await?;
+    let rollout = operator.await_end(version).await;
+    if !rollout.events.last().is_some_and(|event| event.action == "rolled back" && event.is_automatic) {
+        return Err(format!("the guardrail did not roll back policy {version}: {:?}", rollout.events));
+    }
+    reach(clients, ROLLED_BACK);
+    if clients.run_state.phase() == Phase::Faults {
+        reach(clients, UNDER_FAULTS);
+    }
+    // The cohort keeps pairing while the rollback spreads.
+    operator.pause(2_000..4_000).await;
+    Ok(())
+}
+
+fn bad_plan(rng: &mut StdRng) -> pb::RolloutPlan {
+    let (mut policy, mut platforms) = (pb::LinkingPolicy::default(), vec![PLATFORM.to_owned()]);
+    if rng.random_bool(0.25) {
+        policy.methods = vec!["code".to_owned()];
+    } else {
+        policy.min_app_versions = [(PLATFORM.to_owned(), NEW_APP.to_owned())].into();
+        // The random load then links under both policies too.
+        if rng.random_bool(0.5) {
+            platforms.push("web".to_owned());
+        }
+    }
+    // The first stage may pass unnoticed. The last one outlasts the run, so only the guardrail can end the rollout.
+    let stages = [(rng.random_range(10..40), 2_000), (50, 3_600_000)].map(|(percent, bake_ms)| pb::RolloutStage {
+        platforms: platforms.clone(),
+        percent,
+        bake_ms,
+        ..pb::RolloutStage::default()
+    });
+    pb::RolloutPlan { policy: Some(policy), stages: stages.into(), expected_reasons: Vec::new() }
+}
+
+/// Links one device of the cohort after another to an account. Never returns.
+async fn link_repeatedly(clients: &Clients, index: usize, mut rng: StdRng) {
+    for round in 0_u32.. {
+        let name = format!("cohort{index}.{round}");
+        let Some(account) = TestAccount::register(&clients.driver, &name, index % clients.regions.len()).await else {
+            continue;
+        };
+        // Links whose replies were lost may fill an account, so each is used only for a while.
+        while account.companions_created() < 30 {
+            sleep(Duration::from_millis(rng.random_range(200..800))).await;
+            let (nodes, app) = (clients.node_count(), if rng.random_bool(NEW_APP_RATIO) { NEW_APP } else { OLD_APP });
+            let options = LinkOptions::via(rng.random_range(0..nodes), rng.random_range(0..nodes));
+            link(clients, &account, app, &options).await;
+            let companions = account.companions();
+            if companions.len() > COMPANIONS_KEPT {
+                let route = Route::write(options.primary_at);
+                account.unlink(&account.actor("phone"), &account.primary(), companions[0].session, route).await;
+            }
+        }
+    }
+}
+
+fn app(version: &str) -> DeviceInfo {
+    DeviceInfo { app_version: version.to_owned(), ..device_info(PLATFORM, "living room") }
+}
+
+async fn link(clients: &Clients, account: &TestAccount, version: &str, options: &LinkOptions) -> Option<()> {
+    let actor = account.actor("phone");
+    let displayed = account.open_with(clients.device(), app(version), options.companion_at).await?;
+    let signed = account.sign(&actor, displayed, options).await?;
+    account.finish(&actor, &signed, options).await.map(drop)
+}
+
+/// The old app gets tickets from every node again, and links.
+pub(super) async fn check_recovery(clients: &Arc<Clients>) -> DrillResult {
+    if clients.run_state.is_vacuous() {
+        return Ok(());
+    }
+    // Nodes poll the registry of their converged replicas.
+    sleep(Duration::from_secs(1)).await;
+    let account = TestAccount::register(&clients.driver, "cohort-after", 0).await;
+    let account = account.ok_or("an account cannot be registered after the rollback")?;
+    for node in clients.run_state.members() {
+        let opens = (0..RECOVERY_TICKETS).map(|_| account.open_with(clients.device(), app(OLD_APP), node));
+        if join_all(opens).await.iter().any(Option::is_none) {
+            return Err(format!("node {node} still refuses the cohort after the rollback"));
+        }
+    }
+    link(clients, &account, OLD_APP, &LinkOptions::via(1, 2))
+        .await
+        .ok_or("the cohort cannot link after the rollback")?;
+    reach(clients, RECOVERED);
+    Ok(())
+}

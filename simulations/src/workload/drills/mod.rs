@@ -1,0 +1,92 @@
+//! Drills: outages that are played on top of the random load and faults, and from which the cluster must recover.
+//!
+//! A drill that the faults hold up continues after healing, so every run reaches its verdict. It records *milestones*,
+//! and a sweep passes its gate only if each was reached in some run.
+
+mod bad_policy;
+mod operator;
+mod retry_storm;
+mod strangers;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::Deserialize;
+use tokio::time::sleep;
+
+use super::clients::Clients;
+use super::run_state::Phase;
+use super::spec::WorkloadSpec;
+use crate::summary::Violation;
+
+/// The rule that a drill breaks if the cluster does not react or recover as it must.
+const RULE: &str = "drill";
+/// Simulated time after healing in which a drill must finish.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Drill {
+    /// Clients open tickets and retry without backoff, and strangers attack an account's budget.
+    RetryStorm,
+    /// A rollout breaks linking for its cohort, among harmless rollouts and incidents.
+    BadPolicy,
+    /// Only the harmless rollouts and incidents.
+    PolicyChanges,
+}
+
+impl Drill {
+    /// The names of the history steps that this drill records.
+    pub fn milestones(self) -> Vec<&'static str> {
+        match self {
+            Self::RetryStorm => [&retry_storm::MILESTONES[..], &strangers::MILESTONES[..]].concat(),
+            Self::BadPolicy => [&bad_policy::MILESTONES[..], &operator::MILESTONES[..]].concat(),
+            Self::PolicyChanges => operator::MILESTONES.to_vec(),
+        }
+    }
+}
+
+/// Plays the run's drill, if it has one.
+pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
+    let Some(drill) = spec.drill else { return };
+    let play = async {
+        match drill {
+            Drill::RetryStorm => Box::pin(retry_storm::run(clients, spec)).await,
+            Drill::BadPolicy => Box::pin(bad_policy::run(clients, spec)).await,
+            Drill::PolicyChanges => Box::pin(operator::run(clients, spec)).await,
+        }
+    };
+    let overdue = async {
+        clients.run_state.wait(Phase::Heal).await;
+        sleep(FINISH_TIMEOUT).await;
+    };
+    tokio::select! {
+        biased;
+        result = play => result.unwrap_or_else(|problem| fail(clients, problem)),
+        () = overdue => {
+            let (goal, seconds) = (clients.run_state.drill_goal(), FINISH_TIMEOUT.as_secs());
+            fail(clients, format!("{seconds} s after healing, the drill still waits for {goal}"));
+        }
+    }
+}
+
+/// Checks that the cluster has recovered from the drill. Runs after the replicas have converged.
+pub async fn check_recovery(clients: &Arc<Clients>, spec: &WorkloadSpec) {
+    let result = match spec.drill {
+        Some(Drill::RetryStorm) => Box::pin(retry_storm::check_recovery(clients)).await,
+        Some(Drill::BadPolicy) => Box::pin(bad_policy::check_recovery(clients)).await,
+        Some(Drill::PolicyChanges) | None => Ok(()),
+    };
+    result.unwrap_or_else(|problem| fail(clients, problem));
+}
+
+/// The error describes what the cluster did wrong.
+type DrillResult<T = ()> = Result<T, String>;
+
+fn fail(clients: &Clients, problem: String) {
+    clients.run_state.report_violation(Violation::new(RULE, problem));
+}
+
+fn reach(clients: &Clients, milestone: &str) {
+    clients.run_state.record_step("drill", milestone, Duration::ZERO);
+}

@@ -1,0 +1,139 @@
+//! Clients that open tickets and retry without backoff. The nodes must refuse them, and recover once they stop.
+
+use std::cell::Cell;
+use std::net::Ipv4Addr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kindred_check::STORM_CLIENT_PREFIX;
+use kindred_client::{Client, Error, request_id};
+use kindred_core::model::{Device as DeviceInfo, Requester};
+use kindred_recorder::driver::{LinkOptions, TestAccount, device_info};
+use kindred_recorder::{RecordingClient, throttle};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::time::sleep;
+
+use super::{DrillResult, reach, strangers};
+use crate::workload::clients::Clients;
+use crate::workload::spec::WorkloadSpec;
+
+const BY_DEVICE: &str = "refused_by_device_limit";
+const BY_ADDRESS: &str = "refused_by_address_limit";
+const BY_GATEWAY: &str = "refused_by_gateway_limit";
+const RECOVERED: &str = "storm_recovered";
+pub(super) const MILESTONES: [&str; 4] = [BY_DEVICE, BY_ADDRESS, BY_GATEWAY, RECOVERED];
+
+const RNG_STREAM: u64 = 1_600;
+const STORM_CLIENTS: u8 = 24;
+/// The storm lasts until it was refused this often, however long the faults keep the nodes from answering.
+const REFUSALS_MIN: u64 = 1_000;
+/// The delay after a failure other than a refusal, without which a node that is down would stop simulated time.
+const FAILURE_DELAY: Duration = Duration::from_millis(50);
+/// Time in which the budgets refill enough for a few tickets.
+const REFILL: Duration = Duration::from_secs(5);
+
+struct Storm<'a> {
+    clients: &'a Clients,
+    /// The number of address prefixes. With few the address limit holds the storm; with many, the gateway's.
+    prefixes: u8,
+    refusals: Cell<u64>,
+    /// The milestones of the limits that have refused a call.
+    scopes: [(&'static str, &'static str, Cell<bool>); 3],
+}
+
+pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
+    let mut rng = spec.rng(RNG_STREAM);
+    sleep(Duration::from_millis(rng.random_range(1_000..25_000))).await;
+    let scopes = [("device", BY_DEVICE), ("address", BY_ADDRESS), ("gateway", BY_GATEWAY)];
+    let storm = Storm {
+        clients,
+        prefixes: if rng.random_bool(0.3) { STORM_CLIENTS } else { 2 },
+        refusals: Cell::new(0),
+        scopes: scopes.map(|(scope, milestone)| (scope, milestone, Cell::new(false))),
+    };
+    let duration = Duration::from_millis(rng.random_range(8_000..14_000));
+    let until_refused = async {
+        sleep(duration).await;
+        while storm.refusals.get() < REFUSALS_MIN {
+            let goal = format!("the storm to be refused {REFUSALS_MIN} times, after {}", storm.refusals.get());
+            clients.run_state.set_drill_goal(goal);
+            sleep(Duration::from_millis(250)).await;
+        }
+    };
+    let floods = (0..STORM_CLIENTS).map(|number| storm.flood(number, spec.rng(RNG_STREAM + 1 + u64::from(number))));
+    let flooding = async {
+        tokio::select! {
+            biased;
+            () = until_refused => Ok(()),
+            result = futures::future::try_join_all(floods) => result.map(drop),
+        }
+    };
+    let (flooded, attacked) = tokio::join!(flooding, Box::pin(strangers::run(clients, spec)));
+    flooded.and(attacked)
+}
+
+impl Storm<'_> {
+    /// Opens tickets and abandons them. One client in four keeps its device key. Returns only if it cannot connect.
+    async fn flood(&self, number: u8, mut rng: StdRng) -> DrillResult {
+        let (clients, actor) = (self.clients, format!("{STORM_CLIENT_PREFIX}{number}"));
+        let nodes = connect(clients, number % self.prefixes, number)?;
+        let device = DeviceInfo { app_version: "6.6.6".to_owned(), ..device_info("web", &actor) };
+        let requester = Requester { device, location: "somewhere".into() };
+        let (mut device, mut request) = (clients.device(), request_id(&clients.env));
+        let mut node = rng.random_range(0..nodes.len());
+        loop {
+            let caller = RecordingClient { client: &nodes[node], ..clients.recording(node, &actor) };
+            match caller.open(&device, &requester, request).await {
+                Ok(_) if number.is_multiple_of(4) => request = request_id(&clients.env),
+                Ok(_) => (device, request) = (clients.device(), request_id(&clients.env)),
+                Err(error) if self.count_refusal(&error) => {}
+                Err(_) => {
+                    node = (node + 1) % nodes.len();
+                    sleep(FAILURE_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Returns false if the error is not a refusal by a limit or a queue.
+    fn count_refusal(&self, error: &Error) -> bool {
+        let Some(throttle) = throttle(error) else { return false };
+        self.refusals.set(self.refusals.get() + 1);
+        for (scope, milestone, is_reached) in &self.scopes {
+            if throttle.scope.as_deref() == Some(*scope) && !is_reached.replace(true) {
+                reach(self.clients, milestone);
+            }
+        }
+        true
+    }
+}
+
+/// One client per node, whose calls come from a host in one of the /24 networks reserved for benchmarks.
+pub(super) fn connect(clients: &Clients, prefix: u8, host: u8) -> DrillResult<Vec<Client>> {
+    clients.connect_from(Ipv4Addr::new(198, 18, prefix, host)).map_err(|error| format!("cannot connect: {error}"))
+}
+
+/// No node refuses a new ticket any more, not even to the storm's address, and a new account links through each.
+pub(super) async fn check_recovery(clients: &Arc<Clients>) -> DrillResult {
+    sleep(REFILL).await;
+    let requester = Requester { device: device_info("web", "neighbour"), location: "somewhere".into() };
+    for (node, client) in connect(clients, 0, u8::MAX - 1)?.iter().enumerate() {
+        let actor = format!("neighbour {node}");
+        let caller = RecordingClient { client, ..clients.recording(node, &actor) };
+        let result = caller.open(&clients.device(), &requester, request_id(&clients.env)).await;
+        if let Some(throttle) = result.err().as_ref().and_then(throttle) {
+            return Err(format!("{} still refuses tickets after the storm: {throttle}", caller.node));
+        }
+    }
+    let links = clients.run_state.members().into_iter().map(async |node| {
+        let account = TestAccount::register(&clients.driver, &format!("after-storm{node}"), node).await?;
+        account.link(&account.actor("phone"), &LinkOptions::via(node, node + 1)).await
+    });
+    if join_all(links).await.iter().any(Option::is_none) {
+        return Err("a new account cannot link after the storm".to_owned());
+    }
+    reach(clients, RECOVERED);
+    Ok(())
+}
