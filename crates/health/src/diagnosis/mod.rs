@@ -8,6 +8,8 @@ mod errors;
 mod model;
 mod regression;
 mod sample;
+#[cfg(test)]
+mod tests;
 
 use attribution::{Analysis, Finding};
 use conclusion::Conclusion;

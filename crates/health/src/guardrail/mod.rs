@@ -4,7 +4,10 @@
 //! known probability, whatever the failure rate is at the time. The likelihood ratio against that is a
 //! supermartingale, and Ville's inequality bounds the chance that it ever reaches the threshold.
 
-/// Most probability that a healthy rollout is rolled back. Its stages share this equally.
+#[cfg(test)]
+mod tests;
+
+/// Highest probability that a healthy rollout is rolled back. Its stages share this equally.
 pub const FALSE_ROLLBACK_RATE_MAX: f64 = 0.01;
 /// Fewest candidate failures that can cause a rollback.
 pub const CANDIDATE_FAILURES_MIN: u64 = 10;

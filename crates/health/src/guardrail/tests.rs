@@ -1,0 +1,139 @@
+//! Seeded simulations of rollouts. With `--nocapture` they print the figures in docs/design/guardrail.md.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use rand_distr::{Binomial, Distribution as _};
+
+use super::*;
+
+fn binomial(rng: &mut StdRng, trials: u64, chance: f64) -> u64 {
+    Binomial::new(trials, chance).unwrap().sample(rng)
+}
+
+fn pick<T: Copy>(rng: &mut StdRng, values: &[T]) -> T {
+    values[rng.random_range(..values.len())]
+}
+
+fn counts(candidate: (u64, u64), control: (u64, u64)) -> Counts {
+    let ((candidate_failures, candidate_attempts), (control_failures, control_attempts)) = (candidate, control);
+    Counts { candidate_attempts, candidate_failures, control_attempts, control_failures }
+}
+
+/// The attempts and failures of some devices. One that fails does so again with probability 1/2, up to `tries` times.
+fn outcomes(rng: &mut StdRng, devices: u64, rate: f64, tries: u32) -> (u64, u64) {
+    let first = binomial(rng, devices, rate);
+    let (mut failing, mut failures) = (first, first);
+    for _ in 1..tries {
+        failing = binomial(rng, failing, 0.5);
+        failures += failing;
+    }
+    (devices - first + failures, failures)
+}
+
+/// Runs a rollout of a harmless policy, with an evaluation after every interval. Returns whether it is rolled back.
+fn is_healthy_rollout_halted(rng: &mut StdRng, tries: u32) -> bool {
+    let stages = rng.random_range(1..=5);
+    let baseline = pick(rng, &[0.001, 0.01, 0.02, 0.05, 0.1, 0.3]);
+    let devices_max = pick(rng, &[5, 50, 500, 5_000]);
+    (0..stages).any(|_| {
+        let percent = pick(rng, &[1, 5, 10, 25, 50, 75, 95]);
+        let (mut totals, mut rate) = (Counts::default(), baseline);
+        (0..rng.random_range(10..60)).any(|_| {
+            // Outages of any severity begin and end, and hit both arms.
+            if rng.random_bool(0.05) {
+                rate = if rate == baseline { rng.random_range(0.3..1.0) } else { baseline };
+            }
+            let devices = rng.random_range(0..=devices_max);
+            let candidates = binomial(rng, devices, f64::from(percent) / 100.0);
+            let (attempts, failures) = outcomes(rng, candidates, rate, tries);
+            totals.candidate_attempts += attempts;
+            totals.candidate_failures += failures;
+            let (attempts, failures) = outcomes(rng, devices - candidates, rate, tries);
+            totals.control_attempts += attempts;
+            totals.control_failures += failures;
+            evaluate(totals, percent, stages).is_breached
+        })
+    })
+}
+
+fn assert_rarely_halts(rollouts: usize, tries: u32) {
+    let mut rng = StdRng::seed_from_u64(tries.into());
+    let halted = (0..rollouts).filter(|_| is_healthy_rollout_halted(&mut rng, tries)).count();
+    println!("{halted} of {rollouts} healthy rollouts halted, with up to {tries} failures per device");
+    assert!(halted * 100 < rollouts, "{halted} of {rollouts}");
+}
+
+#[test]
+fn fewer_than_one_percent_of_healthy_rollouts_halt() {
+    assert_rarely_halts(10_000, 1);
+}
+
+#[test]
+fn devices_that_fail_repeatedly_rarely_halt_a_healthy_rollout() {
+    assert_rarely_halts(10_000, 5);
+}
+
+/// The candidate's attempts until the first of three stages is rolled back, if the policy loses this share of the links
+/// that would succeed. It is evaluated whenever the traffic has grown by 2 %.
+fn attempts_to_detect(rng: &mut StdRng, loss: f64, percent: u32) -> u64 {
+    const BASELINE: f64 = 0.02;
+    let mut totals = Counts::default();
+    while !evaluate(totals, percent, 3).is_breached {
+        let devices = 1 + (totals.candidate_attempts + totals.control_attempts) / 50;
+        let candidates = binomial(rng, devices, f64::from(percent) / 100.0);
+        totals.candidate_attempts += candidates;
+        totals.candidate_failures += binomial(rng, candidates, 1.0 - (1.0 - BASELINE) * (1.0 - loss));
+        totals.control_attempts += devices - candidates;
+        totals.control_failures += binomial(rng, devices - candidates, BASELINE);
+        assert!(totals.candidate_attempts < 1_000_000, "a loss of {loss} is never detected");
+    }
+    totals.candidate_attempts
+}
+
+#[test]
+fn losses_are_detected() {
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut table = "candidate attempts until rollback, median and 95th percentile\n".to_owned();
+    for percent in [1, 10, 50] {
+        table += &format!("{percent:2} % cohort:");
+        for (loss, p95_max) in [(0.05, 3_000), (0.2, 350), (1.0, 40)] {
+            let mut runs: Vec<_> = (0..400).map(|_| attempts_to_detect(&mut rng, loss, percent)).collect();
+            runs.sort_unstable();
+            let (median, p95) = (runs[199], runs[379]);
+            table += &format!("  loss {:3.0} %: {median:4} {p95:4}", loss * 100.0);
+            assert!(p95 <= p95_max, "{table}");
+        }
+        table.push('\n');
+    }
+    print!("{table}");
+}
+
+#[test]
+fn the_e_value_starts_at_one_and_stages_share_the_budget() {
+    assert_eq!(evaluate(Counts::default(), 10, 4), Verdict { e_value: 1.0, threshold: 400.0, is_breached: false });
+}
+
+#[test]
+fn a_few_failures_in_a_small_cohort_are_not_enough() {
+    assert!(!evaluate(counts((9, 9), (0, 900)), 1, 1).is_breached);
+    assert!(evaluate(counts((10, 10), (0, 900)), 1, 1).is_breached);
+}
+
+#[test]
+fn a_candidate_that_fails_no_more_often_is_never_rolled_back() {
+    // Ten times its share of attempts at the same failure rate; a better candidate; an empty control.
+    for totals in [counts((500, 10_000), (450, 9_000)), counts((0, 1_000), (900, 9_000)), counts((50, 50), (0, 0))] {
+        assert!(evaluate(totals, 10, 1).e_value <= 1.0 + 1e-9, "{totals:?}");
+    }
+}
+
+#[test]
+fn any_counts_give_a_finite_verdict() {
+    let mut rng = StdRng::seed_from_u64(1);
+    for _ in 0..5_000 {
+        let [a, b, c, d] = [(); 4].map(|()| pick(&mut rng, &[0, 1, 1_000, u64::MAX]));
+        let (percent, stages) = (pick(&mut rng, &[0, 1, 95, 100, u32::MAX]), pick(&mut rng, &[0, 1, u32::MAX]));
+        let verdict = evaluate(counts((a, b), (c, d)), percent, stages);
+        assert!(verdict.e_value.is_finite() && verdict.e_value >= 0.0 && verdict.threshold >= 100.0, "{verdict:?}");
+    }
+}
