@@ -83,6 +83,8 @@ pub const ALL: &[&str] = &[
     "heartbeat-counts-for-both",
     "account-recovery-skips-wait",
     "account-recovery-ignores-objection",
+    "rollback-ends-sessions",
+    "rollback-keeps-candidate",
     // store
     "tombstone-key-truncated",
     "suspended-read-as-ended",
@@ -138,6 +140,7 @@ pub const ALL: &[&str] = &[
     "feed-resumes-from-latest",
     "watch-withholds-refusal",
     "outage-blamed-on-source",
+    "incident-blocks-unlink",
     // client
     "token-cache-outlives-key",
     "snapshot-removes",

@@ -4,6 +4,7 @@
 mod api;
 mod cli;
 mod gateway;
+mod linking;
 mod node;
 mod public_gateway;
 mod replication;

@@ -45,7 +45,13 @@ impl Linking {
 
     /// The policy for a ticket that `device` opens in `region`, and the ticket's part in the rollout, if it has one.
     pub fn assign(&self, region: RegionIndex, device: &Device, key: &PublicKey) -> (&LinkingPolicy, Option<Trial>) {
-        let Some(rollout) = self.rollout() else { return (&self.active, None) };
+        let rollout = self.rollout();
+        #[cfg(kindred_mutants)]
+        let rollout = match crate::mutants::is("rollback-keeps-candidate") {
+            true => self.rollouts.last().filter(|rollout| rollout.state != RolloutState::Completed),
+            false => rollout,
+        };
+        let Some(rollout) = rollout else { return (&self.active, None) };
         let Some(stage) = rollout.current_stage().filter(|stage| stage.selects(region, device)) else {
             return (&self.active, None);
         };

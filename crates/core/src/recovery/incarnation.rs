@@ -17,8 +17,10 @@
 use std::collections::BTreeSet;
 
 use crate::cluster::registry::{NodeState, Registry};
+use crate::cluster::version::ClusterVersion;
 use crate::crypto::region_keys::RegionKeys;
 use crate::limits::{INCARNATION_NUMBERS, REVOCATION_TTL_MS, STATUS_INDEXES_SKIPPED};
+use crate::linking::limits::IDS_SKIPPED_BY_RECOVERY;
 use crate::model::{Account, MigrationState};
 use crate::state_machine::state::{AccountPayload, Key, Record, Shard};
 
@@ -127,6 +129,10 @@ pub fn registry(mut registry: Registry, survivor: &str) -> Registry {
     }
     registry.placed.values_mut().for_each(|voters| voters.retain(|voter| voter == survivor));
     registry.placed.retain(|_, voters| !voters.is_empty());
+    if registry.cluster_version >= ClusterVersion::LINKING_POLICY {
+        registry.linking.last_policy_version += IDS_SKIPPED_BY_RECOVERY;
+        registry.linking.last_incident_id += IDS_SKIPPED_BY_RECOVERY;
+    }
     registry.version = next_incarnation(registry.version);
     registry
 }

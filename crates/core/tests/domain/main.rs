@@ -9,5 +9,6 @@ mod handoff;
 mod migration;
 mod pairing;
 mod recovery;
+mod rollouts;
 mod state_machine;
 mod support;

@@ -177,6 +177,10 @@ impl ServiceContext {
             self.token_principal(&request.token).await?
         };
         let account = principal.account().clone();
+        #[cfg(kindred_mutants)]
+        if kindred_core::mutants::is("incident-blocks-unlink") {
+            self.check_sweep(self.directory_entry(&account).await?.home)?;
+        }
         let command = match request.compromised {
             true => Command::Revoke { account, session },
             false => Command::Unlink { account, session },

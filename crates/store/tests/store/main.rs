@@ -19,6 +19,7 @@ mod recovery;
 mod region_keys;
 mod registry;
 mod revocations;
+mod rollouts;
 mod samples;
 mod simulated;
 mod slot_migration;

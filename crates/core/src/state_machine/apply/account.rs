@@ -162,6 +162,8 @@ impl Tx<'_> {
             return Err(Rejection::InvalidRequest("command"));
         };
         let victim = check_link(&account, approval, ticket, (device_key, approver_key.as_ref()), self.now())?;
+        #[cfg(kindred_mutants)]
+        let victim = victim.or(super::ticket::mutant_victim(&account, *companions_max));
         check_policy_limit(&account, victim.map(|(victim, _)| victim), *companions_max)?;
         let before = account.clone();
         let mut ended = Vec::new();

@@ -302,6 +302,14 @@ pub(super) fn check_policy_limit(
     if now < max { Ok(()) } else { Err(Rejection::PolicyLimitReached { now, max }) }
 }
 
+/// The companion that a link evicts at its policy's limit, instead of being refused.
+#[cfg(kindred_mutants)]
+pub(super) fn mutant_victim(account: &Account, max: Option<u32>) -> Option<(SessionId, crate::model::EndReason)> {
+    let evicts = crate::mutants::is("rollback-ends-sessions") && check_policy_limit(account, None, max).is_err();
+    let oldest = account.sessions.iter().find(|session| evicts && session.role == Role::Companion)?;
+    Some((oldest.id, crate::model::EndReason::ReplacedByLink))
+}
+
 /// The state of an APPROVED ticket after `outcome`; `None` in any other state.
 fn settled_state(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> {
     let TicketState::Approved { scan, envelope, .. } = state else { return None };

@@ -2,4 +2,5 @@
 
 mod account_migration;
 mod export_import;
+mod incidents;
 mod topology;

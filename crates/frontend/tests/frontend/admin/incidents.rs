@@ -1,0 +1,126 @@
+//! What incident mode refuses, and what it must not.
+
+use kindred_client::{Client, LinkedDevice, Operator, RecoveryProgress};
+use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS};
+use kindred_core::model::Device as DeviceInfo;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::admin::v1::swept_session::What;
+use kindred_wire::pb::admin::v1::{CloseIncidentRequest, NamedSession, OpenIncidentRequest};
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::ShardError;
+use kindred_wire::status::metadata;
+
+use crate::support::{Cluster, FailAt, OPS, RECOVERY_WAIT_MS, refusal_reason};
+
+fn open_request(cluster: &Cluster, region: &str) -> OpenIncidentRequest {
+    let (request_id, message) = (raw(cluster.request().as_bytes()), "Störung: <b>wait</b>".into());
+    OpenIncidentRequest { request_id, region: region.into(), message, tickets_per_second: 0 }
+}
+
+async fn open(cluster: &Cluster, region: &str) -> u64 {
+    cluster.client(&[OPS]).open_incident(open_request(cluster, region)).await.unwrap().incident.unwrap().id
+}
+
+/// The account `ann`, whose home region is west, with one companion. The client's node is in another region.
+async fn start() -> (Cluster, Client, LinkedDevice, LinkedDevice) {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let (laptop, _) = cluster.link("north", &mut phone).await;
+    let client = cluster.client(&["north"]);
+    (cluster, client, phone, laptop)
+}
+
+#[tokio::test]
+async fn signing_out_others_needs_the_id_of_an_incident_in_the_home_region() {
+    let (cluster, client, mut phone, _) = start().await;
+    let elsewhere = open(&cluster, "north").await;
+    client.unlink_others(&mut phone, cluster.request()).await.unwrap();
+    cluster.link("east", &mut phone).await;
+    let (id, request) = (open(&cluster, "west").await, cluster.request());
+    for unconfirmed in [client.clone(), client.clone().with_confirmed_incident(elsewhere)] {
+        let error = unconfirmed.unlink_others(&mut phone, request).await.unwrap_err();
+        assert_eq!((error.reason(), error.number("incident")), (Some(Reason::IncidentFrozen), Some(id)));
+        assert_eq!(metadata(error.status().unwrap())["incident_message"], "Störung: <b>wait</b>");
+    }
+    let reply = client.with_confirmed_incident(id).unlink_others(&mut phone, request).await.unwrap();
+    assert_eq!(reply.tombstones.len(), 1);
+}
+
+#[tokio::test]
+async fn retry_of_a_committed_call_gets_its_reply() {
+    let (cluster, client, mut phone, _) = start().await;
+    let (shard, request) = (cluster.groups.account_shard("west", &phone.account), cluster.request());
+    cluster.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);
+    let lost = cluster.no_retry("north").unlink_others(&mut phone, request).await;
+    assert_eq!(refusal_reason(lost), Reason::OutcomeUnknown);
+    open(&cluster, "").await;
+    assert_eq!(client.unlink_others(&mut phone, request).await.unwrap().tombstones.len(), 1);
+}
+
+#[tokio::test]
+async fn named_unlink_works_and_replacing_the_primary_needs_confirmation() {
+    let (cluster, client, phone, laptop) = start().await;
+    let id = open(&cluster, "").await;
+    client.unlink(&phone, &laptop.session, cluster.request()).await.unwrap();
+    let (new_phone, info) = (cluster.device(), DeviceInfo::default());
+    let by_owner = client.replace_primary(&phone, &new_phone, &info, true, cluster.request()).await;
+    assert_eq!(refusal_reason(by_owner.map(drop)), Reason::IncidentFrozen);
+    for (client, reason) in [
+        (cluster.client(&[OPS]), Some(Reason::IncidentFrozen)),
+        (cluster.client(&[OPS]).with_confirmed_incident(id), None),
+    ] {
+        let operator = Operator { client: &client, account: &phone.account, request: cluster.request() };
+        let result = operator.replace_primary(&new_phone, &info, true).await;
+        assert_eq!(result.err().map(|error| error.reason().unwrap()), reason);
+    }
+}
+
+#[tokio::test]
+async fn lost_phone_is_recovered_during_an_incident() {
+    let (cluster, client, phone, _) = start().await;
+    let (id, new_phone, account) = (open(&cluster, "").await, cluster.device(), &phone.account);
+    let complete = async |client: &Client| client.complete_recovery(&new_phone, account, cluster.request()).await;
+    client.start_recovery(&new_phone, account, &DeviceInfo::default(), false, cluster.request()).await.unwrap();
+    assert!(matches!(complete(&client).await, Ok(RecoveryProgress::Waiting(_))));
+    cluster.advance(RECOVERY_WAIT_MS);
+    assert_eq!(refusal_reason(complete(&client).await.map(drop)), Reason::IncidentFrozen);
+    // The second call stands for a retry after a lost reply.
+    for client in [client.clone().with_confirmed_incident(id), client] {
+        assert!(matches!(complete(&client).await, Ok(RecoveryProgress::Recovered(_))));
+    }
+}
+
+#[tokio::test]
+async fn idle_sweep_pauses_until_the_incident_is_closed() {
+    let (cluster, _, phone, laptop) = start().await;
+    let operator = cluster.client(&[OPS]);
+    let idle_ms = COMPANION_IDLE_MS - IDLE_WARNINGS_MS[0];
+    cluster.groups.advance_idle_clock(cluster.groups.account_shard("west", &phone.account), idle_ms);
+    let named = NamedSession { account: raw(phone.account.as_bytes()), session: raw(laptop.session.as_bytes()) };
+    let sweep = async || operator.sweep_sessions(vec![named.clone()]).await.unwrap().sessions.remove(0).what.unwrap();
+    open(&cluster, "east").await;
+    let id = open(&cluster, "west").await;
+    assert!(matches!(sweep().await, What::Refused(refusal) if refusal.advice.contains("idle sweeps are paused")));
+    let close = CloseIncidentRequest { request_id: raw(cluster.request().as_bytes()), id, note: String::new() };
+    let closed = operator.close_incident(close).await.unwrap().incident.unwrap().closed.unwrap();
+    assert_eq!(closed.operator, "root");
+    assert!(matches!(sweep().await, What::WarnedEndsInMs(_)));
+}
+
+#[tokio::test]
+async fn lost_reply_opens_one_incident_which_is_listed_without_a_leader() {
+    let cluster = Cluster::start().await;
+    let directory = cluster.groups.all()[0];
+    cluster.groups.fail_submits(directory, &[(FailAt::After, ShardError::OutcomeUnknown)]);
+    assert_eq!(open(&cluster, "").await, 1);
+    cluster.groups.set_leaderless(directory, Some(9_000));
+    let state = cluster.client(&[OPS]).get_linking().await.unwrap();
+    assert_eq!((state.is_stale, state.incidents.len()), (true, 1));
+}
+
+#[tokio::test]
+async fn incident_needs_a_finalized_upgrade() {
+    let cluster = Cluster::start().await;
+    cluster.groups.undo_finalization();
+    let error = cluster.client(&[OPS]).open_incident(open_request(&cluster, "")).await.unwrap_err();
+    assert!(error.to_string().contains("kindred ctl upgrade finalize"), "{error}");
+}

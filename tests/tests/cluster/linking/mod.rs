@@ -1,0 +1,3 @@
+//! Linking policies, rollouts and incident mode.
+
+mod rollouts;
