@@ -132,12 +132,12 @@ impl Net for Browser {
     }
 }
 
-/// The error of a call: its reason, followed by the `credential` or `field` that it is about.
+/// The error of a call: its reason, followed by the `credential`, `field` or `scope` that it is about.
 #[track_caller]
 pub fn refusal<T: Debug>(result: Result<T, impl Into<kindred_client::Error>>) -> String {
     let error: kindred_client::Error = result.map_err(Into::into).unwrap_err();
     let (reason, details) = (error.reason().map_or("no reason", Reason::name), metadata(error.status().unwrap()));
-    match details.get("credential").or(details.get("field")) {
+    match details.get("credential").or(details.get("field")).or(details.get("scope")) {
         Some(subject) => format!("{reason} {subject}"),
         None => reason.to_owned(),
     }

@@ -64,6 +64,7 @@ async fn only_device_methods_are_reachable_even_if_the_node_allows_everything() 
         let mut paths: Vec<_> =
             "account.v1.Account/Lock account.v1.Account/Unlock session.v1.Session/AcquireConnection \
             session.v1.Session/ValidateStream pairing.v1.Pairing/ApproveStream testing.v1.Points/List \
+            status.v1.Status/GetHealth status.v1.Status/GetTicket \
             account.v1.Account/GetCluster/../Lock account.v1.Account/%4Cock account.v1.Account/GetCluster/ \
             account.v1.Account/Lock?/kindred.account.v1.Account/GetCluster account.v1.account/getcluster"
                 .split(' ')
@@ -74,7 +75,7 @@ async fn only_device_methods_are_reachable_even_if_the_node_allows_everything() 
                 .map(String::from),
         );
         for (file, service) in files.iter().flat_map(|file| file.service.iter().map(move |service| (file, service))) {
-            if matches!(service.name(), "Admin" | "Revocations") {
+            if matches!(service.name(), "Admin" | "Linking" | "Revocations") {
                 paths.extend(
                     service.method.iter().map(|rpc| format!("/{}.{}/{}", file.package(), service.name(), rpc.name())),
                 );
@@ -208,17 +209,18 @@ async fn sizes_connections_streams_and_rates_are_limited() {
         let [first, second, third] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
             .map(|client| gateway.browser().with("x-forwarded-for", client).bearer(&token));
         let first_watch = first.watch(&phone, 1).await.unwrap();
-        assert_eq!(refusal(get_cluster(&first).await), "RATE_LIMITED");
+        assert_eq!(refusal(get_cluster(&first).await), "RATE_LIMITED address");
         let second_watch = second.http2().watch(&phone, 1).await.unwrap();
-        assert_eq!(refusal(get_cluster(&third).await), "OVERLOADED");
+        assert_eq!(refusal(get_cluster(&third).await), "OVERLOADED gateway");
         drop((first_watch, second_watch));
         gateway.wait_metric("kindred_gateway_requests", "", 0.0).await;
         let open =
             async || refusal(PairingClient::new(second.service()).open_ticket(OpenTicketRequest::default()).await);
-        assert_eq!([open().await, open().await], ["CALLER_NOT_ALLOWED", "RATE_LIMITED"]);
+        assert_eq!([open().await, open().await], ["CALLER_NOT_ALLOWED", "RATE_LIMITED address"]);
         let limited =
             wait_for("the rate limit", async || get_cluster(&third).await.err().ok_or_else(String::new)).await;
-        assert_eq!(refusal(Err::<(), _>(limited)), "RATE_LIMITED");
+        assert!(kindred_wire::status::retry_after(&limited).is_some());
+        assert_eq!(refusal(Err::<(), _>(limited)), "RATE_LIMITED address");
 
         let gateway = site.gateway("--open-registration --read-timeout 1s").await;
         let slow_body =

@@ -3,6 +3,7 @@
 mod browser;
 mod failover;
 mod http_rules;
+mod outages;
 mod ownership;
 mod reads;
 mod site;

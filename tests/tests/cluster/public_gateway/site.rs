@@ -27,15 +27,20 @@ pub struct Site {
 
 impl Site {
     pub async fn start() -> Self {
-        Self::start_with(false).await
+        Self::start_with(false, "").await
+    }
+
+    /// A node with these further lines in its configuration.
+    pub async fn start_configured(settings: &str) -> Self {
+        Self::start_with(false, settings).await
     }
 
     /// A node that takes every caller for an operator, so that only the gateway can refuse anything.
     pub async fn start_unprotected() -> Self {
-        Self::start_with(true).await
+        Self::start_with(true, "").await
     }
 
-    async fn start_with(is_plaintext: bool) -> Self {
+    async fn start_with(is_plaintext: bool, settings: &str) -> Self {
         let (dir, [gateway, node, operations, web]) = (temp_dir(), addresses());
         for line in ["keys new --regions eu --out keys", "certificates --nodes a --out tls"] {
             let output = kindred().unwrap().args(line.split(' ')).current_dir(dir.path()).output().unwrap();
@@ -48,7 +53,7 @@ impl Site {
         let config = format!(
             "node = {{ name = 'a', region = 'eu', data_dir = 'data', worker_threads = 1 }}\ntls = {{ {tls} }}\n\
              listen = {{ gateway = '{gateway}', node = '{node}', operations = '{operations}' }}\n\
-             cluster = {{ regions = ['eu'], key_encryption_key = 'keys', peers = {{ a = '{node}' }} }}\n"
+             cluster = {{ regions = ['eu'], key_encryption_key = 'keys', peers = {{ a = '{node}' }} }}\n{settings}\n"
         );
         std::fs::write(dir.path().join("kindred.toml"), config).unwrap();
         let mut command = kindred().unwrap();
