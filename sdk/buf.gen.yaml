@@ -8,6 +8,7 @@ inputs:
       - ../proto/kindred/handoff
       - ../proto/kindred/pairing
       - ../proto/kindred/session
+      - ../proto/kindred/status
   - directory: proto
 plugins:
   - local: protoc-gen-es

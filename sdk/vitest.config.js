@@ -1,6 +1,7 @@
 import { defineConfig } from 'vitest/config';
 
 const LAST = 'test/leader-kill.test.ts';
+const OPERATED = 'test/operator.test.ts';
 const shared = {
   testTimeout: 120_000,
   hookTimeout: 120_000,
@@ -12,9 +13,10 @@ export default defineConfig({
   test: {
     globalSetup: 'test/support/cluster.ts',
     projects: [
-      { test: { ...shared, name: 'healthy', include: ['test/*.test.ts'], exclude: [LAST] } },
-      // All tests share one cluster, so the one that kills a node runs after the others.
-      { test: { ...shared, name: 'degraded', include: [LAST], sequence: { groupOrder: 1 } } },
+      { test: { ...shared, name: 'healthy', include: ['test/*.test.ts'], exclude: [OPERATED, LAST] } },
+      // All tests share one cluster, so those that change its policy, open incidents or kill a node run last.
+      { test: { ...shared, name: 'operated', include: [OPERATED], sequence: { groupOrder: 1 } } },
+      { test: { ...shared, name: 'degraded', include: [LAST], sequence: { groupOrder: 2 } } },
     ],
   },
 });

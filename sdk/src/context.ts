@@ -17,6 +17,8 @@ export interface LiveState {
   phaseId?: string;
   connection: Connection;
   failure?: Failure;
+  /** The transient failure that the background work is retrying. */
+  retrying?: Failure & { retryAt: number };
   pairing?: Pairing;
   linkRequest?: LinkRequest;
 }

@@ -1,6 +1,7 @@
 import type { Reason } from './gen/kindred/error/v1/error_pb.js';
 import type { Tombstone } from './gen/kindred/session/v1/model_pb.js';
-import type { Failure } from './types.js';
+import type { Attempt, Diagnosis, Incident } from './status/types.js';
+import type { Failure, RefusalDetails } from './types.js';
 
 /** Reasons that the SDK itself reports. */
 export type LocalReason =
@@ -23,6 +24,7 @@ interface Details {
   retryable?: boolean;
   retryAfterMs?: number;
   tombstone?: Tombstone;
+  attempt?: Attempt;
   cause?: unknown;
 }
 
@@ -38,6 +40,16 @@ export class KindredError extends Error {
   readonly retryAfterMs?: number;
   /** With SIGNED_OUT from the server. */
   readonly tombstone?: Tombstone;
+  /** With RATE_LIMITED and OVERLOADED: the limit that refused the call. */
+  readonly scope?: string;
+  /** Version of the linking policy that applied to the call. */
+  readonly policyVersion?: number;
+  /** The open incident that affects the call. */
+  readonly incident?: Incident;
+  /** With a failure of `link`, `scan` or `approve`: where it failed. */
+  attempt?: Attempt;
+  /** With a failure of `link`, `scan` or `approve`, unless a person caused it. It never rejects. */
+  diagnosis?: Promise<Diagnosis>;
 
   constructor(reason: ErrorReason, advice: string, details: Details = {}) {
     super(`${reason}: ${advice}`, details.cause === undefined ? undefined : { cause: details.cause });
@@ -47,7 +59,18 @@ export class KindredError extends Error {
     this.retryable = details.retryable ?? false;
     this.retryAfterMs = details.retryAfterMs;
     this.tombstone = details.tombstone;
+    this.attempt = details.attempt;
+    Object.assign(this, refusalDetails(this.metadata));
   }
+}
+
+export function refusalDetails(metadata: Record<string, string>): RefusalDetails {
+  const { scope, policy_version: version = '', incident: id, incident_message: message = '' } = metadata;
+  return {
+    scope,
+    policyVersion: /^\d{1,15}$/.test(version) ? Number(version) : undefined,
+    incident: id ? { id, message } : undefined,
+  };
 }
 
 export function hasReason(error: unknown, ...reasons: ErrorReason[]): boolean {
@@ -65,10 +88,10 @@ export function messageOf(error: unknown): string {
 }
 
 /** The part of an error that can be stored and sent to other tabs. */
-export function toFailure({ reason, advice, metadata }: KindredError): Failure {
-  return { reason, advice, metadata };
+export function toFailure({ reason, advice, metadata, attempt }: KindredError): Failure {
+  return { reason, advice, metadata, attempt, ...refusalDetails(metadata) };
 }
 
-export function fromFailure({ reason, advice, metadata }: Failure): KindredError {
-  return new KindredError(reason, advice, { metadata });
+export function fromFailure({ reason, advice, metadata, attempt }: Failure, details?: Details): KindredError {
+  return new KindredError(reason, advice, { metadata, attempt, ...details });
 }

@@ -7,6 +7,7 @@ export type { HandoffParty, HandoffState, HandoffStatus, Manifest, Stall } from 
 export type { ChunkCallback, TransferOptions } from './handoff/transfer.js';
 export { Kindred } from './kindred.js';
 export type { AuthorizationHeaders } from './session/authorization.js';
+export type * from './status/types.js';
 export { indexedDbStorage } from './storage/indexed-db.js';
 export { type KindredStorage, memoryStorage, type StorageKey } from './storage/storage.js';
 export type * from './types.js';

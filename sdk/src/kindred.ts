@@ -5,7 +5,7 @@ import { publicKeyOf, sign } from './crypto/keys.js';
 import { hex } from './encoding/bytes.js';
 import { enroll } from './enrollment/common.js';
 import { cancelPairing, link } from './enrollment/link.js';
-import { abandonRecovery, recover } from './enrollment/recovery.js';
+import { abandonRecovery, confirmRecovery, recover } from './enrollment/recovery.js';
 import { register } from './enrollment/register.js';
 import { scan } from './enrollment/scan.js';
 import { invalid, KindredError } from './errors.js';
@@ -20,8 +20,11 @@ import { rotateKey } from './session/rotation.js';
 import { discardToken } from './session/sign-out.js';
 import { Tokens } from './session/tokens.js';
 import { isSame, toSession, toState } from './state.js';
+import { currentSymptom, diagnose } from './status/diagnose.js';
+import { status } from './status/summary.js';
+import type { DiagnoseOptions, Diagnosis, ServiceStatus, Symptom } from './status/types.js';
 import { NEW_RECORD } from './storage/record.js';
-import type { Algorithm, CallOptions, Device, Events, KindredOptions, LinkOptions } from './types.js';
+import type { Algorithm, CallOptions, ConfirmOptions, Device, Events, KindredOptions, LinkOptions } from './types.js';
 import type { RecoverOptions, RegisterOptions, ScannedRequest, Session, State } from './types.js';
 
 /** Picks each event's value from the state. An event fires when its value changes to a defined one. */
@@ -43,7 +46,7 @@ export class Kindred {
   private constructor(ctx: Context) {
     this.#ctx = ctx;
     this.handoff = new Handoffs(ctx);
-    const derive = () => toState(ctx.store.record.value, ctx.live.value);
+    const derive = () => toState(ctx.store.record.value, ctx.live.value, ctx.gateway.busy.value);
     this.#state = new Observable(derive());
     const refresh = () => {
       const state = derive();
@@ -51,6 +54,7 @@ export class Kindred {
     };
     ctx.store.record.subscribe(refresh);
     ctx.live.subscribe(refresh);
+    ctx.gateway.busy.subscribe(refresh);
     this.#background = leadOrFollow(ctx, this.#tokens);
   }
 
@@ -87,6 +91,21 @@ export class Kindred {
     });
   }
 
+  /** Asks how well linking works for everyone, and for the open incidents. Makes one attempt. */
+  status(options?: CallOptions): Promise<ServiceStatus> {
+    return this.#ctx.run(options, (signal) => status(this.#ctx, signal));
+  }
+
+  /**
+   * Finds the most likely cause of a failure: by default, of the one that ended the last pairing or that keeps the
+   * device reconnecting. A failed `link`, `scan` or `approve` already has `error.diagnosis`.
+   */
+  diagnose(failure?: Symptom, options: DiagnoseOptions = {}): Promise<Diagnosis> {
+    return this.#ctx.run(options, (signal) =>
+      diagnose(this.#ctx, failure ?? currentSymptom(this.#ctx), options, signal),
+    );
+  }
+
   /** Links this device as a companion, or joins the pairing in progress. Has no default deadline. */
   link(options: LinkOptions = {}): Promise<Session> {
     return this.#ctx.wait(options, (signal) => link(this.#ctx, options, signal)).then(toSession);
@@ -107,6 +126,11 @@ export class Kindred {
   /** Makes this device the primary in place of a lost one. Returns after the waiting period. */
   recover(options: RecoverOptions): Promise<Session> {
     return this.#ctx.wait(options, (signal) => recover(this.#ctx, options, signal)).then(toSession);
+  }
+
+  /** Lets this device's recovery complete during an incident. The id is `state.failure.incident.id`. */
+  confirmRecovery(incident: string, options?: CallOptions): Promise<void> {
+    return this.#ctx.run(options, (signal) => confirmRecovery(this.#ctx, incident, signal));
   }
 
   /** Stops waiting for this device's recovery. The account's devices see it until they object or it expires. */
@@ -148,9 +172,9 @@ export class Kindred {
     return this.#asSession(options, (me, signal) => manage.unlink(me, id, signal));
   }
 
-  /** Ends all companions except this one. */
-  unlinkOthers(options?: CallOptions): Promise<void> {
-    return this.#asSession(options, manage.unlinkOthers);
+  /** Ends all companions except this one. During an incident, it rejects with INCIDENT_FROZEN unless confirmed. */
+  unlinkOthers(options?: ConfirmOptions): Promise<void> {
+    return this.#asSession(options, (me, signal) => manage.unlinkOthers(me, options?.confirmIncident, signal));
   }
 
   /** Ends this session. If the call fails, the device stays signed in. */

@@ -39,24 +39,27 @@ export async function leadOrFollow(ctx: Context, tokens: Tokens): Promise<void> 
 /** Repeats the current phase's work until the signal aborts. No error ends it, because none is a sign-out. */
 async function keepRunning(ctx: Context, tokens: Tokens, publish: Publish, signal: AbortSignal): Promise<never> {
   const observer: CallObserver = {
-    onOpen: () => publish({ connection: 'online', failure: undefined }),
-    onRetry: () => publish({ connection: 'reconnecting' }),
+    onOpen: () => publish({ connection: 'online', failure: undefined, retrying: undefined }),
+    onRetry: (error, retryAt) => publish({ connection: 'reconnecting', retrying: { ...toFailure(error), retryAt } }),
   };
   const backoff = new Backoff();
   for (;;) {
     const startedMs = performance.now();
+    let retryAfterMs: number | undefined;
     try {
       const { phase } = ctx.store.record.value;
       if (phase.kind === 'pairing') await runPairing(ctx, phase, publish, observer, signal);
-      else if (phase.kind === 'recovering') await runRecovery(ctx, phase, observer, signal);
+      else if (phase.kind === 'recovering') await runRecovery(ctx, phase, publish, observer, signal);
       else if (phase.kind === 'linked') await runSession(new Identity(ctx), tokens, publish, observer, signal);
       else await forever(signal);
     } catch (thrown) {
       signal.throwIfAborted();
       const error = thrown instanceof KindredError ? thrown : new KindredError('UNSUPPORTED', messageOf(thrown));
-      publish({ connection: 'reconnecting', failure: error.retryable ? undefined : toFailure(error) });
+      const change = error.retryable ? { failure: undefined } : { failure: toFailure(error), retrying: undefined };
+      publish({ connection: 'reconnecting', ...change });
+      retryAfterMs = error.retryAfterMs;
     }
     if (performance.now() - startedMs > BACKOFF_MAX_MS) backoff.reset();
-    await backoff.wait(signal);
+    await backoff.wait(signal, retryAfterMs);
   }
 }

@@ -2,26 +2,29 @@
 import type { LiveState } from './context.js';
 import { base64url, fromBase64url, fromHex, fromUtf8 } from './encoding/bytes.js';
 import { openingPairing } from './enrollment/pairing.js';
+import { isBusy } from './rpc/status.js';
 import { toDevice } from './session/convert.js';
 import { type DeviceRecord, type LinkedPhase, phaseId } from './storage/record.js';
-import type { Session, State } from './types.js';
+import type { Busy, Session, State } from './types.js';
 
-export function toSession({ account, id, role, ticket, envelope }: LinkedPhase): Session {
+export function toSession({ account, id, role, ticket, policyVersion, envelope }: LinkedPhase): Session {
   return {
     account: fromUtf8(fromHex(account)),
     id,
     role,
     ticket,
+    policyVersion,
     envelope: envelope ? fromBase64url(envelope) : undefined,
   };
 }
 
-export function toState(record: DeviceRecord, latest: LiveState): State {
+export function toState(record: DeviceRecord, latest: LiveState, busyCall?: Busy): State {
   const { phase, clockAheadMs } = record;
   // The two arrive separately, so the live state may be of an earlier or later phase.
   const live: LiveState = latest.phaseId === phaseId(record) ? latest : { connection: 'online' };
-  const { connection, failure } = live;
-  const state: State = { status: phase.kind, connection, failure, devices: [], locked: false, clockAheadMs };
+  const { connection, failure, retrying } = live;
+  const busy = busyCall ?? (retrying && isBusy(retrying) ? retrying : undefined);
+  const state: State = { status: phase.kind, connection, failure, busy, devices: [], locked: false, clockAheadMs };
   switch (phase.kind) {
     case 'unlinked':
       return { ...state, failure: phase.failure };

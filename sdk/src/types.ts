@@ -1,6 +1,7 @@
 import type { KindredStorage } from './storage/storage.js';
 import type { ErrorReason } from './errors.js';
 import type { EndReason as EndReasonEnum } from './gen/kindred/session/v1/model_pb.js';
+import type { Attempt, Incident } from './status/types.js';
 
 export type Algorithm = 'P-256' | 'Ed25519';
 export type Role = 'primary' | 'companion';
@@ -37,6 +38,11 @@ export interface CallOptions {
   timeoutMs?: number;
 }
 
+export interface ConfirmOptions extends CallOptions {
+  /** After INCIDENT_FROZEN: `error.incident.id`, once the user has read the incident's message and confirmed. */
+  confirmIncident?: string;
+}
+
 export interface LinkOptions extends CallOptions {
   /** Links to this account by typed code instead of by QR code. */
   account?: string;
@@ -45,7 +51,7 @@ export interface LinkOptions extends CallOptions {
   /** Called with the text of the QR code, and again whenever it rotates. */
   onQr?: (payload: string, pairing: Pairing) => void;
   onCode?: (code: string, pairing: Pairing) => void;
-  /** Called once the code has been typed, with the number that both screens must show. */
+  /** Called after the scan with the number that both screens must show: always for a code, by policy for a QR code. */
   onNumber?: (number: string, pairing: Pairing) => void;
 }
 
@@ -76,14 +82,21 @@ export interface ScannedRequest {
   deviceKey: Uint8Array;
   device: DeviceDescription;
   location: string;
-  /** With a typed code: approve only if the companion shows the same four digits. */
+  /** If present, approve only if the companion shows the same four digits. */
   number?: string;
   expiresAt: number;
   companions: number;
   companionLimit: number;
   /** Links the companion and returns its session id. Safe to repeat after a timeout. */
-  approve(options?: ApproveOptions): Promise<{ id: string }>;
+  approve(options?: ApproveOptions): Promise<Receipt>;
   deny(options?: CallOptions): Promise<void>;
+}
+
+export interface Receipt {
+  /** The new session. */
+  id: string;
+  /** Version of the linking policy that applied. Absent for the built-in policy. */
+  policyVersion?: number;
 }
 
 export interface Session {
@@ -92,6 +105,8 @@ export interface Session {
   role: Role;
   /** The ticket that linked this companion. */
   ticket?: string;
+  /** Version of the linking policy that applied to that ticket. Absent for the built-in policy. */
+  policyVersion?: number;
   /** The approver's bytes, until `forgetEnvelope`. */
   envelope?: Uint8Array;
 }
@@ -104,7 +119,7 @@ export interface Pairing {
   ticket?: string;
   qr?: string;
   code?: string;
-  /** With a typed code, once it has been typed. */
+  /** After the scan, if both screens must show it. */
   number?: string;
   /** A second account scanned the ticket. If the first was not the intended one, cancel the pairing. */
   contested: boolean;
@@ -155,10 +170,27 @@ export interface SignedOut {
   message: string;
 }
 
-export interface Failure {
+/** The metadata that any refusal may have. */
+export interface RefusalDetails {
+  /** With RATE_LIMITED and OVERLOADED: the limit that refused the call. */
+  scope?: string;
+  /** Version of the linking policy that applied to the call. */
+  policyVersion?: number;
+  /** The open incident that affects the call. */
+  incident?: Incident;
+}
+
+export interface Failure extends RefusalDetails {
   reason: ErrorReason;
   advice: string;
   metadata: Record<string, string>;
+  /** Where a pairing failed. Absent if there is nothing to diagnose. */
+  attempt?: Attempt;
+}
+
+/** A call that was refused with RATE_LIMITED or OVERLOADED, and that the SDK will repeat. */
+export interface Busy extends Failure {
+  retryAt: number;
 }
 
 export interface State {
@@ -167,6 +199,7 @@ export interface State {
   pairing?: Pairing;
   /** Why the last pairing or recovery ended without a session, or the refusal that keeps the device reconnecting. */
   failure?: Failure;
+  busy?: Busy;
   session?: Session;
   /** Ordered by link time. */
   devices: Device[];

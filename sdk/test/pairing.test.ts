@@ -70,6 +70,19 @@ test('a second companion joins without disturbing the first, and a third replace
   await expect.poll(() => names(phone)).toEqual(['phone', 'tablet', 'desktop']);
 });
 
+test("a later code for the account does not void the owner's", async () => {
+  const [phone, laptop, other] = [await newPhone(), await open('laptop'), await open('other')];
+  const { account } = phone.state.session!;
+  const outcome = laptop.link({ account });
+  await expect.poll(() => phone.state.linkRequest?.device.name).toBe('laptop');
+  other.link({ account }).catch(() => {});
+  await expect.poll(() => phone.state.linkRequest?.device.name).toBe('other');
+  await expect.poll(() => laptop.state.pairing?.code).toBeDefined();
+  const request = await phone.scan(laptop.state.pairing!.code!);
+  expect(request.device.name).toBe('laptop');
+  expect(await request.approve()).toEqual({ id: (await outcome).id });
+});
+
 test('a link beyond the limit is refused on both sides', async () => {
   const { phone } = await pair();
   await phone.setLimit(1);

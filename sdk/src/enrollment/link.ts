@@ -4,11 +4,13 @@ import { notify } from '../concurrency/observable.js';
 import type { Context, LiveState } from '../context.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { fromHex, hex, randomId, utf8 } from '../encoding/bytes.js';
-import { hasReason, KindredError } from '../errors.js';
+import { fromFailure, hasReason, KindredError } from '../errors.js';
 import { Pairing as PairingService } from '../gen/kindred/pairing/v1/pairing_pb.js';
-import { unreachable } from '../rpc/status.js';
+import { isBusy, unreachable } from '../rpc/status.js';
+import { withDiagnosis } from '../status/diagnose.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { LinkOptions, Pairing } from '../types.js';
+import { attemptOf } from './attempt.js';
 import { alreadyLinked, checkAccount, describeDevice, enroll, fail, outcomeOf, withKey } from './common.js';
 import { companionCall } from './pairing.js';
 
@@ -23,7 +25,11 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
   const device = describeDevice(ctx, options.device);
   const fresh: PairingPhase = { kind: 'pairing', id, requestId: id, device, account };
   for (;;) {
-    const phase = await enroll(ctx, signal, (record) => startOrJoin(ctx, record, fresh, signal));
+    const phase = await enroll(ctx, signal, (record) => startOrJoin(ctx, record, fresh, signal)).catch(
+      (error: unknown) => {
+        throw withDiagnosis(ctx, error, attemptOf(fresh, undefined));
+      },
+    );
     if (phase.kind === 'linked') {
       if (account !== undefined && phase.account !== hex(utf8(account))) throw alreadyLinked();
       return phase;
@@ -50,11 +56,27 @@ export async function link(ctx: Context, options: LinkOptions, signal: AbortSign
       ]);
     } catch (error) {
       // A pairing left over from an earlier run may have expired long ago. The caller wants one to display.
-      if (phase.id === id || shown || !hasReason(error, 'TICKET_EXPIRED')) throw error;
+      if (phase.id === id || shown || !hasReason(error, 'TICKET_EXPIRED')) throw explain(ctx, error, phase);
     } finally {
       unsubscribe();
     }
   }
+}
+
+/** Adds the diagnosis to an error of `link`. At a deadline, the failure that is being retried is the real cause. */
+function explain(ctx: Context, error: unknown, started: PairingPhase): unknown {
+  const { phase } = ctx.store.record.value;
+  if (phase.kind !== 'pairing' || phase.id !== started.id || !hasReason(error, 'TIMED_OUT', 'UNREACHABLE')) {
+    return withDiagnosis(ctx, error, attemptOf(started, undefined));
+  }
+  const live: Partial<LiveState> = ctx.live.value.phaseId === phase.id ? ctx.live.value : {};
+  const { pairing, retrying = ctx.gateway.busy.value } = live;
+  const attempt = attemptOf(phase, pairing);
+  // Nothing has failed: the owner has not acted yet.
+  if (!retrying && (pairing?.step === 'offered' || pairing?.step === 'scanned')) return error;
+  if (!retrying || !isBusy(retrying)) return withDiagnosis(ctx, error, attempt, retrying ?? live.failure);
+  const retryAfterMs = Math.max(0, retrying.retryAt - Date.now());
+  return withDiagnosis(ctx, fromFailure(retrying, { retryable: true, retryAfterMs }), attempt);
 }
 
 async function startOrJoin(ctx: Context, record: DeviceRecord, fresh: PairingPhase, signal: AbortSignal) {

@@ -5,14 +5,17 @@ import { publicKeyOf } from '../crypto/keys.js';
 import { argumentsOf } from '../encoding/arguments.js';
 import { base64url, fromHex, hex, randomId, utf8 } from '../encoding/bytes.js';
 import { matchNumber } from '../encoding/canonical.js';
+import { parseQr } from '../encoding/scan-input.js';
 import { hasReason, KindredError } from '../errors.js';
 import * as pb from '../gen/kindred/pairing/v1/pairing_pb.js';
 import type { CallObserver } from '../rpc/gateway.js';
 import type { SignedRequest } from '../rpc/proofs.js';
 import { fromRefusal } from '../rpc/status.js';
 import { fromDescription, fromNow } from '../session/convert.js';
+import { needsDiagnosis } from '../status/diagnose.js';
 import type { PairingPhase } from '../storage/record.js';
 import type { Pairing } from '../types.js';
+import { attemptOf } from './attempt.js';
 import { fail, linked } from './common.js';
 
 /** Signs a call as a device without a session. All its tickets are in one shard, so they share a nonce. */
@@ -39,11 +42,19 @@ export async function runPairing(
   signal: AbortSignal,
 ): Promise<void> {
   try {
-    const ticket = phase.ticket ?? (await openTicket(ctx, phase, observer, signal));
-    const { account, session, envelope } = await watchTicket(ctx, { ...phase, ticket }, publish, observer, signal);
+    if (!phase.ticket) phase = await openTicket(ctx, phase, observer, signal);
+    const { ticket = '' } = phase;
+    const { account, session, envelope, receipt } = await watchTicket(
+      ctx,
+      { ...phase, ticket },
+      publish,
+      observer,
+      signal,
+    );
+    const policyVersion = Number(receipt?.policyVersion ?? 0) || undefined;
     const kept = envelope.length > 0 ? base64url(envelope) : undefined;
     await ctx.store.updatePhase(phase, () =>
-      linked({ id: hex(session), account: hex(account), role: 'companion', ticket, envelope: kept }),
+      linked({ id: hex(session), account: hex(account), role: 'companion', ticket, policyVersion, envelope: kept }),
     );
   } catch (error) {
     if (signal.aborted || !(error instanceof KindredError) || hasReason(error, 'STORAGE_FAILED')) throw error;
@@ -51,13 +62,28 @@ export async function runPairing(
     if (error.reason === 'DEVICE_KEY_ALREADY_LINKED' && account && session) {
       // An earlier ticket linked this key, and the device missed its outcome.
       await ctx.store.updatePhase(phase, () => linked({ id: session, account, role: 'companion' }));
-    } else if (hasReason(error, 'NEW_TICKET', 'TICKET_NOT_FOUND')) {
+      return;
+    }
+    const { pairing } = ctx.live.value;
+    const ending = error.reason === 'TICKET_NOT_FOUND' && hasExpiredUnscanned(pairing) ? expired() : error;
+    if (hasReason(ending, 'NEW_TICKET', 'TICKET_NOT_FOUND')) {
+      const noTicket = { ticket: undefined, region: undefined, policyVersion: undefined };
       publish({ pairing: undefined });
-      await ctx.store.updatePhase(phase, () => ({ ...phase, requestId: hex(randomId()), ticket: undefined }));
+      await ctx.store.updatePhase(phase, () => ({ ...phase, ...noTicket, requestId: hex(randomId()) }));
     } else {
-      await fail(ctx, phase, error);
+      if (needsDiagnosis(ending)) ending.attempt = attemptOf(phase, pairing);
+      await fail(ctx, phase, ending);
     }
   }
+}
+
+/** The cluster soon removes such a ticket, so a device that was offline at its deadline does not see it expire. */
+function hasExpiredUnscanned(pairing: Pairing | undefined): boolean {
+  return pairing?.step === 'offered' && (pairing.expiresAt ?? Infinity) <= Date.now();
+}
+
+function expired(): KindredError {
+  return new KindredError('TICKET_EXPIRED', 'the ticket has expired; open a new one');
 }
 
 async function openTicket(ctx: Context, phase: PairingPhase, observer: CallObserver, signal: AbortSignal) {
@@ -73,9 +99,11 @@ async function openTicket(ctx: Context, phase: PairingPhase, observer: CallObser
     { args, message: (proof) => ({ proof, method, ...fields }) },
     fromHex(phase.requestId),
   );
-  const ticket = hex((await ctx.gateway.unary(call, signal, observer)).ticket);
-  await ctx.store.updatePhase(phase, () => ({ ...phase, ticket }));
-  return ticket;
+  const { ticket, qrPayload, policyVersion } = await ctx.gateway.unary(call, signal, observer);
+  const region = qrPayload ? parseQr(qrPayload).region : undefined;
+  const opened = { ...phase, ticket: hex(ticket), region, policyVersion: Number(policyVersion) };
+  await ctx.store.updatePhase(phase, () => opened);
+  return opened;
 }
 
 async function watchTicket(
@@ -86,7 +114,7 @@ async function watchTicket(
   signal: AbortSignal,
 ): Promise<pb.Linked> {
   const ticket = fromHex(phase.ticket);
-  const number = phase.account === undefined ? undefined : await matchNumber(publicKeyOf(ctx.key), ticket);
+  const match = await matchNumber(publicKeyOf(ctx.key), ticket);
   const call = companionCall(ctx, pb.Pairing.method.watchTicket, {
     args: argumentsOf.ticket(ticket),
     message: (proof) => ({ ticket, access: { case: 'proof' as const, value: proof } }),
@@ -104,6 +132,9 @@ async function watchTicket(
       const offer = { qr: qrPayload || undefined, code: code || undefined, refreshAt: fromNow(referenceTtlMs) };
       pairing = { ...pairing, step: 'offered', ...offer };
     } else if (event.case) {
+      const isMatched =
+        pairing.method === 'code' || (event.case === 'scanned' ? event.value.numberMatch : pairing.number);
+      const number = isMatched ? match : undefined;
       pairing = { ...pairing, step: event.case, number, qr: undefined, code: undefined, refreshAt: undefined };
     }
     publish({ pairing: { ...pairing, expiresAt: fromNow(ticketTtlMs) } });

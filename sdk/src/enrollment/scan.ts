@@ -12,7 +12,9 @@ import { required } from '../rpc/status.js';
 import { callAs } from '../session/calls.js';
 import { fromNow, toDescription } from '../session/convert.js';
 import type { Identity } from '../session/identity.js';
-import type { ApproveOptions, ScannedRequest } from '../types.js';
+import { withDiagnosis } from '../status/diagnose.js';
+import type { Attempt } from '../status/types.js';
+import type { ApproveOptions, Receipt, ScannedRequest } from '../types.js';
 
 /** A code works only once its request has reached the account, which may be just after the companion shows it. */
 const LINK_REQUEST_WAIT_MS = 2_000;
@@ -28,11 +30,18 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
     ]);
   }
   const topic = isCode ? 'code' : input.ticket;
+  const region = isCode ? homeRegion : input.region;
+  const failedAt = (attempt: Attempt) => (error: unknown) => {
+    throw withDiagnosis(ctx, error, { region, ...attempt });
+  };
   const reply = await callAs(me, Pairing.method.scanTicket, signal, {
     topic,
     args: isCode ? argumentsOf.scanCode(input) : argumentsOf.scanReference(input.reference),
     message: (proof) => ({ proof, homeRegion, ...(isCode ? { code: input } : { reference: input.reference }) }),
-  });
+  }).catch(failedAt({ stage: 'scan' }));
+  const device = toDescription(reply.requester?.device);
+  // The cluster counts a pairing under the companion's platform and version.
+  const approval: Attempt = { stage: 'approve', platform: device.platform, appVersion: device.appVersion };
   // The QR code's key did not pass through the cluster, so approving it binds the link to the device in view.
   const deviceKey = isCode ? reply.deviceKey : input.deviceKey;
   const number = reply.numberMatch ? await matchNumber(deviceKey, reply.ticket) : undefined;
@@ -40,13 +49,14 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
   return {
     ticket: hex(reply.ticket),
     deviceKey: new Uint8Array(deviceKey),
-    device: toDescription(reply.requester?.device),
+    device,
     location: reply.requester?.location ?? '',
     number,
     expiresAt: fromNow(reply.ticketTtlMs),
     companions: reply.companions,
     companionLimit: reply.companionLimit,
-    approve: (options = {}) => ctx.run(options, (signal) => decision.approve(options, signal)),
+    approve: (options = {}) =>
+      ctx.run(options, (signal) => decision.approve(options, signal)).catch(failedAt(approval)),
     deny: (options) => ctx.run(options, (signal) => decision.deny(signal)),
   };
 }
@@ -68,7 +78,7 @@ class Decision {
     this.#key = me.key;
   }
 
-  async approve({ envelope = EMPTY, replaces }: ApproveOptions, signal: AbortSignal): Promise<{ id: string }> {
+  async approve({ envelope = EMPTY, replaces }: ApproveOptions, signal: AbortSignal): Promise<Receipt> {
     if (!ArrayBuffer.isView(envelope) || !(envelope.length <= ENVELOPE_BYTES_MAX)) {
       throw invalid('envelope', `a Uint8Array of at most ${ENVELOPE_BYTES_MAX} bytes`);
     }
@@ -91,7 +101,8 @@ class Decision {
         args: argumentsOf.approveTicket(approval, this.#key.algorithm, number),
         message: (proof) => ({ proof, approval, envelope, number }),
       });
-      return { id: hex(required(reply.receipt, 'receipt').session) };
+      const { session, policyVersion } = required(reply.receipt, 'receipt');
+      return { id: hex(session), policyVersion: Number(policyVersion) || undefined };
     } catch (error) {
       if (error instanceof KindredError && !error.retryable) this.#sent = undefined;
       throw error;

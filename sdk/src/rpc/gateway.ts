@@ -3,11 +3,13 @@ import type { MessageInitShape, MessageShape } from '@bufbuild/protobuf';
 import { ConnectError, type Transport } from '@connectrpc/connect';
 import { createAsyncIterable } from '@connectrpc/connect/protocol';
 import { createGrpcWebTransport } from '@connectrpc/connect-web';
-import { Scope } from '../concurrency/abort.js';
-import { hasReason, KindredError } from '../errors.js';
+import { Scope, sleep } from '../concurrency/abort.js';
+import { Observable } from '../concurrency/observable.js';
+import { hasReason, KindredError, toFailure } from '../errors.js';
 import { ATTEMPT_TIMEOUT_MS, REPAIRS_MAX, STREAM_IDLE_MS } from '../limits.js';
+import type { Busy } from '../types.js';
 import { Backoff } from './backoff.js';
-import { fromStatus, unreachable } from './status.js';
+import { fromStatus, isBusy, unreachable } from './status.js';
 
 /** One logical call, which may take several attempts. */
 export interface Call<M extends DescMethod> {
@@ -22,8 +24,8 @@ export interface Call<M extends DescMethod> {
 export interface CallObserver {
   /** A stream has started. */
   onOpen?(): void;
-  /** An attempt failed and will be repeated. */
-  onRetry?(error: KindredError): void;
+  /** An attempt failed and will be repeated at `retryAt`. */
+  onRetry?(error: KindredError, retryAt: number): void;
 }
 
 export function methodName(method: DescMethod): string {
@@ -43,6 +45,9 @@ async function abortableFetch(input: RequestInfo | URL, init?: RequestInit): Pro
 /** Sends calls over gRPC-Web and retries them until their signal aborts. */
 export class Gateway {
   readonly url: string;
+  /** The latest refusal by admission control among this client's unary calls in progress. */
+  readonly busy = new Observable<Busy | undefined>(undefined);
+  readonly #busyCalls = new Map<object, Busy>();
   readonly #transport: Transport;
 
   constructor(url: URL) {
@@ -55,7 +60,45 @@ export class Gateway {
     signal: AbortSignal,
     observer?: CallObserver,
   ): Promise<MessageShape<O>> {
-    const retries = new Retries(this.url, call, signal, observer);
+    const onRetry = (error: KindredError, retryAt: number) => {
+      this.#setBusy(call, isBusy(error) ? { ...toFailure(error), retryAt } : undefined);
+      observer?.onRetry?.(error, retryAt);
+    };
+    try {
+      return await this.#repeat(call, signal, new Retries(this.url, call, signal, { onRetry }));
+    } finally {
+      this.#setBusy(call, undefined);
+    }
+  }
+
+  /** Makes a single attempt, for calls that report on an outage and must not add to it. */
+  async once<I extends DescMessage, O extends DescMessage>(
+    method: DescMethodUnary<I, O>,
+    message: MessageInitShape<I>,
+    signal: AbortSignal,
+  ): Promise<MessageShape<O>> {
+    const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
+    try {
+      return (await this.#transport.unary(method, attempt.signal, undefined, undefined, message)).message;
+    } catch (error) {
+      if (signal.aborted && !hasReason(signal.reason, 'TIMED_OUT')) throw signal.reason;
+      throw decode(error, attempt.signal, this.url);
+    } finally {
+      attempt.end();
+    }
+  }
+
+  #setBusy(call: object, busy: Busy | undefined): void {
+    if (!this.#busyCalls.delete(call) && !busy) return;
+    if (busy) this.#busyCalls.set(call, busy);
+    this.busy.set([...this.#busyCalls.values()].at(-1));
+  }
+
+  async #repeat<I extends DescMessage, O extends DescMessage>(
+    call: Call<DescMethodUnary<I, O>>,
+    signal: AbortSignal,
+    retries: Retries,
+  ): Promise<MessageShape<O>> {
     for (;;) {
       const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
       try {
@@ -109,6 +152,13 @@ export class Gateway {
   }
 }
 
+function decode(thrown: unknown, attempt: AbortSignal, url: string): unknown {
+  if (attempt.aborted && (thrown instanceof ConnectError || thrown === attempt.reason)) {
+    return unreachable(url, 'timed out');
+  }
+  return thrown instanceof ConnectError ? fromStatus(thrown, url) : thrown;
+}
+
 /** The retry state of one call. */
 class Retries {
   readonly backoff = new Backoff();
@@ -130,7 +180,7 @@ class Retries {
 
   /** Returns when the next attempt is due, or throws the call's error. */
   async afterFailure(thrown: unknown, attempt: AbortSignal): Promise<void> {
-    const error = this.#decode(thrown, attempt);
+    const error = decode(thrown, attempt, this.url);
     this.#mayHaveApplied ||= hasReason(error, 'UNREACHABLE', 'OUTCOME_UNKNOWN');
     if (this.signal.aborted) throw this.#abortReason(error);
     if (!(error instanceof KindredError)) throw error;
@@ -138,17 +188,11 @@ class Retries {
     if (!error.retryable) throw error;
     this.#repairs = 0;
     this.#last = error;
-    this.observer.onRetry?.(error);
-    await this.backoff.wait(this.signal, error.retryAfterMs).catch(() => {
+    const delayMs = this.backoff.nextMs(error.retryAfterMs);
+    this.observer.onRetry?.(error, Math.round(Date.now() + delayMs));
+    await sleep(delayMs, this.signal).catch(() => {
       throw this.#abortReason(error);
     });
-  }
-
-  #decode(thrown: unknown, attempt: AbortSignal): unknown {
-    if (attempt.aborted && (thrown instanceof ConnectError || thrown === attempt.reason)) {
-      return unreachable(this.url, 'timed out');
-    }
-    return thrown instanceof ConnectError ? fromStatus(thrown, this.url) : thrown;
   }
 
   /** At the deadline, the last failure says more than TIMED_OUT. It must not claim that nothing happened, though. */

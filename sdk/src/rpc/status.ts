@@ -8,11 +8,17 @@ import { TombstoneSchema } from '../gen/kindred/session/v1/model_pb.js';
 const TRANSIENT: ErrorReason[] = [
   'OUTCOME_UNKNOWN',
   'SHARD_UNAVAILABLE',
+  'RATE_LIMITED',
   'OVERLOADED',
   'DISK_FULL',
   'ACCOUNT_MOVING',
   'NONCE_STALE',
 ];
+
+/** Whether admission control refused the call. */
+export function isBusy({ reason }: { reason: ErrorReason }): boolean {
+  return reason === 'RATE_LIMITED' || reason === 'OVERLOADED';
+}
 
 export function unreachable(url: string, detail: string, cause?: unknown): KindredError {
   const advice = `no answer from the gateway at ${url} (${detail}); check the network, the URL and its allowed origins`;

@@ -68,7 +68,7 @@ export class Identity {
   }
 }
 
-export interface SessionRequest<M extends DescMethod> extends Pick<SignedRequest<M>, 'args' | 'message'> {
+export interface SessionRequest<M extends DescMethod> extends Pick<SignedRequest<M>, 'args' | 'message' | 'headers'> {
   /** Defaults to the account. */
   topic?: string;
   requestId?: Uint8Array;

@@ -6,6 +6,7 @@ import { Account } from '../gen/kindred/account/v1/account_pb.js';
 import { AccountRecovery } from '../gen/kindred/account/v1/recovery_pb.js';
 import { Session } from '../gen/kindred/session/v1/session_pb.js';
 import { COMPANION_LIMIT_MAX } from '../limits.js';
+import { confirmHeaders } from '../rpc/confirm.js';
 import { callAs } from './calls.js';
 import type { Identity } from './identity.js';
 import { applyTombstone } from './sign-out.js';
@@ -32,12 +33,13 @@ function hasEnded(me: Identity, error: unknown): boolean {
   return hasReason(error, 'SIGNED_OUT') && me.ctx.store.record.value.phase.kind === 'signed-out';
 }
 
-export async function unlinkOthers(me: Identity, signal: AbortSignal): Promise<void> {
+export async function unlinkOthers(me: Identity, incident: string | undefined, signal: AbortSignal): Promise<void> {
   const { account, session, homeRegion } = me;
   const args = argumentsOf.session(account, session);
   const reply = await callAs(me, Session.method.unlinkOthers, signal, {
     args,
     message: (proof) => ({ proof, homeRegion }),
+    headers: confirmHeaders(incident),
   });
   await me.update({ authEpoch: String(reply.authEpoch) });
 }

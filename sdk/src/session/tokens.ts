@@ -60,7 +60,7 @@ export class Tokens {
     } catch (error) {
       const canFallBack = error instanceof KindredError && (error.retryable || error.reason === 'ACCOUNT_LOCKED');
       if (signal.aborted || !canFallBack) throw error;
-      this.#pausedUntilMs = performance.now() + RENEWAL_PAUSE_MS;
+      this.#pausedUntilMs = performance.now() + Math.max(RENEWAL_PAUSE_MS, error.retryAfterMs ?? 0);
       return token;
     }
   }

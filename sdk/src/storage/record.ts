@@ -36,6 +36,9 @@ export interface PairingPhase {
   account?: string;
   /** Stored before it is displayed. */
   ticket?: string;
+  /** The ticket's. Known only with a QR code. */
+  region?: string;
+  policyVersion?: number;
 }
 
 export interface RecoveringPhase {
@@ -43,6 +46,8 @@ export interface RecoveringPhase {
   id: string;
   account: string;
   recovery: Recovery;
+  /** The incident during which the user has agreed to complete it. */
+  confirmedIncident?: string;
 }
 
 export interface LinkedPhase {
@@ -53,6 +58,7 @@ export interface LinkedPhase {
   account: string;
   role: Role;
   ticket?: string;
+  policyVersion?: number;
   /** Base64url. */
   envelope?: string;
   homeRegion?: string;

@@ -5,7 +5,7 @@ import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import { expect, inject, onTestFinished } from 'vitest';
-import { type ApproveOptions, Kindred, type KindredOptions, memoryStorage } from '../../src/index.js';
+import { type ApproveOptions, Kindred, KindredError, type KindredOptions, memoryStorage } from '../../src/index.js';
 import { kindredBin } from './process.js';
 
 export const cluster = inject('cluster');
@@ -39,6 +39,12 @@ export async function newPhone(options: Partial<KindredOptions> = {}): Promise<K
   const phone = await open('phone', options);
   await phone.register({ account: newAccount() });
   return phone;
+}
+
+/** The error with which a call must reject. */
+export async function refusal(call: Promise<unknown>): Promise<KindredError> {
+  await expect(call).rejects.toBeInstanceOf(KindredError);
+  return call.catch((error) => error) as Promise<KindredError>;
 }
 
 /** Starts a pairing, and returns its QR code and its outcome. */

@@ -16,12 +16,18 @@ export async function listen(server: Server): Promise<string> {
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
-/** Runs `kindred edge` or `kindred gateway` on a free port until the test ends, and returns its URL. */
-export async function startServer(command: string, ...flags: string[]): Promise<string> {
+async function unusedUrl(): Promise<string> {
   const probe = createServer();
   const url = await listen(probe);
   await new Promise((resolve) => probe.close(resolve));
-  const server = start(kindredBin(), [command, ...nodeFlags, '--listen', new URL(url).host, ...flags]);
+  return url;
+}
+
+/** Runs `kindred edge` or `kindred gateway` on a free port until the test ends, and returns its URL. */
+export async function startServer(command: string, ...flags: string[]): Promise<string> {
+  const url = await unusedUrl();
+  const target = flags.includes('--address') ? ['--tls', cluster.tls] : nodeFlags;
+  const server = start(kindredBin(), [command, ...target, '--listen', new URL(url).host, ...flags]);
   onTestFinished(() => server.stop());
   await expect.poll(() => fetch(url)).toBeInstanceOf(Response);
   return url;
@@ -35,9 +41,11 @@ export class Proxy {
   readonly #requests: { method: string; body: Buffer }[] = [];
   readonly #open = new Map<ServerResponse, { method: string; reply: IncomingMessage }>();
   #toLose?: { method: string; done: () => void };
+  #upstream = '';
 
-  static async start(): Promise<Proxy> {
+  static async start(upstream = cluster.url): Promise<Proxy> {
     const proxy = new Proxy();
+    proxy.#upstream = upstream;
     const server = createServer((from, to) => void proxy.#forward(from, to).catch(() => to.destroy()));
     proxy.url = await listen(server);
     return proxy;
@@ -83,7 +91,7 @@ export class Proxy {
     if (this.blocks(method)) return void to.destroy();
     this.#requests.push({ method, body });
     // Host is passed on, because DPoP proofs name the proxy's URL.
-    const upstream = request(cluster.url + from.url, { method: from.method, headers: from.headers });
+    const upstream = request(this.#upstream + from.url, { method: from.method, headers: from.headers });
     upstream.on('error', () => to.destroy()).end(body);
     to.on('close', () => {
       this.#open.delete(to);

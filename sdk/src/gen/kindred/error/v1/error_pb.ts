@@ -123,8 +123,7 @@ export enum Reason {
   REQUEST_ID_REUSED = 8,
 
   /**
-   * [ALREADY_EXISTS] The ticket is bound to another account or has already been used. With "superseded" in the
-   * metadata, the account has another typed code; open a new ticket only if the user asks.
+   * [ALREADY_EXISTS] The ticket is bound to another account or has already been used.
    *
    * @generated from enum value: TICKET_ALREADY_USED = 9;
    */

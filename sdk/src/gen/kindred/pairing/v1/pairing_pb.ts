@@ -17,7 +17,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/pairing/v1/pairing.proto.
  */
 export const file_kindred_pairing_v1_pairing: GenFile = /*@__PURE__*/
-  fileDesc("CiBraW5kcmVkL3BhaXJpbmcvdjEvcGFpcmluZy5wcm90bxISa2luZHJlZC5wYWlyaW5nLnYxIkkKCVJlcXVlc3RlchIqCgZkZXZpY2UYASABKAsyGi5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlEhAKCGxvY2F0aW9uGAIgASgJIsYBChFPcGVuVGlja2V0UmVxdWVzdBIuCgVwcm9vZhgBIAEoCzIfLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2VQcm9vZhISCgpkZXZpY2Vfa2V5GAIgASgMEjAKCXJlcXVlc3RlchgDIAEoCzIdLmtpbmRyZWQucGFpcmluZy52MS5SZXF1ZXN0ZXISKgoGbWV0aG9kGDwgASgOMhoua2luZHJlZC5wYWlyaW5nLnYxLk1ldGhvZBIPCgdhY2NvdW50GD0gASgMIp0BCg9PcGVuVGlja2V0UmVwbHkSDgoGdGlja2V0GAEgASgMEhQKDHdhdGNoX3NlY3JldBgCIAEoDBIRCglyZWZlcmVuY2UYAyABKAwSEgoKcXJfcGF5bG9hZBgEIAEoCRIYChByZWZlcmVuY2VfdHRsX21zGAUgASgEEhUKDXRpY2tldF90dGxfbXMYBiABKAQSDAoEY29kZRg8IAEoCSJ4ChJXYXRjaFRpY2tldFJlcXVlc3QSDgoGdGlja2V0GAEgASgMEhYKDHdhdGNoX3NlY3JldBgCIAEoDEgAEjAKBXByb29mGAMgASgLMh8ua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZVByb29mSABCCAoGYWNjZXNzIuwCChBXYXRjaFRpY2tldFJlcGx5Ei4KB29mZmVyZWQYASABKAsyGy5raW5kcmVkLnBhaXJpbmcudjEuT2ZmZXJlZEgAEi4KB3NjYW5uZWQYAiABKAsyGy5raW5kcmVkLnBhaXJpbmcudjEuU2Nhbm5lZEgAEjAKCGFwcHJvdmVkGAMgASgLMhwua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmVkSAASLAoGbGlua2VkGAQgASgLMhoua2luZHJlZC5wYWlyaW5nLnYxLkxpbmtlZEgAEiwKB3JlZnVzZWQYBSABKAsyGS5raW5kcmVkLmVycm9yLnYxLlJlZnVzYWxIABIyCgljb250ZXN0ZWQYPCABKAsyHS5raW5kcmVkLnBhaXJpbmcudjEuQ29udGVzdGVkSAASFQoNdGlja2V0X3R0bF9tcxgGIAEoBBIWCg50aWNrZXRfdmVyc2lvbhgHIAEoBEIHCgVldmVudCJYCgdPZmZlcmVkEhEKCXJlZmVyZW5jZRgBIAEoDBISCgpxcl9wYXlsb2FkGAIgASgJEhgKEHJlZmVyZW5jZV90dGxfbXMYAyABKAQSDAoEY29kZRg8IAEoCSIJCgdTY2FubmVkIgsKCUNvbnRlc3RlZCIKCghBcHByb3ZlZCKVAQoGTGlua2VkEg8KB2FjY291bnQYASABKAwSLAoHcmVjZWlwdBgCIAEoCzIbLmtpbmRyZWQucGFpcmluZy52MS5SZWNlaXB0Eg8KB3Nlc3Npb24YAyABKAwSEAoIZW52ZWxvcGUYBCABKAwSKQoFdG9rZW4YggEgASgLMhkua2luZHJlZC5zZXNzaW9uLnYxLlRva2VuIrABCgdSZWNlaXB0Eg8KB3Nlc3Npb24YASABKAwSCwoDc2VxGAIgASgEEhYKDnZlcnNpb25fYmVmb3JlGAMgASgEEhUKDXZlcnNpb25fYWZ0ZXIYBCABKAQSFAoMZGlnZXN0X2FmdGVyGAUgASgMEhcKD3Nlc3Npb25zX2JlZm9yZRgGIAMoDBIWCg5zZXNzaW9uc19hZnRlchgHIAMoDBIRCglsb2dfaW5kZXgYCCABKAQieQoRU2NhblRpY2tldFJlcXVlc3QSLgoFcHJvb2YYASABKAsyHy5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlUHJvb2YSEQoJcmVmZXJlbmNlGAIgASgMEhMKC2hvbWVfcmVnaW9uGAMgASgJEgwKBGNvZGUYPCABKAki/wEKD1NjYW5UaWNrZXRSZXBseRIOCgZ0aWNrZXQYASABKAwSEgoKZGV2aWNlX2tleRgCIAEoDBIwCglyZXF1ZXN0ZXIYAyABKAsyHS5raW5kcmVkLnBhaXJpbmcudjEuUmVxdWVzdGVyEhUKDXRpY2tldF90dGxfbXMYBCABKAQSFQoNdGlja2V0X2FnZV9tcxgFIAEoBBISCgphdXRoX2Vwb2NoGAYgASgEEhIKCmNvbXBhbmlvbnMYByABKA0SFwoPY29tcGFuaW9uX2xpbWl0GAggASgNEhEKCWxvZ19pbmRleBgJIAEoBBIUCgxudW1iZXJfbWF0Y2gYPCABKAgiuwEKCEFwcHJvdmFsEg8KB2FjY291bnQYASABKAwSEgoKYXV0aF9lcG9jaBgCIAEoBBIOCgZ0aWNrZXQYAyABKAwSFwoPZGV2aWNlX2tleV9oYXNoGAQgASgMEhAKCHJlcGxhY2VzGAUgASgMEhAKCGFwcHJvdmVyGAYgASgMEhUKDWVudmVsb3BlX2hhc2gYByABKAwSEwoLbGlmZXRpbWVfbXMYCCABKAQSEQoJc2lnbmF0dXJlGAkgASgMIpgBChRBcHByb3ZlVGlja2V0UmVxdWVzdBIuCgVwcm9vZhgBIAEoCzIfLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2VQcm9vZhIuCghhcHByb3ZhbBgCIAEoCzIcLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZhbBIQCghlbnZlbG9wZRgDIAEoDBIOCgZudW1iZXIYPCABKAkiQgoSQXBwcm92ZVRpY2tldFJlcGx5EiwKB3JlY2VpcHQYASABKAsyGy5raW5kcmVkLnBhaXJpbmcudjEuUmVjZWlwdCJPChRBcHByb3ZlU3RyZWFtUmVxdWVzdBI3CglhcHByb3ZhbHMYASADKAsyJC5raW5kcmVkLnBhaXJpbmcudjEuTnVtYmVyZWRBcHByb3ZhbCJdChBOdW1iZXJlZEFwcHJvdmFsEg4KBm51bWJlchgBIAEoBBI5CgdyZXF1ZXN0GAIgASgLMigua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmVUaWNrZXRSZXF1ZXN0IkkKEkFwcHJvdmVTdHJlYW1SZXBseRIzCgdhbnN3ZXJzGAEgAygLMiIua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmFsQW5zd2VyIoQBCg5BcHByb3ZhbEFuc3dlchIOCgZudW1iZXIYASABKAQSNwoFcmVwbHkYAiABKAsyJi5raW5kcmVkLnBhaXJpbmcudjEuQXBwcm92ZVRpY2tldFJlcGx5SAASEAoGc3RhdHVzGAMgASgMSAASDQoFbm9uY2UYBCABKAxCCAoGcmVzdWx0IlMKEURlbnlUaWNrZXRSZXF1ZXN0Ei4KBXByb29mGAEgASgLMh8ua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZVByb29mEg4KBnRpY2tldBgCIAEoDCIkCg9EZW55VGlja2V0UmVwbHkSEQoJbG9nX2luZGV4GAEgASgEIlUKE0NhbmNlbFRpY2tldFJlcXVlc3QSLgoFcHJvb2YYASABKAsyHy5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlUHJvb2YSDgoGdGlja2V0GAIgASgMIq4BChFDYW5jZWxUaWNrZXRSZXBseRIyCgljYW5jZWxsZWQYASABKAsyHS5raW5kcmVkLnBhaXJpbmcudjEuQ2FuY2VsbGVkSAASLAoGbGlua2VkGAIgASgLMhoua2luZHJlZC5wYWlyaW5nLnYxLkxpbmtlZEgAEiwKB3JlZnVzZWQYAyABKAsyGS5raW5kcmVkLmVycm9yLnYxLlJlZnVzYWxIAEIJCgdvdXRjb21lIgsKCUNhbmNlbGxlZCoyCgZNZXRob2QSFgoSTUVUSE9EX1VOU1BFQ0lGSUVEEAASBgoCUVIQARIICgRDT0RFEAIyoAUKB1BhaXJpbmcSWAoKT3BlblRpY2tldBIlLmtpbmRyZWQucGFpcmluZy52MS5PcGVuVGlja2V0UmVxdWVzdBojLmtpbmRyZWQucGFpcmluZy52MS5PcGVuVGlja2V0UmVwbHkSXQoLV2F0Y2hUaWNrZXQSJi5raW5kcmVkLnBhaXJpbmcudjEuV2F0Y2hUaWNrZXRSZXF1ZXN0GiQua2luZHJlZC5wYWlyaW5nLnYxLldhdGNoVGlja2V0UmVwbHkwARJYCgpTY2FuVGlja2V0EiUua2luZHJlZC5wYWlyaW5nLnYxLlNjYW5UaWNrZXRSZXF1ZXN0GiMua2luZHJlZC5wYWlyaW5nLnYxLlNjYW5UaWNrZXRSZXBseRJhCg1BcHByb3ZlVGlja2V0Eigua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmVUaWNrZXRSZXF1ZXN0GiYua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmVUaWNrZXRSZXBseRJlCg1BcHByb3ZlU3RyZWFtEigua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmVTdHJlYW1SZXF1ZXN0GiYua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmVTdHJlYW1SZXBseSgBMAESWAoKRGVueVRpY2tldBIlLmtpbmRyZWQucGFpcmluZy52MS5EZW55VGlja2V0UmVxdWVzdBojLmtpbmRyZWQucGFpcmluZy52MS5EZW55VGlja2V0UmVwbHkSXgoMQ2FuY2VsVGlja2V0Eicua2luZHJlZC5wYWlyaW5nLnYxLkNhbmNlbFRpY2tldFJlcXVlc3QaJS5raW5kcmVkLnBhaXJpbmcudjEuQ2FuY2VsVGlja2V0UmVwbHlCZAoVaW8ua2luZHJlZC5wYWlyaW5nLnYxQgxQYWlyaW5nUHJvdG9QAVo7ZXhhbXBsZS5pbnZhbGlkL2tpbmRyZWQvZ2VuL2dvL2tpbmRyZWQvcGFpcmluZy92MTtwYWlyaW5ndjFiBnByb3RvMw", [file_kindred_error_v1_error, file_kindred_session_v1_model]);
+  fileDesc("CiBraW5kcmVkL3BhaXJpbmcvdjEvcGFpcmluZy5wcm90bxISa2luZHJlZC5wYWlyaW5nLnYxIkkKCVJlcXVlc3RlchIqCgZkZXZpY2UYASABKAsyGi5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlEhAKCGxvY2F0aW9uGAIgASgJIsYBChFPcGVuVGlja2V0UmVxdWVzdBIuCgVwcm9vZhgBIAEoCzIfLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2VQcm9vZhISCgpkZXZpY2Vfa2V5GAIgASgMEjAKCXJlcXVlc3RlchgDIAEoCzIdLmtpbmRyZWQucGFpcmluZy52MS5SZXF1ZXN0ZXISKgoGbWV0aG9kGDwgASgOMhoua2luZHJlZC5wYWlyaW5nLnYxLk1ldGhvZBIPCgdhY2NvdW50GD0gASgMIrYBCg9PcGVuVGlja2V0UmVwbHkSDgoGdGlja2V0GAEgASgMEhQKDHdhdGNoX3NlY3JldBgCIAEoDBIRCglyZWZlcmVuY2UYAyABKAwSEgoKcXJfcGF5bG9hZBgEIAEoCRIYChByZWZlcmVuY2VfdHRsX21zGAUgASgEEhUKDXRpY2tldF90dGxfbXMYBiABKAQSDAoEY29kZRg8IAEoCRIXCg5wb2xpY3lfdmVyc2lvbhisAiABKAQieAoSV2F0Y2hUaWNrZXRSZXF1ZXN0Eg4KBnRpY2tldBgBIAEoDBIWCgx3YXRjaF9zZWNyZXQYAiABKAxIABIwCgVwcm9vZhgDIAEoCzIfLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2VQcm9vZkgAQggKBmFjY2VzcyLsAgoQV2F0Y2hUaWNrZXRSZXBseRIuCgdvZmZlcmVkGAEgASgLMhsua2luZHJlZC5wYWlyaW5nLnYxLk9mZmVyZWRIABIuCgdzY2FubmVkGAIgASgLMhsua2luZHJlZC5wYWlyaW5nLnYxLlNjYW5uZWRIABIwCghhcHByb3ZlZBgDIAEoCzIcLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZlZEgAEiwKBmxpbmtlZBgEIAEoCzIaLmtpbmRyZWQucGFpcmluZy52MS5MaW5rZWRIABIsCgdyZWZ1c2VkGAUgASgLMhkua2luZHJlZC5lcnJvci52MS5SZWZ1c2FsSAASMgoJY29udGVzdGVkGDwgASgLMh0ua2luZHJlZC5wYWlyaW5nLnYxLkNvbnRlc3RlZEgAEhUKDXRpY2tldF90dGxfbXMYBiABKAQSFgoOdGlja2V0X3ZlcnNpb24YByABKARCBwoFZXZlbnQiWAoHT2ZmZXJlZBIRCglyZWZlcmVuY2UYASABKAwSEgoKcXJfcGF5bG9hZBgCIAEoCRIYChByZWZlcmVuY2VfdHRsX21zGAMgASgEEgwKBGNvZGUYPCABKAkiIAoHU2Nhbm5lZBIVCgxudW1iZXJfbWF0Y2gYrAIgASgIIgsKCUNvbnRlc3RlZCIKCghBcHByb3ZlZCKVAQoGTGlua2VkEg8KB2FjY291bnQYASABKAwSLAoHcmVjZWlwdBgCIAEoCzIbLmtpbmRyZWQucGFpcmluZy52MS5SZWNlaXB0Eg8KB3Nlc3Npb24YAyABKAwSEAoIZW52ZWxvcGUYBCABKAwSKQoFdG9rZW4YggEgASgLMhkua2luZHJlZC5zZXNzaW9uLnYxLlRva2VuIskBCgdSZWNlaXB0Eg8KB3Nlc3Npb24YASABKAwSCwoDc2VxGAIgASgEEhYKDnZlcnNpb25fYmVmb3JlGAMgASgEEhUKDXZlcnNpb25fYWZ0ZXIYBCABKAQSFAoMZGlnZXN0X2FmdGVyGAUgASgMEhcKD3Nlc3Npb25zX2JlZm9yZRgGIAMoDBIWCg5zZXNzaW9uc19hZnRlchgHIAMoDBIRCglsb2dfaW5kZXgYCCABKAQSFwoOcG9saWN5X3ZlcnNpb24YrAIgASgEInkKEVNjYW5UaWNrZXRSZXF1ZXN0Ei4KBXByb29mGAEgASgLMh8ua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZVByb29mEhEKCXJlZmVyZW5jZRgCIAEoDBITCgtob21lX3JlZ2lvbhgDIAEoCRIMCgRjb2RlGDwgASgJIv8BCg9TY2FuVGlja2V0UmVwbHkSDgoGdGlja2V0GAEgASgMEhIKCmRldmljZV9rZXkYAiABKAwSMAoJcmVxdWVzdGVyGAMgASgLMh0ua2luZHJlZC5wYWlyaW5nLnYxLlJlcXVlc3RlchIVCg10aWNrZXRfdHRsX21zGAQgASgEEhUKDXRpY2tldF9hZ2VfbXMYBSABKAQSEgoKYXV0aF9lcG9jaBgGIAEoBBISCgpjb21wYW5pb25zGAcgASgNEhcKD2NvbXBhbmlvbl9saW1pdBgIIAEoDRIRCglsb2dfaW5kZXgYCSABKAQSFAoMbnVtYmVyX21hdGNoGDwgASgIIrsBCghBcHByb3ZhbBIPCgdhY2NvdW50GAEgASgMEhIKCmF1dGhfZXBvY2gYAiABKAQSDgoGdGlja2V0GAMgASgMEhcKD2RldmljZV9rZXlfaGFzaBgEIAEoDBIQCghyZXBsYWNlcxgFIAEoDBIQCghhcHByb3ZlchgGIAEoDBIVCg1lbnZlbG9wZV9oYXNoGAcgASgMEhMKC2xpZmV0aW1lX21zGAggASgEEhEKCXNpZ25hdHVyZRgJIAEoDCKYAQoUQXBwcm92ZVRpY2tldFJlcXVlc3QSLgoFcHJvb2YYASABKAsyHy5raW5kcmVkLnNlc3Npb24udjEuRGV2aWNlUHJvb2YSLgoIYXBwcm92YWwYAiABKAsyHC5raW5kcmVkLnBhaXJpbmcudjEuQXBwcm92YWwSEAoIZW52ZWxvcGUYAyABKAwSDgoGbnVtYmVyGDwgASgJIkIKEkFwcHJvdmVUaWNrZXRSZXBseRIsCgdyZWNlaXB0GAEgASgLMhsua2luZHJlZC5wYWlyaW5nLnYxLlJlY2VpcHQiTwoUQXBwcm92ZVN0cmVhbVJlcXVlc3QSNwoJYXBwcm92YWxzGAEgAygLMiQua2luZHJlZC5wYWlyaW5nLnYxLk51bWJlcmVkQXBwcm92YWwiXQoQTnVtYmVyZWRBcHByb3ZhbBIOCgZudW1iZXIYASABKAQSOQoHcmVxdWVzdBgCIAEoCzIoLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZlVGlja2V0UmVxdWVzdCJJChJBcHByb3ZlU3RyZWFtUmVwbHkSMwoHYW5zd2VycxgBIAMoCzIiLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZhbEFuc3dlciKEAQoOQXBwcm92YWxBbnN3ZXISDgoGbnVtYmVyGAEgASgEEjcKBXJlcGx5GAIgASgLMiYua2luZHJlZC5wYWlyaW5nLnYxLkFwcHJvdmVUaWNrZXRSZXBseUgAEhAKBnN0YXR1cxgDIAEoDEgAEg0KBW5vbmNlGAQgASgMQggKBnJlc3VsdCJTChFEZW55VGlja2V0UmVxdWVzdBIuCgVwcm9vZhgBIAEoCzIfLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2VQcm9vZhIOCgZ0aWNrZXQYAiABKAwiJAoPRGVueVRpY2tldFJlcGx5EhEKCWxvZ19pbmRleBgBIAEoBCJVChNDYW5jZWxUaWNrZXRSZXF1ZXN0Ei4KBXByb29mGAEgASgLMh8ua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZVByb29mEg4KBnRpY2tldBgCIAEoDCKuAQoRQ2FuY2VsVGlja2V0UmVwbHkSMgoJY2FuY2VsbGVkGAEgASgLMh0ua2luZHJlZC5wYWlyaW5nLnYxLkNhbmNlbGxlZEgAEiwKBmxpbmtlZBgCIAEoCzIaLmtpbmRyZWQucGFpcmluZy52MS5MaW5rZWRIABIsCgdyZWZ1c2VkGAMgASgLMhkua2luZHJlZC5lcnJvci52MS5SZWZ1c2FsSABCCQoHb3V0Y29tZSILCglDYW5jZWxsZWQqMgoGTWV0aG9kEhYKEk1FVEhPRF9VTlNQRUNJRklFRBAAEgYKAlFSEAESCAoEQ09ERRACMqAFCgdQYWlyaW5nElgKCk9wZW5UaWNrZXQSJS5raW5kcmVkLnBhaXJpbmcudjEuT3BlblRpY2tldFJlcXVlc3QaIy5raW5kcmVkLnBhaXJpbmcudjEuT3BlblRpY2tldFJlcGx5El0KC1dhdGNoVGlja2V0EiYua2luZHJlZC5wYWlyaW5nLnYxLldhdGNoVGlja2V0UmVxdWVzdBokLmtpbmRyZWQucGFpcmluZy52MS5XYXRjaFRpY2tldFJlcGx5MAESWAoKU2NhblRpY2tldBIlLmtpbmRyZWQucGFpcmluZy52MS5TY2FuVGlja2V0UmVxdWVzdBojLmtpbmRyZWQucGFpcmluZy52MS5TY2FuVGlja2V0UmVwbHkSYQoNQXBwcm92ZVRpY2tldBIoLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZlVGlja2V0UmVxdWVzdBomLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZlVGlja2V0UmVwbHkSZQoNQXBwcm92ZVN0cmVhbRIoLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZlU3RyZWFtUmVxdWVzdBomLmtpbmRyZWQucGFpcmluZy52MS5BcHByb3ZlU3RyZWFtUmVwbHkoATABElgKCkRlbnlUaWNrZXQSJS5raW5kcmVkLnBhaXJpbmcudjEuRGVueVRpY2tldFJlcXVlc3QaIy5raW5kcmVkLnBhaXJpbmcudjEuRGVueVRpY2tldFJlcGx5El4KDENhbmNlbFRpY2tldBInLmtpbmRyZWQucGFpcmluZy52MS5DYW5jZWxUaWNrZXRSZXF1ZXN0GiUua2luZHJlZC5wYWlyaW5nLnYxLkNhbmNlbFRpY2tldFJlcGx5QmQKFWlvLmtpbmRyZWQucGFpcmluZy52MUIMUGFpcmluZ1Byb3RvUAFaO2V4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3BhaXJpbmcvdjE7cGFpcmluZ3YxYgZwcm90bzM", [file_kindred_error_v1_error, file_kindred_session_v1_model]);
 
 /**
  * The device that requests a link, as shown to the owner before approval.
@@ -83,9 +83,8 @@ export type OpenTicketRequest = Message<"kindred.pairing.v1.OpenTicketRequest"> 
   method: Method;
 
   /**
-   * CODE only: id of the account to link to, 1 to 64 bytes. An account accepts one code at a time: the latest,
-   * unless an earlier one has been typed. The watch of any other ends with TICKET_ALREADY_USED and "superseded" in the
-   * metadata. Open another ticket only if the user asks, or two companions keep displacing each other.
+   * CODE only: id of the account to link to, 1 to 64 bytes. An account can have any number of open codes. At
+   * cluster version 1 it accepts only one: the latest, unless an earlier one has been typed.
    *
    * @generated from field: bytes account = 61;
    */
@@ -153,6 +152,13 @@ export type OpenTicketReply = Message<"kindred.pairing.v1.OpenTicketReply"> & {
    * @generated from field: string code = 60;
    */
   code: string;
+
+  /**
+   * Version of the linking policy that applies to the ticket.
+   *
+   * @generated from field: uint64 policy_version = 300;
+   */
+  policyVersion: bigint;
 };
 
 /**
@@ -332,12 +338,18 @@ export const OfferedSchema: GenMessage<Offered> = /*@__PURE__*/
   messageDesc(file_kindred_pairing_v1_pairing, 5);
 
 /**
- * The ticket was scanned. The account is not revealed until the owner approves. For a CODE ticket, now display the
- * number to match (docs/reference/encoding.md).
+ * The ticket was scanned. The account is not revealed until the owner approves.
  *
  * @generated from message kindred.pairing.v1.Scanned
  */
 export type Scanned = Message<"kindred.pairing.v1.Scanned"> & {
+  /**
+   * If true, now display the number to match (docs/reference/encoding.md). A CODE ticket always needs it. The event is
+   * sent again if a second scan changes this.
+   *
+   * @generated from field: bool number_match = 300;
+   */
+  numberMatch: boolean;
 };
 
 /**
@@ -489,6 +501,13 @@ export type Receipt = Message<"kindred.pairing.v1.Receipt"> & {
    * @generated from field: uint64 log_index = 8;
    */
   logIndex: bigint;
+
+  /**
+   * Version of the linking policy that applied to the ticket.
+   *
+   * @generated from field: uint64 policy_version = 300;
+   */
+  policyVersion: bigint;
 };
 
 /**
@@ -597,7 +616,7 @@ export type ScanTicketReply = Message<"kindred.pairing.v1.ScanTicketReply"> & {
   companions: number;
 
   /**
-   * Maximum number of companions.
+   * Maximum number of companions: the account's limit, or the linking policy's if that is lower.
    *
    * @generated from field: uint32 companion_limit = 8;
    */
@@ -1059,7 +1078,8 @@ export const MethodSchema: GenEnum<Method> = /*@__PURE__*/
   enumDesc(file_kindred_pairing_v1_pairing, 0);
 
 /**
- * Any node answers any call. A ticket is stored in the region where it was opened.
+ * Any node answers any call. A ticket is stored in the region where it was opened. Refusals have
+ * "policy_version" in their metadata and, during an incident, "incident" and "incident_message".
  *
  * @generated from service kindred.pairing.v1.Pairing
  */
@@ -1067,7 +1087,8 @@ export const Pairing: GenService<{
   /**
    * Opens a ticket. The companion's device key signs the proof, which names neither an account nor a session. A retry
    * with the same request id in the same region returns the same ticket. The reply does not reveal whether an account
-   * exists: a request for an unknown account also gets a code.
+   * exists: a request for an unknown account also gets a code. The linking policy may refuse the request with
+   * CLIENT_OUTDATED or CALLER_NOT_ALLOWED.
    *
    * @generated from rpc kindred.pairing.v1.Pairing.OpenTicket
    */
@@ -1078,7 +1099,8 @@ export const Pairing: GenService<{
   },
   /**
    * Streams a ticket's state changes, starting with its current state. Short-lived states may be skipped. The stream
-   * ends after the terminal event; resume by calling again.
+   * ends after the terminal event; resume by calling again. A ticket that ended without a scan is removed after a
+   * minute, and a later watch fails with TICKET_NOT_FOUND.
    *
    * @generated from rpc kindred.pairing.v1.Pairing.WatchTicket
    */
@@ -1089,9 +1111,10 @@ export const Pairing: GenService<{
   },
   /**
    * Binds a ticket to the scanning account and returns the requester's details. A session of the account signs the
-   * proof. The request has either the QR reference or a typed code. A code is checked against the account's latest CODE
-   * ticket, and a wrong code uses one of five attempts (CODE_MISMATCH). After the last one the ticket is locked, and
-   * every code gets TICKET_LOCKED.
+   * proof. The request has either the QR reference or a typed code. A code finds its own ticket, however many others
+   * name the account. A wrong code uses one of the attempts of the account's latest CODE ticket (CODE_MISMATCH), five
+   * by default. After the last one that ticket is locked (TICKET_LOCKED). A gateway reports the scanning device's
+   * location in the request metadata `kindred-location-bin`.
    *
    * @generated from rpc kindred.pairing.v1.Pairing.ScanTicket
    */
@@ -1101,8 +1124,8 @@ export const Pairing: GenService<{
     output: typeof ScanTicketReplySchema;
   },
   /**
-   * Approves a scanned ticket and links the companion. A retry with the same request id gets the same receipt. A CODE
-   * ticket needs the number that both screens show; without it the call fails with STEP_UP_REQUIRED.
+   * Approves a scanned ticket and links the companion. A retry with the same request id gets the same receipt. If the
+   * scan's reply has `number_match`, an approval without the number that both screens show fails with STEP_UP_REQUIRED.
    *
    * @generated from rpc kindred.pairing.v1.Pairing.ApproveTicket
    */

@@ -1394,7 +1394,7 @@ export type WatchAccountReply = Message<"kindred.session.v1.WatchAccountReply"> 
     case: "linkRequested";
   } | {
     /**
-     * That request has ended: it was linked, refused or superseded, or it expired.
+     * That request was linked or refused, has expired, or is no longer the latest.
      *
      * @generated from field: kindred.session.v1.LinkRequestOver link_request_over = 61;
      */
@@ -1461,7 +1461,8 @@ export const LinkRequestedSchema: GenMessage<LinkRequested> = /*@__PURE__*/
   messageDesc(file_kindred_session_v1_session, 30);
 
 /**
- * A request to link by code has ended. If it succeeded, a SetChange reports the new session.
+ * A request to link by code has ended, or a newer request follows; in that case its code can still be typed. If it
+ * succeeded, a SetChange reports the new session.
  *
  * @generated from message kindred.session.v1.LinkRequestOver
  */

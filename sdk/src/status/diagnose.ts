@@ -1,0 +1,149 @@
+// Asks the cluster whether a failure is this device's or the service's.
+import type { Context } from '../context.js';
+import { utf8 } from '../encoding/bytes.js';
+import { describeDevice } from '../enrollment/common.js';
+import { attemptOf } from '../enrollment/attempt.js';
+import { type ErrorReason, hasReason, invalid, KindredError, refusalDetails } from '../errors.js';
+import * as pb from '../gen/kindred/status/v1/status_pb.js';
+import { LABEL_BYTES_MAX } from '../limits.js';
+import { isBusy } from '../rpc/status.js';
+import { phaseId } from '../storage/record.js';
+import { getSummary, NO_CLUSTER, NO_GATEWAY, toIncident } from './summary.js';
+import type { Advice, Attempt, Cause, Diagnosis, ServiceStatus, Stage, Symptom } from './types.js';
+
+const STAGES: Record<Stage, pb.Stage> = {
+  open: pb.Stage.OPEN,
+  scan: pb.Stage.SCAN,
+  approve: pb.Stage.APPROVE,
+  link: pb.Stage.LINK,
+  history: pb.Stage.HISTORY,
+  session: pb.Stage.SESSION,
+};
+
+/** The cluster's names for the SDK's own reasons. */
+const ERRORS: Partial<Record<ErrorReason, string>> = {
+  UNREACHABLE: 'NETWORK',
+  TIMED_OUT: 'TIMEOUT',
+  STORAGE_FAILED: 'STORAGE',
+};
+
+/** A person's decision or typing mistake, or a wrong use of the SDK. The error says all there is to say. */
+const SELF_EXPLANATORY: ErrorReason[] = [
+  'TICKET_CANCELLED',
+  'TICKET_DENIED',
+  'CODE_MISMATCH',
+  'INVALID_REQUEST',
+  'CLOSED',
+  'NOT_LINKED',
+  'ALREADY_LINKED',
+  'CLUSTER_MISMATCH',
+  'UNSUPPORTED',
+];
+
+export function needsDiagnosis(error: unknown): error is KindredError {
+  return error instanceof KindredError && !SELF_EXPLANATORY.includes(error.reason);
+}
+
+/** Starts the diagnosis of a failed link, attaches it to the error, and returns that error at once. */
+export function withDiagnosis(ctx: Context, error: unknown, attempt: Attempt, underlying?: Symptom): unknown {
+  if (!needsDiagnosis(error) || error.diagnosis) return error;
+  error.attempt ??= attempt;
+  const symptom = underlying ?? (error.cause instanceof KindredError ? error.cause : error);
+  error.diagnosis = ctx.run(undefined, (signal) => diagnose(ctx, symptom, { ...error.attempt }, signal)).catch(local);
+  return error;
+}
+
+/** What keeps this device from linking or from using its session now, if anything does. */
+export function currentSymptom(ctx: Context): Symptom | undefined {
+  const record = ctx.store.record.value;
+  const { phase } = record;
+  if (phase.kind === 'unlinked') return phase.failure;
+  const live = ctx.live.value.phaseId === phaseId(record) ? ctx.live.value : undefined;
+  const symptom = live?.retrying ?? live?.failure ?? ctx.gateway.busy.value;
+  if (!symptom || phase.kind === 'recovering' || phase.kind === 'signed-out') return symptom;
+  if (phase.kind === 'pairing') return { ...symptom, attempt: attemptOf(phase, live?.pairing) };
+  return { ...symptom, attempt: { stage: 'session', region: phase.homeRegion } };
+}
+
+export async function diagnose(
+  ctx: Context,
+  symptom: Symptom | undefined,
+  overrides: Attempt,
+  signal: AbortSignal,
+): Promise<Diagnosis> {
+  const report = toReport(ctx, symptom, { ...symptom?.attempt, ...overrides });
+  let summary: ServiceStatus | undefined;
+  try {
+    summary = await getSummary(ctx, signal).catch((error: unknown) => {
+      // The gateway's allow list may have Diagnose alone.
+      if (hasReason(error, 'CALLER_NOT_ALLOWED')) return undefined;
+      throw error;
+    });
+    const clockOffsetMs = summary?.clockAheadMs === undefined ? undefined : BigInt(summary.clockAheadMs);
+    const reply = await ctx.gateway.once(pb.Status.method.diagnose, { ...report, clockOffsetMs }, signal);
+    return { ...toDiagnosis(reply), clockAheadMs: summary?.clockAheadMs };
+  } catch (error) {
+    if (!(error instanceof KindredError) || error.reason === 'CLOSED') throw error;
+    return { ...local(error), incidents: summary?.incidents ?? [], clockAheadMs: summary?.clockAheadMs };
+  }
+}
+
+function toReport(ctx: Context, symptom: Symptom | undefined, attempt: Attempt) {
+  const { stage, region = '' } = attempt;
+  if (stage !== undefined && !Object.hasOwn(STAGES, stage)) throw invalid('stage', Object.keys(STAGES).join(', '));
+  const error = symptom ? (ERRORS[symptom.reason] ?? symptom.reason) : '';
+  for (const [field, text] of Object.entries({ region, reason: error })) {
+    if (typeof text === 'string' && utf8(text).length <= LABEL_BYTES_MAX) continue;
+    throw invalid(field, `text of at most ${LABEL_BYTES_MAX} bytes`);
+  }
+  const { scope, policyVersion = attempt.policyVersion } = refusalDetails(symptom?.metadata ?? {});
+  if (policyVersion !== undefined && !(Number.isSafeInteger(policyVersion) && policyVersion >= 0)) {
+    throw invalid('policyVersion', 'a whole number');
+  }
+  const { platform, appVersion } = describeDevice(ctx, attempt);
+  const policy = policyVersion === undefined ? undefined : BigInt(policyVersion);
+  return { stage: stage && STAGES[stage], error, region, platform, appVersion, scope, policyVersion: policy };
+}
+
+function toDiagnosis(reply: pb.DiagnoseReply): Diagnosis {
+  // A newer cluster may send values that this SDK has no name for.
+  const advice = reply.advice.filter((value) => value !== pb.Advice.UNSPECIFIED && value in pb.Advice);
+  const isKnown = reply.cause !== pb.Cause.UNSPECIFIED && reply.cause in pb.Cause;
+  return {
+    cause: isKnown ? (pb.Cause[reply.cause] as Cause) : 'UNKNOWN',
+    subject: reply.subject || undefined,
+    advice: advice.map((value) => pb.Advice[value] as Advice),
+    message: reply.message,
+    evidence: reply.evidence.map(({ dimension, value, score, ...counts }) => ({
+      dimension,
+      value,
+      attempts: Number(counts.attempts),
+      failures: Number(counts.failures),
+      otherAttempts: Number(counts.otherAttempts),
+      otherFailures: Number(counts.otherFailures),
+      score,
+    })),
+    incidents: reply.incidents.map(toIncident),
+    partial: reply.isPartial,
+    source: 'server',
+  };
+}
+
+/** What follows from the failure of the diagnosis itself. */
+function local(error: unknown): Diagnosis {
+  const result = (cause: Cause, message: string, ...advice: Advice[]): Diagnosis => {
+    const rest = { evidence: [], incidents: [], partial: true };
+    return { cause, message, advice: ['KEEP_SESSION', ...advice], source: 'local', ...rest };
+  };
+  if (hasReason(error, 'UNREACHABLE')) {
+    const isOffline = (globalThis.navigator as Navigator | undefined)?.onLine === false;
+    if (isOffline) return result('LOCAL_NETWORK', 'This device is offline.', 'SWITCH_NETWORK');
+    return result('UNKNOWN', NO_GATEWAY, 'SWITCH_NETWORK', 'WAIT');
+  }
+  if (hasReason(error, 'SHARD_UNAVAILABLE')) return result('SERVER', NO_CLUSTER, 'WAIT');
+  if (error instanceof KindredError && isBusy(error)) {
+    if (error.scope !== 'address') return result('SERVER', 'The service is too busy to answer.', 'WAIT');
+    return result('LOCAL_NETWORK', 'Too many requests come from this network.', 'WAIT', 'SWITCH_NETWORK');
+  }
+  return result('UNKNOWN', 'The service gave no diagnosis.', 'WAIT');
+}

@@ -1,0 +1,46 @@
+// The service's own account of its state, which also gives the clock offset.
+import type { Context } from '../context.js';
+import { hasReason, KindredError } from '../errors.js';
+import { Condition, type IncidentNotice, Status } from '../gen/kindred/status/v1/status_pb.js';
+import type { Incident, ServiceStatus } from './types.js';
+
+const CONDITIONS: Partial<Record<Condition, ServiceStatus['condition']>> = {
+  [Condition.OPERATIONAL]: 'operational',
+  [Condition.DEGRADED]: 'degraded',
+  [Condition.OUTAGE]: 'outage',
+};
+
+export const NO_GATEWAY = 'This device gets no answer from the service. The cause may be its network or the service.';
+export const NO_CLUSTER = 'The gateway answers, but it cannot reach the service behind it.';
+
+export function toIncident({ id, region, message }: IncidentNotice): Incident {
+  return { id: String(id), region: region || undefined, message };
+}
+
+/** The server read its clock at some moment of the round trip. Taking the nearest never mistakes delay for offset. */
+export function clockAheadMs(sentAt: number, receivedAt: number, serverAt: number): number {
+  return Math.min(Math.max(serverAt, sentAt), receivedAt) - serverAt;
+}
+
+export async function getSummary(ctx: Context, signal: AbortSignal): Promise<ServiceStatus> {
+  const sentAt = Date.now();
+  const reply = await ctx.gateway.once(Status.method.getSummary, {}, signal);
+  return {
+    condition: CONDITIONS[reply.condition] ?? 'unknown',
+    message: reply.message,
+    incidents: reply.incidents.map(toIncident),
+    partial: reply.isPartial,
+    clockAheadMs: clockAheadMs(sentAt, Date.now(), Number(reply.serverTimeMs)),
+  };
+}
+
+/** An outage is an answer here, not an error. */
+export async function status(ctx: Context, signal: AbortSignal): Promise<ServiceStatus> {
+  try {
+    return await getSummary(ctx, signal);
+  } catch (error) {
+    if (!(error instanceof KindredError) || !hasReason(error, 'UNREACHABLE', 'SHARD_UNAVAILABLE')) throw error;
+    const message = error.reason === 'UNREACHABLE' ? NO_GATEWAY : NO_CLUSTER;
+    return { condition: 'unreachable', message, incidents: [], partial: true };
+  }
+}

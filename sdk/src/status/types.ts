@@ -1,0 +1,79 @@
+import type { ErrorReason } from '../errors.js';
+import type { Advice as AdviceEnum, Cause as CauseEnum } from '../gen/kindred/status/v1/status_pb.js';
+import type { CallOptions } from '../types.js';
+
+export type Stage = 'open' | 'scan' | 'approve' | 'link' | 'history' | 'session';
+export type Cause = Exclude<keyof typeof CauseEnum, 'UNSPECIFIED'>;
+export type Advice = Exclude<keyof typeof AdviceEnum, 'UNSPECIFIED'>;
+
+/** An operator's notice that the service has a problem. */
+export interface Incident {
+  id: string;
+  /** Absent if it affects the whole cluster, and in a refusal. */
+  region?: string;
+  /** Display it as plain text. */
+  message: string;
+}
+
+export interface ServiceStatus {
+  /** `unknown`: too few attempts to tell. `unreachable`: this device got no answer from the cluster. */
+  condition: 'operational' | 'degraded' | 'outage' | 'unknown' | 'unreachable';
+  message: string;
+  incidents: Incident[];
+  /** Some nodes did not report. */
+  partial: boolean;
+  /** The least that this device's clock is ahead of the cluster's. Absent if the cluster did not answer. */
+  clockAheadMs?: number;
+}
+
+/** Where an attempt to link failed. */
+export interface Attempt {
+  stage?: Stage;
+  /** The ticket's region. Defaults to that of the node that answers. */
+  region?: string;
+  /** Defaults to this device's. */
+  platform?: string;
+  /** Defaults to this device's. */
+  appVersion?: string;
+  policyVersion?: number;
+}
+
+/** What is diagnosed. A `KindredError` and `state.failure` both fit. */
+export interface Symptom {
+  reason: ErrorReason;
+  metadata?: Record<string, string>;
+  attempt?: Attempt;
+}
+
+export interface DiagnoseOptions extends CallOptions, Attempt {}
+
+/** The failures of one group of attempts, and of the attempts that it was compared with. */
+export interface Evidence {
+  /** `region`, `platform`, `app_version`, `policy_version` or `all`. */
+  dimension: string;
+  value: string;
+  attempts: number;
+  failures: number;
+  otherAttempts: number;
+  otherFailures: number;
+  /** The test statistic; higher is stronger. */
+  score: number;
+}
+
+export interface Diagnosis {
+  cause: Cause;
+  /** The affected region, platform, app version or policy version, if the cause has one. */
+  subject?: string;
+  /** Most important first. */
+  advice: Advice[];
+  /** The cause and the advice in English. Display it as plain text. */
+  message: string;
+  evidence: Evidence[];
+  incidents: Incident[];
+  /** Some nodes did not report. */
+  partial: boolean;
+  /** `local` if the cluster gave no diagnosis, and the SDK concluded what it could from that. */
+  source: 'server' | 'local';
+  /** As in `ServiceStatus`. */
+  clockAheadMs?: number;
+}

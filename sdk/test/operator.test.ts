@@ -1,0 +1,104 @@
+// Policies and incidents apply to the whole cluster, so these tests run one at a time, after the others.
+import { writeFileSync } from 'node:fs';
+import { join } from 'node:path';
+import { expect, onTestFinished, test } from 'vitest';
+import { memoryStorage } from '../src/index.js';
+import { ctl, names, newPhone, offer, open, pair, refusal, temporaryDirectory } from './support/devices.js';
+import { Proxy } from './support/servers.js';
+
+const MESSAGE = 'Linking is slow: <b>"50 %"</b> in 東京';
+
+/** Rolls a policy out to everyone until the test ends, and returns its version. */
+async function usePolicy(policy: string): Promise<number> {
+  const file = join(temporaryDirectory(), 'plan.toml');
+  writeFileSync(file, `[policy]\n${policy}\n[[stages]]\npercent = 50\nbake = "1s"\nmin_attempts = 0\n`);
+  await ctl('rollout', 'start', file);
+  onTestFinished(() => ctl('rollout', 'rollback'));
+  await expect.poll(async () => (await ctl('rollout', 'status')).rollouts[0].state).toBe('completed');
+  // A node learns of the completion a moment later. An operator's change returns only once all nodes know of it.
+  const { incident } = await ctl('incident', 'open', '--message', 'barrier');
+  await ctl('incident', 'close', String(incident.id));
+  return (await ctl('rollout', 'status')).active.version;
+}
+
+async function openIncident(): Promise<{ id: string; message: string }> {
+  const id = String((await ctl('incident', 'open', '--message', MESSAGE)).incident.id);
+  onTestFinished(() => ctl('incident', 'close', id));
+  return { id, message: MESSAGE };
+}
+
+test('a policy adds a number match to QR pairing, and receipts name its version', async () => {
+  const policyVersion = await usePolicy('step_up = "always"');
+  const [phone, laptop] = [await newPhone(), await open('laptop')];
+  const { qr, outcome } = await offer(laptop);
+  expect(laptop.state.pairing!.number).toBeUndefined();
+  const shown = new Promise((onNumber) => void laptop.link({ onNumber }));
+  const request = await phone.scan(qr);
+  expect(request.number).toMatch(/^\d{4}$/);
+  expect(await shown).toBe(request.number);
+  expect(await request.approve()).toEqual({ id: (await outcome).id, policyVersion });
+  expect(laptop.state.session).toMatchObject({ policyVersion });
+});
+
+test('a policy refuses an old version and a method, and says what would work', async () => {
+  const policyVersion = await usePolicy('methods = ["qr"]\nmin_app_versions = { tv = "2.0" }');
+  const old = await open('old', { device: { platform: 'tv', appVersion: '1.9' } });
+  const outdated = await refusal(old.link());
+  expect(outdated).toMatchObject({ reason: 'CLIENT_OUTDATED', policyVersion, metadata: { min_app_version: '2.0' } });
+  expect(old.state.failure).toMatchObject({ policyVersion, attempt: { stage: 'open' } });
+  expect(await outdated.diagnosis).toMatchObject({ cause: 'APP_VERSION', advice: expect.arrayContaining(['UPDATE']) });
+  const typed = await refusal((await open('laptop')).link({ account: 'ann' }));
+  expect(typed).toMatchObject({ reason: 'CALLER_NOT_ALLOWED', policyVersion, metadata: { allowed_methods: 'qr' } });
+});
+
+test('a ticket that expired and was removed while its device was away', { timeout: 240_000 }, async () => {
+  await usePolicy('qr_ticket_ttl = "5s"');
+  const [proxy, storage, phone] = [await Proxy.start(), memoryStorage(), await newPhone()];
+  const [offline, closed] = [await open('offline', { url: proxy.url }), await open('closed', { storage })];
+  const left = await offer(closed);
+  await closed.close();
+  const watched = await offer(offline);
+  proxy.goDown();
+  const { ticket, expiresAt } = offline.state.pairing!;
+  await expect.poll(() => Date.now()).toBeGreaterThan(expiresAt! + 5_000);
+  const scan = () =>
+    phone.scan(watched.qr).then(
+      () => ticket,
+      (error) => error.reason,
+    );
+  await expect.poll(scan, { timeout: 180_000, interval: 3_000 }).toBe('TICKET_NOT_FOUND');
+
+  proxy.comeBack();
+  await expect(watched.outcome).rejects.toMatchObject({ reason: 'TICKET_EXPIRED' });
+  expect((await offer(await open('reopened', { storage }))).qr).not.toBe(left.qr);
+});
+
+test('during an incident, signing out all others needs a confirmation, and unlinking one does not', async () => {
+  const [first, second] = [await pair(), await pair()];
+  const incident = await openIncident();
+  await expect.poll(() => first.phone.status()).toMatchObject({ incidents: [incident] });
+  const error = await refusal(first.phone.unlinkOthers());
+  expect(error).toMatchObject({ reason: 'INCIDENT_FROZEN', incident, retryable: false });
+  expect(await first.phone.listDevices()).toHaveLength(2);
+  await first.phone.unlinkOthers({ confirmIncident: error.incident!.id });
+  await expect.poll(() => first.laptop.state.signedOut?.reason).toBe('LOGOUT_OTHERS');
+  expect(await second.phone.unlink(second.id)).toBe('ended');
+});
+
+test('during an incident, a recovery waits for a confirmation or for the end of the incident', async () => {
+  const { id } = (await ctl('incident', 'open', '--message', MESSAGE)).incident;
+  onTestFinished(() => ctl('incident', 'close', String(id)).catch(() => {}));
+  const start = async () => {
+    const [old, fresh] = [await newPhone(), await open('new phone')];
+    const outcome = fresh.recover({ account: old.state.session!.account });
+    await expect.poll(() => fresh.state.failure).toMatchObject({ incident: { id: String(id), message: MESSAGE } });
+    expect([fresh.state.connection, names(old)]).toEqual(['online', ['phone']]);
+    return { fresh, outcome };
+  };
+  const [confirmed, patient] = await Promise.all([start(), start()]);
+  await confirmed.fresh.confirmRecovery(String(id));
+  expect(await confirmed.outcome).toMatchObject({ role: 'primary' });
+  expect(patient.fresh.state.status).toBe('recovering');
+  await ctl('incident', 'close', String(id));
+  expect(await patient.outcome).toMatchObject({ role: 'primary' });
+});
