@@ -12,6 +12,8 @@ export interface PageProps {
   state: State;
 }
 
+export const APP_VERSION = 'demo';
+
 const nameKey = (role: Role) => `kindred-demo/${role}/name`;
 
 export async function openDevice(role: Role): Promise<Kindred> {
@@ -19,7 +21,7 @@ export async function openDevice(role: Role): Promise<Kindred> {
   return Kindred.open({
     url: location.origin,
     storage: indexedDbStorage(`kindred-${role}`),
-    device: { platform: role === 'phone' ? 'phone' : 'web', appVersion: 'demo' },
+    device: { platform: role === 'phone' ? 'phone' : 'web', appVersion: APP_VERSION },
   });
 }
 

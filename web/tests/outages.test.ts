@@ -40,6 +40,9 @@ test('a browser stays signed in while all nodes are down', async ({ newProfile }
   await capture(phone, 'phone-reconnecting');
   await ui.shows(loading, 'Waiting for the server');
   await capture(loading, 'stalled-server');
+  const newcomer = await ui.openTab(await newProfile(), '/');
+  await ui.shows(newcomer, 'It is the service, not you');
+  await capture(newcomer, 'diagnosis-server');
   await ui.button(loading, 'Skip history').click();
   await loading.reload();
   await ui.shows(loading, 'You skipped the history.');

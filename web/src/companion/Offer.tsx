@@ -117,7 +117,7 @@ function RenameDialog({ link, onClose }: { link: Link; onClose: () => void }) {
   );
 }
 
-function AccountDialog({ onStart, onClose }: { onStart: (account: string) => void; onClose: () => void }) {
+export function AccountDialog({ onStart, onClose }: { onStart: (account: string) => void; onClose: () => void }) {
   const [account, setAccount] = useState('');
   const start = () => Promise.resolve(onStart(account.trim()));
   return (

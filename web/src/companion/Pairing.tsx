@@ -1,19 +1,29 @@
 import type { Pairing as Progress } from '@kindred/sdk';
-import { Button, ProblemNotice, useAction, type Problem } from '../ui/actions';
+import { Button, ProblemNotice, useAction } from '../ui/actions';
+import { Diagnosis } from '../ui/Diagnosis';
 import { Heading } from '../ui/Heading';
 import { Emblem, Icon } from '../ui/Icon';
 import { Countdown } from '../ui/text';
+import { Ended } from './Ended';
 import { Offer } from './Offer';
 import { Steps } from './Steps';
 import type { Link } from './useLink';
 
-const ENDINGS: Record<string, string | undefined> = {
-  TICKET_EXPIRED: 'The code has expired',
-  TICKET_DENIED: 'Your phone denied the link',
-};
-
 export function Pairing({ pairing, link }: { pairing: Progress | undefined; link: Link }) {
   if (link.problem) return <Ended problem={link.problem} link={link} />;
+  return (
+    <>
+      {link.stuck && (
+        <div class="stuck">
+          <Diagnosis pending={link.stuck} />
+        </div>
+      )}
+      <Step pairing={pairing} link={link} />
+    </>
+  );
+}
+
+function Step({ pairing, link }: { pairing: Progress | undefined; link: Link }) {
   if (pairing?.step === 'scanned') return <Scanned pairing={pairing} link={link} />;
   if (pairing?.step === 'approved') return <Approved />;
   return <Offer pairing={pairing} link={link} />;
@@ -68,21 +78,5 @@ function Approved() {
         <progress aria-label="Linking" />
       </section>
     </>
-  );
-}
-
-function Ended({ problem, link }: { problem: Problem; link: Link }) {
-  return (
-    <section class="card stack centered narrow">
-      <Emblem name={problem.reason === 'TICKET_EXPIRED' ? 'clock' : 'alert'} />
-      <Heading>{ENDINGS[problem.reason ?? ''] ?? 'This browser was not linked'}</Heading>
-      <ProblemNotice problem={problem} />
-      <div class="row">
-        <Button kind="primary" onClick={() => link.start(link.account)}>
-          Show a new code
-        </Button>
-        {link.account && <Button onClick={() => link.start()}>Use a QR code instead</Button>}
-      </div>
-    </section>
   );
 }

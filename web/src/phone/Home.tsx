@@ -8,6 +8,7 @@ import { Name, displayName } from '../ui/text';
 import { Approval } from './Approval';
 import { Scanner } from './Scanner';
 import { TransferProgress, useTransfers } from './transfers';
+import { UnlinkOthers } from './UnlinkOthers';
 
 export function Home({ kindred, state, session }: { kindred: Kindred; state: State; session: Session }) {
   const [request, setRequest] = useState<ScannedRequest>();
@@ -56,6 +57,9 @@ export function Home({ kindred, state, session }: { kindred: Kindred; state: Sta
             action={unlinkButton}
             detail={(device) => <TransferProgress transfer={transfers.get(device.id)} />}
           />
+          {state.devices.length > 1 && (
+            <UnlinkOthers kindred={kindred} onDone={() => finish('Every other device', 'was signed out.')} />
+          )}
         </>
       )}
       {unlinking && (

@@ -1,10 +1,11 @@
-import type { Kindred, Recovery } from '@kindred/sdk';
+import type { Incident, Kindred, Recovery } from '@kindred/sdk';
 import { useState } from 'preact/hooks';
 import { saveName, savedName, type PageProps } from '../device';
 import { Button, ProblemNotice, useAction } from '../ui/actions';
 import { ACCOUNT_BYTES_MAX, Field, Form, NAME_BYTES_MAX } from '../ui/forms';
 import { Heading } from '../ui/Heading';
 import { Emblem, Icon } from '../ui/Icon';
+import { IncidentNotice } from '../ui/Incidents';
 import { Countdown } from '../ui/text';
 
 const suggestAccount = () => `demo-${1000 + Math.floor(Math.random() * 9000)}`;
@@ -26,6 +27,8 @@ export function Welcome({ kindred, state }: PageProps) {
     setRecovery(!isRecovery);
   };
 
+  const frozenBy = state.failure?.reason === 'INCIDENT_FROZEN' ? state.failure.incident : undefined;
+  if (state.status === 'recovering' && frozenBy) return <Frozen kindred={kindred} incident={frozenBy} />;
   if (state.status === 'recovering' && state.recovery) return <Waiting kindred={kindred} recovery={state.recovery} />;
   return (
     <section class="card">
@@ -60,6 +63,29 @@ export function Welcome({ kindred, state }: PageProps) {
           {isRecovery ? 'Create an account instead' : 'Lost your phone? Recover an account'}
         </Button>
       </Form>
+    </section>
+  );
+}
+
+/** The recovery could complete, but an incident is open. It completes by itself once that is closed. */
+function Frozen({ kindred, incident }: { kindred: Kindred; incident: Incident }) {
+  const action = useAction();
+  return (
+    <section class="card stack centered">
+      <Emblem name="alert" />
+      <Heading>Replace your phone during an incident?</Heading>
+      <IncidentNotice incident={incident} />
+      <p>
+        This signs out your old phone. If it only seems broken because of the incident, stop here. If you do nothing,
+        this phone takes over when the incident ends.
+      </p>
+      <ProblemNotice problem={action.problem} />
+      <div class="row fill">
+        <Button onClick={() => action.run(() => kindred.abandonRecovery())}>Stop waiting</Button>
+        <Button kind="danger" busy={action.busy} onClick={() => action.run(() => kindred.confirmRecovery(incident.id))}>
+          Replace it now
+        </Button>
+      </div>
     </section>
   );
 }

@@ -1,15 +1,25 @@
-import type { Kindred, Recovery, State } from '@kindred/sdk';
+import type { Busy, Kindred, Recovery, State } from '@kindred/sdk';
 import { Button, ProblemNotice, useAction } from './actions';
 import { Icon } from './Icon';
+import { Incidents } from './Incidents';
 import { Countdown, Name, sentence } from './text';
+
+/** By the scope of the refusal. */
+const BUSY: Record<string, string | undefined> = {
+  address: 'Too many requests come from your network.',
+  account: 'This account has made too many attempts.',
+  device: 'This device has made too many attempts.',
+};
 
 /** What the user must know whichever screen is showing. */
 export function Notices({ kindred, state }: { kindred: Kindred; state: State }) {
   const isLinked = state.status === 'linked';
   return (
     <div class="notices">
+      <Incidents kindred={kindred} state={state} />
       <div role="status">
-        {state.connection === 'reconnecting' && (
+        {state.busy && <BusyNotice busy={state.busy} isLinked={isLinked} />}
+        {state.connection === 'reconnecting' && !state.busy && (
           <div class="notice warning">
             <span class="spinner" />
             <p>
@@ -27,6 +37,18 @@ export function Notices({ kindred, state }: { kindred: Kindred; state: State }) 
         )}
       </div>
       {isLinked && state.recovery && <RecoveryNotice kindred={kindred} recovery={state.recovery} />}
+    </div>
+  );
+}
+
+function BusyNotice({ busy, isLinked }: { busy: Busy; isLinked: boolean }) {
+  return (
+    <div class="notice warning">
+      <span class="spinner" />
+      <p>
+        <strong>{BUSY[busy.scope ?? ''] ?? 'Kindred is busy.'}</strong> Trying again in <Countdown at={busy.retryAt} />.{' '}
+        {isLinked ? 'You are still signed in.' : 'There is no need to reload.'}
+      </p>
     </div>
   );
 }

@@ -1,8 +1,9 @@
 // Running what the user asked for, and showing why it failed.
 
-import { KindredError } from '@kindred/sdk';
+import { KindredError, type Diagnosis as Result } from '@kindred/sdk';
 import type { ComponentChildren } from 'preact';
 import { useCallback, useRef, useState } from 'preact/hooks';
+import { Diagnosis } from './Diagnosis';
 import { Icon } from './Icon';
 import { sentence } from './text';
 
@@ -11,6 +12,8 @@ const OTHER_CLUSTER = 'This page was set up for an earlier cluster. Choose “Re
 export interface Problem {
   advice: string;
   reason?: string;
+  metadata?: Record<string, string>;
+  diagnosis?: Promise<Result>;
 }
 
 export interface Action {
@@ -21,7 +24,7 @@ export interface Action {
 }
 
 export function toProblem(error: unknown): Problem {
-  if (error instanceof KindredError) return { advice: error.advice, reason: error.reason };
+  if (error instanceof KindredError) return error;
   return { advice: error instanceof Error ? error.message : String(error) };
 }
 
@@ -47,13 +50,16 @@ export function useAction(): Action {
 export function ProblemNotice({ problem }: { problem: Problem | undefined }) {
   if (!problem) return null;
   return (
-    <div class="notice danger" role="alert">
-      <Icon name="alert" />
-      <p>
-        {problem.reason === 'CLUSTER_MISMATCH' ? OTHER_CLUSTER : sentence(problem.advice)}{' '}
-        {problem.reason && <code>{problem.reason}</code>}
-      </p>
-    </div>
+    <>
+      <div class="notice danger" role="alert">
+        <Icon name="alert" />
+        <p>
+          {problem.reason === 'CLUSTER_MISMATCH' ? OTHER_CLUSTER : sentence(problem.advice)}{' '}
+          {problem.reason && <code>{problem.reason}</code>}
+        </p>
+      </div>
+      {problem.diagnosis && <Diagnosis pending={problem.diagnosis} />}
+    </>
   );
 }
 

@@ -16,6 +16,11 @@ export function Name({ children }: { children: string | undefined }) {
   return <bdi class="name">{displayName(children)}</bdi>;
 }
 
+/** A sentence that may quote untrusted text. */
+export function Untrusted({ children }: { children: string }) {
+  return <bdi class="untrusted">{children.replace(UNSAFE, '\uFFFD')}</bdi>;
+}
+
 /** The SDK's advice is a fragment in lower case. */
 export function sentence(advice: string): string {
   return advice.charAt(0).toUpperCase() + advice.slice(1) + (/[.!?]$/.test(advice) ? '' : '.');

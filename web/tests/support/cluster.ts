@@ -1,9 +1,11 @@
 // What an operator, or an accident, does to the shared cluster.
 
 import { execFile, spawn } from 'node:child_process';
+import { mkdtemp, rm, writeFile } from 'node:fs/promises';
+import { tmpdir } from 'node:os';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
-import { inject } from 'vitest';
+import { expect, inject } from 'vitest';
 import { eventually } from './eventually';
 
 export const cluster = inject('cluster');
@@ -17,6 +19,18 @@ export async function ctl(...args: string[]) {
   const options = ['ctl', '--address', address, '--tls', cluster.tls, '--output', 'json'];
   const { stdout } = await promisify(execFile)(cluster.binary, [...options, ...args], { timeout: 60_000 });
   return JSON.parse(stdout);
+}
+
+/** Rolls a policy out to everyone. `ctl('rollout', 'rollback')` undoes it. */
+export async function rollOut(policy: string): Promise<void> {
+  const directory = await mkdtemp(join(tmpdir(), 'kindred-plan-'));
+  const file = join(directory, 'plan.toml');
+  await writeFile(file, `[policy]\n${policy}\n[[stages]]\npercent = 50\nbake = "1s"\nmin_attempts = 0\n`);
+  await ctl('rollout', 'start', file).finally(() => rm(directory, { recursive: true }));
+  await eventually(async () => expect((await ctl('rollout', 'status')).rollouts[0].state).toBe('completed'));
+  // A node learns of the completion a moment later. An operator's change returns only once all nodes know of it.
+  const { incident } = await ctl('incident', 'open', '--message', 'barrier');
+  await ctl('incident', 'close', String(incident.id));
 }
 
 /** The leader of the region's only shard. */

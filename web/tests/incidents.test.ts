@@ -1,0 +1,151 @@
+// Policies and incidents apply to the whole cluster, so these tests run one at a time and undo their changes.
+
+import { spawn } from 'node:child_process';
+import { once } from 'node:events';
+import { createServer, type AddressInfo } from 'node:net';
+import type { Page } from 'playwright-core';
+import { expect, onTestFinished } from 'vitest';
+import { capture, test } from './support/browser';
+import { cluster, ctl, rollOut } from './support/cluster';
+import { eventually } from './support/eventually';
+import * as ui from './support/pages';
+
+const MESSAGE = 'Linking is slow in 東京. <img src=x onerror=alert(1)> We are working on it.';
+const OPEN_TICKET = '/kindred.pairing.v1.Pairing/OpenTicket';
+
+const verdict = (page: Page, text: string) =>
+  page.getByRole('region', { name: 'Is it me or the server?' }).getByText(text).waitFor();
+
+async function withPolicy(policy: string): Promise<void> {
+  onTestFinished(() => ctl('rollout', 'rollback'));
+  await rollOut(policy);
+}
+
+test("during an incident, pages show the operator's message and ask before signing devices out", async ({
+  newProfile,
+}) => {
+  const { phone, account } = await ui.register(await newProfile());
+  const companion = await ui.openCompanion(await newProfile(), 'Laptop');
+  await ui.link(phone, companion);
+  const { incident } = await ctl('incident', 'open', '--message', MESSAGE);
+  onTestFinished(() => ctl('incident', 'close', String(incident.id)));
+  await ui.shows(companion, MESSAGE);
+  expect(await companion.locator('main img').count()).toBe(0);
+  await capture(companion, 'incident');
+
+  await ui.button(phone, 'Sign out all other devices').click();
+  await ui.confirm(phone, 'Sign out');
+  await phone.getByRole('dialog').getByText(MESSAGE).waitFor();
+  await capture(phone, 'phone-incident');
+  await ui.listsDevices(companion, ["Ann's phone", 'Laptop']);
+  await ui.confirm(phone, 'Sign out anyway');
+  await ui.shows(companion, 'One of your devices signed out all the others.');
+
+  const newPhone = await ui.openTab(await newProfile(), '/phone');
+  await ui.button(newPhone, 'Lost your phone? Recover an account').click();
+  await newPhone.getByLabel('Account name').fill(account);
+  await ui.button(newPhone, 'Start recovery').click();
+  await ui.heading(newPhone, 'Replace your phone during an incident?');
+  await capture(newPhone, 'phone-incident-recovery');
+  await ui.button(newPhone, 'Replace it now').click();
+  await ui.heading(newPhone, 'Link a device');
+  await ui.shows(phone, 'The account moved to a new phone.');
+});
+
+test('a stepped-up QR pairing shows the same number on both screens', async ({ newProfile }) => {
+  await withPolicy('step_up = "always"');
+  const { phone } = await ui.register(await newProfile());
+  const companion = await ui.openCompanion(await newProfile());
+  await ui.scan(phone, companion);
+  const number = await companion.getByLabel('Number to match').innerText();
+  expect(number).toMatch(/^\d{4}$/);
+  expect(await phone.getByLabel('Number to match').innerText()).toBe(number);
+  await capture(companion, 'step-up');
+  await ui.approve(phone, companion);
+});
+
+test('an outdated app is told to update', async ({ newProfile }) => {
+  await withPolicy('min_app_versions = { web = "9.1" }');
+  const companion = await ui.openTab(await newProfile(), '/');
+  await ui.heading(companion, 'Update this app');
+  expect(await ui.fact(companion, 'Required').textContent()).toBe('9.1');
+  await verdict(companion, 'It is this version of the app');
+  await companion.getByText('Figures', { exact: true }).click();
+  await ui.shows(companion, 'clock is right');
+  await capture(companion, 'outdated');
+});
+
+test('when QR codes are not allowed, the page offers a typed code', async ({ newProfile }) => {
+  await withPolicy('methods = ["code"]');
+  const { phone, account } = await ui.register(await newProfile());
+  const companion = await ui.openTab(await newProfile(), '/');
+  await ui.heading(companion, 'QR codes are turned off');
+  await companion.getByText('Figures', { exact: true }).waitFor();
+  await capture(companion, 'method-not-allowed');
+  await ui.button(companion, 'Type a code instead').click();
+  await companion.getByLabel('Account name').fill(account);
+  await ui.confirm(companion, 'Get a code');
+  await ui.enter(phone, await companion.getByLabel('Code to type').innerText());
+  await ui.approve(phone, companion);
+});
+
+test('a refused link is diagnosed on both screens', async ({ newProfile }) => {
+  const { phone, account } = await ui.register(await newProfile());
+  await ui.link(phone, await ui.openCompanion(await newProfile()));
+  await ctl('account', account, 'limit', '1');
+  const companion = await ui.openCompanion(await newProfile());
+  await ui.scan(phone, companion);
+  await ui.button(phone, 'Approve').click();
+  await Promise.all([phone, companion].map((page) => verdict(page, 'It is this account')));
+  await companion.getByText('Figures', { exact: true }).click();
+  await capture(companion, 'diagnosis');
+  await capture(phone, 'phone-diagnosis');
+});
+
+test('a pairing that is stuck offline says so, and continues afterwards', async ({ newProfile }) => {
+  const profile = await newProfile();
+  await profile.route(`**${OPEN_TICKET}`, (route) => route.abort());
+  const companion = await ui.openTab(profile, '/');
+  await ui.shows(companion, 'Reconnecting');
+  await profile.setOffline(true);
+  await verdict(companion, 'This device is offline.');
+  await capture(companion, 'offline');
+  await profile.setOffline(false);
+  await profile.unrouteAll();
+  await ui.qrText(companion);
+});
+
+test('while admission refuses, the page says that it is trying again, and then shows a code', async ({
+  newProfile,
+}) => {
+  const limited = await exhaustedGateway();
+  const profile = await newProfile();
+  await profile.route(`**${OPEN_TICKET}`, async (route) =>
+    route.fulfill({ response: await route.fetch({ url: limited + OPEN_TICKET }) }),
+  );
+  const companion = await ui.openTab(profile, '/');
+  await ui.shows(companion, /Too many requests come from your network. Trying again in/);
+  await companion.getByText('Figures', { exact: true }).waitFor();
+  await capture(companion, 'busy');
+  await profile.unrouteAll({ behavior: 'wait' });
+  await ui.qrText(companion);
+  expect(await companion.getByText(/Trying again|Is it me/).count()).toBe(0);
+});
+
+/** Starts a second gateway, and uses up its allowance of tickets for the next 15 s. */
+async function exhaustedGateway(): Promise<string> {
+  const probe = createServer().listen(0, '127.0.0.1');
+  await once(probe, 'listening');
+  const listen = `127.0.0.1:${(probe.address() as AddressInfo).port}`;
+  await once(probe.close(), 'close');
+  const nodes = ['--address', cluster.nodes.map((node) => node.gateway).join(','), '--tls', cluster.tls];
+  const flags = ['--open-registration', '--allow-origin', cluster.url, '--anonymous-writes-per-minute', '4'];
+  const gateway = spawn(cluster.binary, ['gateway', ...nodes, '--listen', listen, ...flags], { stdio: 'ignore' });
+  onTestFinished(() => void gateway.kill());
+  const request = { method: 'POST', headers: { 'content-type': 'application/grpc-web' }, body: new Uint8Array(5) };
+  await eventually(async () => {
+    const { headers } = await fetch(`http://${listen}${OPEN_TICKET}`, request);
+    expect(headers.get('grpc-status')).toBe('8');
+  });
+  return `http://${listen}`;
+}
