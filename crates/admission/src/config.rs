@@ -17,8 +17,9 @@ pub struct Config {
     pub gateway_per_minute: u32,
     /// Tickets that this node has issued and that could still be open.
     pub open_tickets_max: u32,
-    /// Tickets opened while an incident covers this node's region.
-    pub incident_per_minute: u32,
+    /// New pairings are queued once commits take this many times as long as without load. A lower value favours the
+    /// latency of other calls, and a higher one throughput.
+    pub latency_factor: u32,
 }
 
 impl Default for Config {
@@ -30,7 +31,7 @@ impl Default for Config {
             address_per_minute: 1_200,
             gateway_per_minute: 120_000,
             open_tickets_max: 100_000,
-            incident_per_minute: 600,
+            latency_factor: 8,
         }
     }
 }

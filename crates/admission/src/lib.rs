@@ -1,5 +1,33 @@
-//! Rate limits, adaptive concurrency and fair queues.
+//! Admission control: decides which calls a node starts now, which wait and which it refuses.
+//!
+//! ```text
+//!   call ─► Budgets: check ─► Gate: fair queue, adaptive limit ─► Budgets: charge ─► shard
+//!                │                      │
+//!                └───── Refusal ────────┴─► Holds: delay the reply
+//! ```
+//!
+//! This crate knows nothing about gRPC, signatures or commands; keys are opaque bytes. All state belongs to one node,
+//! is bounded ([`limits`]) and is deterministic: rates use the injected [`Clock`], and latencies use `tokio::time`.
+//!
+//! Start with [`Gate`], then [`Budgets`]. docs/design/admission.md gives the reasons.
 
+mod address;
+mod budgets;
 mod config;
+mod expiring;
+mod gate;
+mod holds;
+pub mod limits;
+mod rate_limit;
+mod refusal;
 
+pub use address::AddressPrefix;
+pub use budgets::{Budgets, OpenCharge, OpenKeys, ScanCharge, ScanKeys};
 pub use config::Config;
+pub use gate::{Call, Flow, Gate, GateStatus, Permit, Priority};
+pub use holds::{ConnectionLoad, Holds};
+pub use rate_limit::Clock;
+pub use refusal::{Refusal, Scope};
+
+/// An account, device key, app version or other key of a table.
+type Key = std::sync::Arc<[u8]>;

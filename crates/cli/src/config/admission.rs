@@ -26,7 +26,7 @@ pub struct Admission {
     #[serde(deserialize_with = "integer")]
     pub open_tickets_max: u64,
     #[serde(deserialize_with = "integer")]
-    pub incident_per_minute: u64,
+    pub latency_factor: u64,
 }
 
 impl Default for Admission {
@@ -44,7 +44,7 @@ impl From<Config> for Admission {
             address_per_minute: config.address_per_minute.into(),
             gateway_per_minute: config.gateway_per_minute.into(),
             open_tickets_max: config.open_tickets_max.into(),
-            incident_per_minute: config.incident_per_minute.into(),
+            latency_factor: config.latency_factor.into(),
         }
     }
 }
@@ -56,13 +56,13 @@ impl Admission {
     }
 
     pub fn check(&self) -> anyhow::Result<()> {
+        check_range("admission.latency_factor", self.latency_factor, 2..=100)?;
         [
             ("account_per_minute", self.account_per_minute, PER_MINUTE_MAX),
             ("device_per_minute", self.device_per_minute, PER_MINUTE_MAX),
             ("address_per_minute", self.address_per_minute, PER_MINUTE_MAX),
             ("gateway_per_minute", self.gateway_per_minute, PER_MINUTE_MAX),
             ("open_tickets_max", self.open_tickets_max, OPEN_TICKETS_MAX),
-            ("incident_per_minute", self.incident_per_minute, PER_MINUTE_MAX),
         ]
         .into_iter()
         .try_for_each(|(key, value, max)| check_range(&format!("admission.{key}"), value, 0..=max))
@@ -78,7 +78,7 @@ impl Admission {
             address_per_minute: to_u32(self.address_per_minute),
             gateway_per_minute: to_u32(self.gateway_per_minute),
             open_tickets_max: to_u32(self.open_tickets_max),
-            incident_per_minute: to_u32(self.incident_per_minute),
+            latency_factor: to_u32(self.latency_factor),
         }
     }
 }

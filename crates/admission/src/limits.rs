@@ -1,0 +1,47 @@
+//! The fixed bounds of admission control (docs/reference/limits.md).
+
+use std::time::Duration;
+
+/// Keys that each rate limit tracks. A full table drops the key that has used the least of its budget.
+pub const RATE_KEYS_MAX: usize = 65_536;
+/// Paid scans that a node remembers, so that their retries are free. Also tickets, if `open_tickets_max` is 0.
+pub const PAID_ATTEMPTS_MAX: usize = 65_536;
+/// Open tickets that one address prefix may have once three quarters of `open_tickets_max` are in use.
+pub const RESERVE_TICKETS_PER_PREFIX: u32 = 8;
+
+/// New pairings that may wait at a node, and listings. Half of a connection's default number of streams.
+pub const SHEDDABLE_QUEUED_MAX: usize = 512;
+/// Steps of pairings in progress that may wait at a node, and renewals.
+pub const PROTECTED_QUEUED_MAX: usize = 4_096;
+/// How long a new pairing or a listing waits.
+pub const SHEDDABLE_WAIT_MAX: Duration = Duration::from_secs(2);
+/// How long a step of a pairing in progress or a renewal waits.
+pub const PROTECTED_WAIT_MAX: Duration = Duration::from_secs(4);
+
+/// The range of the adaptive limit on concurrent writes, for one shard and for a node.
+pub const CONCURRENCY_MIN: usize = 2;
+pub const CONCURRENCY_MAX: usize = 2_048;
+/// The adaptive limit before any latency is known.
+pub const CONCURRENCY_INITIAL: usize = 32;
+/// Concurrent writes per shard that pairings in progress may always use. A node allows twice as many.
+pub const IN_PROGRESS_CONCURRENCY_MIN: usize = 32;
+/// Concurrent renewals per shard.
+pub const RENEWALS_MAX: usize = 256;
+/// Concurrent listings per shard.
+pub const LISTINGS_MAX: usize = 128;
+
+/// App versions with a recent scan. Each has its own share of a queue.
+pub const KNOWN_VERSIONS_MAX: usize = 32;
+/// Once a queue holds this many app versions, further unknown ones are treated as one.
+pub const QUEUE_VERSIONS_MAX: usize = 16;
+/// Calls that were told to sign a new nonce and may skip the queue when they return.
+pub const PASSES_MAX: usize = 4_096;
+pub const PASS_TTL: Duration = Duration::from_secs(10);
+
+/// Refusals that a node delays at once. Further ones are sent immediately.
+pub const HOLDS_MAX: usize = 32_768;
+/// The longest that a refusal is delayed, including its time in a queue. Clients time out after 10 s or more.
+pub const HOLD_MAX: Duration = Duration::from_secs(8);
+
+const _: () = assert!(CONCURRENCY_MIN < CONCURRENCY_INITIAL && CONCURRENCY_INITIAL < CONCURRENCY_MAX);
+const _: () = assert!(SHEDDABLE_WAIT_MAX.as_millis() < PROTECTED_WAIT_MAX.as_millis());
