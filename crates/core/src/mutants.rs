@@ -83,7 +83,7 @@ pub const ALL: &[&str] = &[
     "heartbeat-counts-for-both",
     "account-recovery-skips-wait",
     "account-recovery-ignores-objection",
-    "rollback-ends-sessions",
+    "policy-limit-evicts",
     "rollback-keeps-candidate",
     // store
     "tombstone-key-truncated",
@@ -140,6 +140,7 @@ pub const ALL: &[&str] = &[
     "feed-resumes-from-latest",
     "watch-withholds-refusal",
     "outage-blamed-on-source",
+    "rollback-ends-sessions",
     "incident-blocks-unlink",
     // client
     "token-cache-outlives-key",

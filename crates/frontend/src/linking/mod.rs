@@ -6,6 +6,8 @@
 pub(crate) mod controller;
 mod convert;
 pub(crate) mod incident;
+#[cfg(kindred_mutants)]
+mod mutants;
 mod progress;
 
 use std::time::Duration;

@@ -47,6 +47,8 @@ impl ServiceContext {
         let (ticket, committed) = self.submit_step(&id, signed.submission(command)).await?;
         let receipt = self.complete_approval(&ticket, (&account, &caller), committed.log_index).await;
         let receipt = receipt.map_err(|failure| self.annotate_ticket(failure, &ticket))?;
+        #[cfg(kindred_mutants)]
+        self.mutant_end_on_rollback(ticket.policy_version(), &account, receipt.session);
         let elapsed_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
         ::metrics::histogram!(metrics::LINK_SECONDS).record(metrics::seconds(elapsed_ms));
         Ok((pb::ApproveTicketReply { receipt: Some(receipt_message(&ticket, &receipt)) }, committed.nonce))

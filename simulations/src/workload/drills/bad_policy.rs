@@ -1,7 +1,7 @@
 //! A rollout whose policy breaks linking for its cohort. The guardrail must roll it back.
 //!
-//! The cohort is a platform of its own. Unless the policy forbids QR codes, its newest app version still links, so some
-//! live sessions stem from the policy that is rolled back.
+//! The cohort is a platform of its own. The policy forbids QR codes, demands a number match, lowers the companion limit
+//! or raises the minimum app version. Under the last two some links succeed, so live sessions stem from the policy.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -37,7 +37,7 @@ const COHORT_ACCOUNTS: usize = 6;
 const COMPANIONS_KEPT: usize = 2;
 /// The planned upgrades and rollbacks run their course until this time. Then the operator finishes the upgrade.
 const UPGRADE_AT: Duration = Duration::from_secs(25);
-/// Tickets that the old app must get from each node after the rollback. The policy would refuse about half of them.
+/// Tickets that the old app must get from each node after the rollback. The policy would apply to half of them.
 const RECOVERY_TICKETS: usize = 4;
 
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
@@ -106,13 +106,15 @@ async fn roll_out_bad_policy(clients: &Clients, operator: &mut Operator<'_>) -> 
 
 fn bad_plan(rng: &mut StdRng) -> pb::RolloutPlan {
     let (mut policy, mut platforms) = (pb::LinkingPolicy::default(), vec![PLATFORM.to_owned()]);
-    if rng.random_bool(0.25) {
-        policy.methods = vec!["code".to_owned()];
-    } else {
-        policy.min_app_versions = [(PLATFORM.to_owned(), NEW_APP.to_owned())].into();
-        // The random load then links under both policies too.
-        if rng.random_bool(0.5) {
-            platforms.push("web".to_owned());
+    match rng.random_range(0..6_u32) {
+        0 => policy.methods = vec!["code".to_owned()],
+        // The cohort's apps cannot show a number.
+        1 => policy.step_up = pb::StepUp::Always.into(),
+        2 | 3 => policy.companions_max = 1,
+        kind => {
+            policy.min_app_versions = [(PLATFORM.to_owned(), NEW_APP.to_owned())].into();
+            // The random load then links under both policies too.
+            platforms.extend((kind == 4).then(|| "web".to_owned()));
         }
     }
     // The first stage may pass unnoticed. The last one outlasts the run, so only the guardrail can end the rollout.

@@ -135,5 +135,5 @@ pub(super) async fn check_recovery(clients: &Arc<Clients>) -> DrillResult {
         return Err("a new account cannot link after the storm".to_owned());
     }
     reach(clients, RECOVERED);
-    Ok(())
+    strangers::check_owner_code(clients).await
 }

@@ -15,18 +15,21 @@ use tokio::time::sleep;
 use super::{DrillResult, reach, retry_storm};
 use crate::workload::clients::Clients;
 use crate::workload::clients::account::SimAccount;
-use crate::workload::run_state::Phase;
+use crate::workload::run_state::{Phase, Rollout};
 use crate::workload::spec::WorkloadSpec;
 
 const OWNER_LINKED: &str = "owner_linked_under_attack";
+const CODE_KEPT: &str = "owner_code_kept";
 const BUDGET_SPENT: &str = "served_without_budget";
-pub(super) const MILESTONES: [&str; 2] = [OWNER_LINKED, BUDGET_SPENT];
+pub(super) const MILESTONES: [&str; 3] = [OWNER_LINKED, CODE_KEPT, BUDGET_SPENT];
 
 const RNG_STREAM: u64 = 1_700;
 /// How often the stranger or the owner tries, as a multiple of the account's limit.
 const ATTEMPTS_PER_LIMIT: u32 = 2;
 /// The stranger's address prefix, which no client of the storm has.
 const STRANGER_PREFIX: u8 = 200;
+/// Time for a typed code to reach its account.
+const ATTACH_DELAY: Duration = Duration::from_millis(500);
 
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
     let mut rng = spec.rng(RNG_STREAM);
@@ -64,6 +67,33 @@ async fn attack(victim: &SimAccount, node: usize, attempts: u32) -> DrillResult 
     if victim.link(&victim.actor("phone"), &LinkOptions::via(node + 1, node)).await.is_some() {
         reach(clients, OWNER_LINKED);
     }
+    Ok(())
+}
+
+/// Without faults, a stranger's requests for typed codes leave the owner's code valid.
+pub(super) async fn check_owner_code(clients: &Arc<Clients>) -> DrillResult {
+    // At the first cluster version, an account has only one code.
+    if clients.run_state.rollout() != Rollout::Finalized {
+        return Ok(());
+    }
+    let owner = SimAccount::register(clients, "code-owner", 0, usize::MAX).await.ok_or("registration failed")?;
+    let displayed = owner.open_code(1).await.ok_or("the owner got no typed code")?;
+    let requester = Requester { device: device_info("desktop", "stranger"), location: "elsewhere".into() };
+    for node in clients.run_state.members() {
+        sleep(ATTACH_DELAY).await;
+        let (actor, device) = (format!("stranger {node}"), clients.device());
+        _ = clients
+            .recording(node, &actor)
+            .open_code(&device, (&owner.account, &requester), request_id(&clients.env))
+            .await;
+    }
+    sleep(ATTACH_DELAY).await;
+    let (actor, options) = (owner.actor("phone"), LinkOptions::via(1, 2));
+    let typed = owner.type_code(&actor, (&displayed.code, false), options.primary_at).await;
+    let (signer, key) = typed.ok_or("a stranger's requests for codes voided the owner's")?;
+    let signed = owner.sign_with_number(displayed, signer, (key, &options));
+    owner.finish(&actor, &signed, &options).await.ok_or("the owner's code did not link after a stranger's requests")?;
+    reach(clients, CODE_KEPT);
     Ok(())
 }
 

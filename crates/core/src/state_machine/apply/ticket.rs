@@ -305,7 +305,7 @@ pub(super) fn check_policy_limit(
 /// The companion that a link evicts at its policy's limit, instead of being refused.
 #[cfg(kindred_mutants)]
 pub(super) fn mutant_victim(account: &Account, max: Option<u32>) -> Option<(SessionId, crate::model::EndReason)> {
-    let evicts = crate::mutants::is("rollback-ends-sessions") && check_policy_limit(account, None, max).is_err();
+    let evicts = crate::mutants::is("policy-limit-evicts") && check_policy_limit(account, None, max).is_err();
     let oldest = account.sessions.iter().find(|session| evicts && session.role == Role::Companion)?;
     Some((oldest.id, crate::model::EndReason::ReplacedByLink))
 }
