@@ -1,0 +1,110 @@
+//! What the pages show, for hostile text, bad input and failed nodes.
+
+use kindred_client::Qr;
+use kindred_core::model::{Device, Requester};
+use kindred_tests::run_test;
+use kindred_tests::users::PendingTicket;
+
+use super::{Console, PAGES};
+use crate::support::{ctl, start_with_users};
+
+const HOSTILE: &str = "<img src=x>\"'\u{202e}\u{1b}";
+const ESCAPED: &str = "&#60;img src=x&#62;&#34;&#39;[U+202E][U+001B]";
+
+fn encode(text: &str) -> String {
+    text.bytes().map(|byte| format!("%{byte:02X}")).collect()
+}
+
+#[track_caller]
+fn assert_inert(page: &str) {
+    assert!(!page.contains("<img src=x") && !page.contains(['\u{202e}', '\u{1b}']), "{page}");
+}
+
+#[tokio::test]
+async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
+    run_test(async {
+        let (cluster, client, users) = start_with_users().await;
+        let console = Console::start(&cluster).await;
+        let mut phone = users.register(&client, HOSTILE, "amsterdam").await.unwrap();
+        let info = Device { platform: "web".into(), app_version: HOSTILE.into(), display_name: HOSTILE.into() };
+        let (device, requester) = (users.new_device(), Requester { device: info, location: "<img src=x>".into() });
+        let payload = client.open(&device, &requester, users.request_id()).await.unwrap().qr_payload;
+        let pending = PendingTicket { device, qr: Qr::parse(&payload).unwrap() };
+
+        let by_payload = format!("/ticket?id={}", encode(&format!(" \"{payload}\"\n")));
+        let page = console.wait_shows(&by_payload, &["Waiting to be scanned", ESCAPED]).await;
+        assert!(!page.contains("kindred://"), "the page repeats the QR payload: {page}");
+        assert_inert(&page);
+        let by_id = format!("/ticket?id={}", pending.qr.ticket().unwrap());
+        client.scan(&mut phone, &pending.qr.reference, users.request_id()).await.unwrap();
+        console.wait_shows(&by_id, &["Waiting for approval"]).await;
+        let session = client.approve(&phone, &pending.approve().unwrap(), users.request_id()).await.unwrap().session;
+        console.wait_shows(&by_id, &["The device was linked", &session.to_string()]).await;
+
+        client.unlink(&phone, &session, users.request_id()).await.unwrap();
+        let (account, why) = (format!("/account?id={}", encode(HOSTILE)), "Unlinked from the primary device");
+        assert_inert(&console.wait_shows(&account, &[why, ESCAPED, "The digest chain is verified"]).await);
+        assert_inert(&console.wait_shows("/health", &[why, "Failure reasons"]).await);
+        ctl(&cluster, &["account", &phone.account.to_string(), "delete", "--yes"]).await.unwrap().unwrap();
+        let deleted = format!("{account}&session={}", phone.session);
+        console.wait_shows(&deleted, &["The account was deleted", "No such account"]).await;
+
+        ctl(&cluster, &["incident", "open", "--message", "<img src=x>"]).await.unwrap().unwrap();
+        for page in ["/", "/health", "/rollouts", "/incidents"] {
+            assert_inert(&console.wait_shows(page, &["&#60;img src=x&#62;"]).await);
+        }
+
+        for (target, status, expected) in [
+            (format!("/ticket?id={}", encode(HOSTILE)), 400, "32 hex digits"),
+            (format!("/ticket?id={}", "0".repeat(32)), 404, "No such ticket"),
+            (format!("/ticket?id={}", "f".repeat(32)), 404, "No such ticket"),
+            (format!("/ticket?id={}", "a".repeat(9_000)), 414, "too long"),
+            (format!("/account?id={}", "a".repeat(65)), 400, "1 to 64 bytes"),
+            ("/account?id=nobody%FF".to_owned(), 404, "No such account"),
+            ("/account?id=ann&session=1".to_owned(), 400, "32 hex digits"),
+            ("/health?window=9".to_owned(), 400, "10 to 3600"),
+            (format!("/health?version={}", encode(HOSTILE)), 200, ESCAPED),
+            ("/missing".to_owned(), 404, "no such page"),
+        ] {
+            let response = console.get(&target).await;
+            assert!(response.status == status && response.body.contains(expected), "{target}: {}", response.body);
+            assert_inert(&response.body);
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn pages_outlast_failed_nodes_and_name_them() {
+    run_test(async {
+        let (mut cluster, client, users) = start_with_users().await;
+        // The failing node is the console's first address and the leader of this account's shard.
+        users.register(&client, "ann", "amsterdam").await.unwrap();
+        let console = Console::start(&cluster).await;
+        console.wait_shows("/", &["none is missing"]).await;
+
+        cluster.nodes[0].freeze();
+        assert_complete(&console).await;
+        cluster.nodes[0].kill();
+        assert_complete(&Console::start(&cluster).await).await;
+
+        cluster.nodes[1].kill();
+        console.wait_shows("/", &["no leader", "This may be out of date", "chennai-0"]).await;
+        console.wait_shows("/health", &["No answer from amsterdam-0, boston-0"]).await;
+
+        cluster.nodes[2].kill();
+        let page = console.get("/").await;
+        assert!(page.status == 200 && page.body.contains("no response from the cluster"), "{}", page.body);
+    })
+    .await;
+}
+
+async fn assert_complete(console: &Console) {
+    console.wait_shows("/", &["unreachable: amsterdam-0", "all accept writes"]).await;
+    console.wait_shows("/health", &["No answer from amsterdam-0"]).await;
+    console.wait_shows("/account?id=ann", &["Home region", "became primary"]).await;
+    for page in PAGES {
+        let response = console.get(page).await;
+        assert!(response.status == 200 && !response.body.contains("Could not load"), "{page}: {}", response.body);
+    }
+}
