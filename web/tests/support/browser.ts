@@ -21,7 +21,7 @@ export function launch(flags: string[] = []): Promise<Browser> {
   return chromium.launch({ executablePath, args: [...OFFLINE_FLAGS, ...flags] });
 }
 
-export type NewProfile = (browser?: Browser) => Promise<BrowserContext>;
+export type NewProfile = (browser?: Browser, origin?: string) => Promise<BrowserContext>;
 
 export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
   browser: [
@@ -36,15 +36,15 @@ export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
   newProfile: async ({ browser: shared, task }, use) => {
     const profiles: BrowserContext[] = [];
     const problems: string[] = [];
-    await use(async (browser = shared) => {
+    await use(async (browser = shared, origin = cluster.url) => {
       const profile = await browser.newContext({
-        baseURL: cluster.url,
+        baseURL: origin,
         viewport: DESKTOP,
         locale: 'en-GB',
         reducedMotion: 'reduce',
       });
       profile.setDefaultTimeout(WAIT_MS);
-      await monitor(profile, problems);
+      await monitor(profile, origin, problems);
       profiles.push(profile);
       return profile;
     });
@@ -54,14 +54,14 @@ export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
   },
 });
 
-async function monitor(profile: BrowserContext, problems: string[]): Promise<void> {
+async function monitor(profile: BrowserContext, origin: string, problems: string[]): Promise<void> {
   profile.on('weberror', (error) => problems.push(`page error: ${error.error().stack}`));
   profile.on('dialog', (dialog) => {
     problems.push(`script dialog: ${dialog.message()}`);
     void dialog.dismiss();
   });
   profile.on('request', (request) => {
-    if (new URL(request.url()).origin !== cluster.url) problems.push(`external request: ${request.url()}`);
+    if (new URL(request.url()).origin !== origin) problems.push(`external request: ${request.url()}`);
   });
   profile.on('console', (message) => {
     if (/Content.Security.Policy/i.test(message.text())) problems.push(message.text());

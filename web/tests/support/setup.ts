@@ -13,6 +13,7 @@ const RECOVERY_WAIT = '20s';
 export interface DevCluster {
   binary: string;
   url: string;
+  console_url: string;
   tls: string;
   nodes: { name: string; gateway: string; dir: string; pid: number }[];
 }
@@ -24,6 +25,12 @@ declare module 'vitest' {
 }
 
 export default async function setup(project: TestProject) {
+  const { cluster, stop } = await startCluster();
+  project.provide('cluster', cluster);
+  return stop;
+}
+
+export async function startCluster(): Promise<{ cluster: DevCluster; stop: () => Promise<void> }> {
   const { KINDRED_BIN: binary = 'kindred', KINDRED_DEMO_ASSETS: assets } = process.env;
   const args = ['dev', '--port', '0', '--output', 'json', '--recovery-wait', RECOVERY_WAIT];
   if (assets) args.push('--demo-assets', resolve(assets));
@@ -41,10 +48,9 @@ export default async function setup(project: TestProject) {
       once(createInterface(dev.stdout), 'line', { signal: AbortSignal.timeout(START_TIMEOUT_MS) }),
       exited.then(([code]) => Promise.reject(new Error(`kindred dev exited with status ${code}`))),
     ]);
-    project.provide('cluster', { binary, ...JSON.parse(line) });
+    return { cluster: { binary, ...JSON.parse(line) }, stop };
   } catch (error) {
     await stop();
     throw error;
   }
-  return stop;
 }
