@@ -14,7 +14,7 @@
 //! - A shard that fails to answer never results in a claim about a session's state.
 //!
 //! Start with `context`, which all services share, then `pairing::approve` and `session::validate`. Each gRPC package
-//! has a folder: `account`, `pairing`, `session`, `handoff`, `edge` and `admin`. `middleware` wraps them all.
+//! has a folder: `account`, `pairing`, `session`, `handoff`, `status`, `edge` and `admin`. `middleware` wraps them all.
 
 mod account;
 mod admin;
@@ -46,6 +46,7 @@ use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
 use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
 use kindred_wire::pb::session::v1::session_server::SessionServer;
+use kindred_wire::pb::status::v1::status_server::StatusServer;
 use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
 use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
@@ -123,6 +124,7 @@ pub fn services_and_controller(
         .add_service(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .add_service(StatusServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(HandoffServer::new(handoff).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .add_service(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
     let routes = middleware::deadline::with_deadline(routes, limits.call_timeout);

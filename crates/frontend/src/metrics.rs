@@ -11,6 +11,11 @@ pub const ROLLOUT_PERCENT: &str = "kindred_frontend_rollout_percent";
 pub const ROLLOUT_ABORTED: &str = "kindred_frontend_rollout_aborted";
 pub const ROLLOUT_STEPS: &str = "kindred_frontend_rollout_steps_total";
 pub const INCIDENTS_OPEN: &str = "kindred_frontend_incidents_open";
+pub const PAIRING_STEPS: &str = "kindred_frontend_pairing_steps_total";
+pub const PAIRING_FAILURES: &str = "kindred_frontend_pairing_failures_total";
+pub const PAIRING_DECLINED: &str = "kindred_frontend_pairing_declined_total";
+pub const PAIRING_STAGE_SECONDS: &str = "kindred_frontend_pairing_stage_seconds";
+pub const SIGN_OUTS: &str = "kindred_frontend_sign_outs_total";
 
 /// Every metric of this crate: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
@@ -28,6 +33,26 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (ROLLOUT_ABORTED, "gauge", "", "1 if the guardrail rolled back the latest rollout"),
     (ROLLOUT_STEPS, "counter", "action: advance, rollback", "Automatic rollout steps that this node proposed"),
     (INCIDENTS_OPEN, "gauge", "", "Open incidents in the cluster"),
+    (
+        PAIRING_STEPS,
+        "counter",
+        "step: opened, scanned, approved, linked, history_complete; region; platform; cohort",
+        "Pairings that reached each step of the funnel",
+    ),
+    (
+        PAIRING_FAILURES,
+        "counter",
+        "stage; reason; region; platform; cohort",
+        "Failed attempts to link, and failed handoffs",
+    ),
+    (PAIRING_DECLINED, "counter", "stage; reason", "Attempts that the user or the account ended"),
+    (
+        PAIRING_STAGE_SECONDS,
+        "histogram",
+        "stage: open, scan, approve, link, history",
+        "Duration of each stage of a pairing",
+    ),
+    (SIGN_OUTS, "counter", "reason: as in kindred.session.v1.EndReason", "Sessions that ended, by reason"),
 ];
 
 /// Registers the descriptions with the metrics recorder.

@@ -6,6 +6,10 @@
 pub mod diagnosis;
 pub mod guardrail;
 pub mod latency;
+pub mod limits;
+pub mod merge;
 pub mod proto;
+pub mod recorder;
 pub mod snapshot;
+pub mod summary;
 pub mod trials;

@@ -18,6 +18,8 @@ const LINES_DROPPED: (&str, &str, &str, &str) = (
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(5);
 const SECONDS_BUCKETS: [f64; 15] =
     [0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0];
+/// A stage of a pairing may wait for the user or for a history transfer.
+const STAGE_BUCKETS: [f64; 12] = [0.005, 0.025, 0.1, 0.25, 1.0, 2.5, 5.0, 10.0, 30.0, 60.0, 180.0, 900.0];
 const COMMANDS_BUCKETS: [f64; 9] = [1.0, 2.0, 4.0, 8.0, 16.0, 32.0, 64.0, 128.0, 256.0];
 
 /// Starts logging, with the version as the first line.
@@ -35,6 +37,7 @@ pub fn init(config: &kindred_cli::config::Telemetry) -> anyhow::Result<()> {
 pub fn metrics(tasks: &CriticalTasks) -> anyhow::Result<Render> {
     let recorder = PrometheusBuilder::new()
         .set_buckets_for_metric(Matcher::Suffix("_seconds".into()), &SECONDS_BUCKETS)?
+        .set_buckets_for_metric(Matcher::Full("kindred_frontend_pairing_stage_seconds".into()), &STAGE_BUCKETS)?
         .set_buckets_for_metric(Matcher::Suffix("_commands".into()), &COMMANDS_BUCKETS)?
         .build_recorder();
     let handle = recorder.handle();

@@ -15,6 +15,7 @@ use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::{Answer, Query};
 
+use crate::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use crate::routing::subscribers::{AckQuery, AckReport, Subscribers};
 
 /// A boxed future, for use in dyn-compatible traits.
@@ -140,6 +141,23 @@ pub trait Shards: Send + Sync + 'static {
     /// Whether this node believes that it leads the shard. Two nodes may briefly both do so.
     fn is_leader(&self, _shard: ShardId) -> bool {
         false
+    }
+    fn node_name(&self) -> String {
+        String::new()
+    }
+    /// The node that leads the shard. `None` without recent contact with a leader that has a quorum.
+    fn leader(&self, _shard: ShardId) -> Option<String> {
+        Some(self.node_name())
+    }
+    /// Passes applied events and peers' health requests to `observer`. Only the first call has an effect.
+    fn set_observer(&self, _observer: Arc<dyn HealthObserver>) {}
+    /// The other nodes that are not decommissioned, and whether [`Self::peer_health`] can reach each one now.
+    fn health_peers(&self) -> BTreeMap<String, bool> {
+        BTreeMap::new()
+    }
+    /// Sends `request` to another node's observer. `None` if that node is too old or does not answer within a second.
+    fn peer_health(&self, _peer: String, _request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
+        Box::pin(std::future::ready(None))
     }
     fn local_view(&self) -> LocalView {
         LocalView::default()

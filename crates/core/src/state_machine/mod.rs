@@ -3,6 +3,7 @@
 pub mod admit;
 pub mod apply;
 pub mod command;
+pub mod events;
 pub mod invariants;
 pub mod key_types;
 pub mod memory;

@@ -370,6 +370,8 @@ pub struct ApplyResult {
     pub time_ms: u64,
     /// True if the outbox gained items.
     pub effects: bool,
+    /// What the entry did, for pairing health.
+    pub events: Vec<super::events::Event>,
 }
 
 /// The slots that a shard serves. A shard that has no such record serves its initial slots, and is sent no others.

@@ -66,7 +66,7 @@ struct Inner {
     call_timeout: Duration,
     await_permits: Semaphore,
     bulk_throttle: BulkThrottle,
-    monitor: Monitor,
+    monitor: Arc<Monitor>,
 }
 
 /// A device's proof, and the key that it claims to be signed by.
@@ -139,6 +139,7 @@ impl ServiceContext {
         call_timeout: Duration,
     ) -> Self {
         Self(Arc::new(Inner {
+            monitor: Monitor::start(&shards, &env),
             shards,
             failpoints,
             env,
@@ -149,7 +150,6 @@ impl ServiceContext {
             call_timeout,
             await_permits: Semaphore::new(CONCURRENT_AWAITS_MAX),
             bulk_throttle: BulkThrottle::default(),
-            monitor: Monitor::default(),
         }))
     }
 
@@ -157,7 +157,7 @@ impl ServiceContext {
         &self.0.signing
     }
 
-    pub(crate) fn monitor(&self) -> &Monitor {
+    pub(crate) fn monitor(&self) -> &Arc<Monitor> {
         &self.0.monitor
     }
 

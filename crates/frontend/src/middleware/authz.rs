@@ -99,6 +99,10 @@ pub const METHODS: &[MethodRule] = &[
     MethodRule("kindred.session.v1.Session/ValidateStream", DEVICES),
     MethodRule("kindred.session.v1.Session/WatchAccount", DEVICES),
     MethodRule("kindred.session.v1.Session/WhySignedOut", DEVICES),
+    MethodRule("kindred.status.v1.Status/Diagnose", DEVICES),
+    MethodRule("kindred.status.v1.Status/GetHealth", OPERATORS),
+    MethodRule("kindred.status.v1.Status/GetSummary", DEVICES),
+    MethodRule("kindred.status.v1.Status/GetTicket", OPERATORS),
     MethodRule("kindred.testing.v1.Points/Hold", DEVICES),
     MethodRule("kindred.testing.v1.Points/Status", DEVICES),
 ];

@@ -31,6 +31,11 @@ const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
 impl ServiceContext {
     pub(crate) async fn approve(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
+        let call = self.track_approve(&request);
+        call.finish(self.run_approval(request).await)
+    }
+
+    async fn run_approval(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
         let started_ms = self.env().clock.monotonic_ms();
         let (proof, key) = convert::decode_proof(request.proof)?;
         let approval = convert::decode_approval_by(key.key_type(), request.approval)?;

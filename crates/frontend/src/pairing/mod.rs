@@ -29,6 +29,7 @@ use crate::context::{NonceResult, ServiceContext, SignedRequest, reply, unexpect
 use crate::pairing::approve::{linked_message, outcome_to_result};
 use crate::pairing::policy::NewTicket;
 use crate::pairing::scan_input::ScanInput;
+use crate::status::TrackedCall;
 
 #[tonic::async_trait]
 impl pb::pairing_server::Pairing for ServiceContext {
@@ -40,7 +41,8 @@ impl pb::pairing_server::Pairing for ServiceContext {
         request: Request<pb::OpenTicketRequest>,
     ) -> Result<Response<pb::OpenTicketReply>, Status> {
         let location = location::from_gateway(request.metadata()).map_err(|failure| self.annotate(failure))?;
-        self.pairing_reply(self.open(request.into_inner(), location).await)
+        let call = self.track_open(request.get_ref());
+        self.pairing_reply(call.finish(self.open(request.into_inner(), location).await))
     }
 
     async fn watch_ticket(
@@ -55,7 +57,9 @@ impl pb::pairing_server::Pairing for ServiceContext {
         request: Request<pb::ScanTicketRequest>,
     ) -> Result<Response<pb::ScanTicketReply>, Status> {
         let location = location::from_gateway(request.metadata()).map_err(|failure| self.annotate(failure))?;
-        self.pairing_reply(self.scan(request.into_inner(), location).await)
+        let mut call = self.track_scan(request.get_ref());
+        let result = self.scan(request.into_inner(), location, &mut call).await;
+        self.pairing_reply(call.finish(result))
     }
 
     async fn approve_ticket(
@@ -161,7 +165,12 @@ impl ServiceContext {
         }
     }
 
-    async fn scan(&self, request: pb::ScanTicketRequest, location: Option<String>) -> NonceResult<pb::ScanTicketReply> {
+    async fn scan(
+        &self,
+        request: pb::ScanTicketRequest,
+        location: Option<String>,
+        call: &mut TrackedCall,
+    ) -> NonceResult<pb::ScanTicketReply> {
         let signed = SignedRequest::decode(request.proof)?;
         let (account, approver) = (signed.account()?, signed.session()?);
         let input = ScanInput::parse(&request.reference, &request.code)?;
@@ -203,6 +212,7 @@ impl ServiceContext {
             location: location.filter(|_| compares_locations),
         };
         let (id, submission) = self.scan_submission(&signed, scan, &input, &found).await?;
+        call.set_ticket(id);
         let (ticket, committed) = self.submit_step(&id, submission).await?;
 
         let companions = found.sessions.iter().filter(|s| s.role == Role::Companion).count();

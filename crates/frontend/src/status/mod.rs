@@ -1,19 +1,143 @@
-//! Pairing health: what this node counts, and the counts of the whole cluster.
+//! The `kindred.status.v1.Status` service, and the counting behind it. See `docs/design/health.md`.
+//!
+//! ```text
+//!   applied entry ── opened, scanned, approved, linked, history, sign-out ──► the proposer's counts ─┐
+//!   refused call ─► classify ─► grace period, if retryable ─► one node per attempt ─► its counts ────┤
+//!   GetHealth, GetSummary, Diagnose, the guardrail ◄── merge ◄── every node that answers ◄───────────┘
+//! ```
+//!
+//! **Invariant:** an attempt counts once, however often and through whichever nodes it is retried.
 
-use kindred_health::trials::{TrialCounts, TrialLedger};
-use parking_lot::Mutex;
+mod calls;
+mod classify;
+mod cluster;
+mod endings;
+mod events;
+mod monitor;
+mod ticket;
 
-use crate::context::ServiceContext;
+use kindred_health::diagnosis::{self, Cause, Diagnosis, Report};
+use kindred_health::limits::{LABEL_BYTES_MAX, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX};
+use kindred_health::recorder::label;
+use kindred_health::snapshot::{Segment, Snapshot};
+use kindred_health::summary::{self, Condition};
+use kindred_wire::convert;
+use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::status::Failure;
+use tonic::{Request, Response, Status};
 
-/// This node's counts.
-#[derive(Default)]
-pub(crate) struct Monitor {
-    trials: Mutex<TrialLedger>,
+pub(crate) use self::calls::TrackedCall;
+use self::cluster::PUBLIC_WINDOWS;
+pub(crate) use self::monitor::Monitor;
+use crate::context::{ServiceContext, invalid};
+
+/// Attempts with which a window is long enough. With fewer, a public call looks further back.
+const ENOUGH_ATTEMPTS: u64 = 100;
+
+type RpcResult<T> = Result<Response<T>, Status>;
+
+#[tonic::async_trait]
+impl pb::status_server::Status for ServiceContext {
+    async fn get_health(&self, request: Request<pb::GetHealthRequest>) -> RpcResult<pb::GetHealthReply> {
+        let window_seconds = match request.into_inner().window_seconds {
+            0 => WINDOW_SECONDS_DEFAULT,
+            seconds @ SHORT_INTERVAL_SECONDS..=WINDOW_SECONDS_MAX => seconds,
+            _ => return Err(invalid("window_seconds").into()),
+        };
+        Ok(Response::new(pb::GetHealthReply { snapshot: Some(self.health_snapshot(window_seconds).await.into()) }))
+    }
+
+    async fn get_summary(&self, _: Request<pb::GetSummaryRequest>) -> RpcResult<pb::GetSummaryReply> {
+        let mut snapshot = self.cached_snapshot(PUBLIC_WINDOWS[0]).await;
+        for window_seconds in PUBLIC_WINDOWS.into_iter().skip(1).filter(|seconds| *seconds <= WINDOW_SECONDS_DEFAULT) {
+            if attempts(&snapshot, |_| true) < ENOUGH_ATTEMPTS {
+                snapshot = self.cached_snapshot(window_seconds).await;
+            }
+        }
+        let summary = summary::summarize(&snapshot, self.shards().map().regions.len());
+        let condition = match summary.condition {
+            Condition::Unknown => pb::Condition::Unspecified,
+            Condition::Operational => pb::Condition::Operational,
+            Condition::Degraded => pb::Condition::Degraded,
+            Condition::Outage => pb::Condition::Outage,
+        };
+        Ok(Response::new(pb::GetSummaryReply {
+            condition: condition.into(),
+            message: summary.message,
+            incidents: snapshot.incidents.iter().cloned().map(Into::into).collect(),
+            is_partial: !snapshot.nodes_missing.is_empty(),
+            server_time_ms: self.env().clock.wall_ms(),
+        }))
+    }
+
+    async fn diagnose(&self, request: Request<pb::DiagnoseRequest>) -> RpcResult<pb::DiagnoseReply> {
+        let mut report = decode_report(request.into_inner())?;
+        if report.region.is_empty() {
+            report.region = self.region_name(self.shards().region());
+        }
+        Ok(Response::new(self.diagnose_recent(&report).await.into()))
+    }
+
+    async fn get_ticket(&self, request: Request<pb::GetTicketRequest>) -> RpcResult<pb::GetTicketReply> {
+        let id = convert::ticket_id(&request.into_inner().ticket, "ticket").map_err(Failure::from)?;
+        Ok(Response::new(self.describe_ticket(&id).await?))
+    }
 }
 
 impl ServiceContext {
-    /// Returns the outcomes of a rollout stage since it began.
-    pub(crate) async fn trial_counts(&self, rollout: u64, stage: u8) -> TrialCounts {
-        self.monitor().trials.lock().counts(rollout, stage)
+    /// Diagnoses from the shortest window that shows a fault or has enough attempts like the client's. A fresh fault is
+    /// then not diluted by earlier successes, and a past one is forgotten as soon as there is newer evidence.
+    async fn diagnose_recent(&self, report: &Report) -> Diagnosis {
+        let [shorter @ .., longest] = PUBLIC_WINDOWS;
+        for window_seconds in shorter {
+            let snapshot = self.cached_snapshot(window_seconds).await;
+            let diagnosis = diagnosis::diagnose(&snapshot, report);
+            let is_fault = matches!(
+                diagnosis.cause,
+                Cause::AppVersion | Cause::Platform | Cause::Region | Cause::Rollout | Cause::Server
+            );
+            // A rare or invented app version never has enough attempts, so its search stops at the default window.
+            let has_peers = window_seconds >= WINDOW_SECONDS_DEFAULT
+                || attempts(&snapshot, |segment| is_like(segment, report)) >= diagnosis::GROUP_ATTEMPTS_MIN;
+            let is_enough = has_peers && attempts(&snapshot, |_| true) >= ENOUGH_ATTEMPTS;
+            // The error alone can name a cause, but a few more attempts may show that a rollout is behind it.
+            let is_measured = attempts(&snapshot, |_| true) >= diagnosis::ATTEMPTS_MIN
+                && (has_peers || diagnosis.cause != Cause::AppVersion);
+            if is_enough || (is_fault && is_measured) {
+                return diagnosis;
+            }
+        }
+        diagnosis::diagnose(&*self.cached_snapshot(longest).await, report)
     }
+}
+
+fn attempts(snapshot: &Snapshot, is_counted: impl Fn(&Segment) -> bool) -> u64 {
+    snapshot.segments.iter().filter(|segment| is_counted(segment)).map(Segment::attempts).fold(0, u64::saturating_add)
+}
+
+/// Whether the segment agrees with every dimension that the report states.
+fn is_like(segment: &Segment, report: &Report) -> bool {
+    let agrees = |stated: &str, found: &str| stated.is_empty() || stated.eq_ignore_ascii_case(found);
+    agrees(&report.region, &segment.region)
+        && agrees(&report.platform, &segment.platform)
+        && agrees(&report.app_version, &segment.app_version)
+        && report.policy_version.is_none_or(|version| version == segment.policy_version)
+}
+
+/// Sanitizes the report's strings as the recorder does, so that they match its segments.
+fn decode_report(mut request: pb::DiagnoseRequest) -> Result<Report, Failure> {
+    pb::Stage::try_from(request.stage).map_err(|_| invalid("stage"))?;
+    for (field, text) in [
+        ("error", &mut request.error),
+        ("region", &mut request.region),
+        ("platform", &mut request.platform),
+        ("app_version", &mut request.app_version),
+        ("scope", &mut request.scope),
+    ] {
+        if text.len() > LABEL_BYTES_MAX {
+            return Err(invalid(field).expecting(format!("at most {LABEL_BYTES_MAX} bytes")));
+        }
+        *text = if text.trim().is_empty() { String::new() } else { label(text) };
+    }
+    Ok(request.into())
 }

@@ -4,6 +4,7 @@ pub(crate) mod batch_verifier;
 pub(crate) mod disk_space;
 mod divergence;
 mod events;
+mod pairing_health;
 pub(crate) mod readiness;
 pub(crate) mod region_keys;
 mod routing;
@@ -24,6 +25,7 @@ use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::net::Net;
+use kindred_wire::routing::health::ObserverSlot;
 use kindred_wire::routing::subscribers::Subscribers;
 use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::tasks::CriticalTasks;
@@ -144,6 +146,7 @@ pub struct Replicas {
     /// Shards whose replica is down.
     failed_shards: Mutex<BTreeMap<ShardId, Fault>>,
     pub(crate) gateways: Arc<Subscribers>,
+    observer: ObserverSlot,
     /// Becomes true at shutdown, to end long-lived streams.
     pub(crate) stopping: watch::Sender<bool>,
     /// Set permanently once the cluster was recovered without this data directory.
@@ -207,6 +210,7 @@ impl Replicas {
             failpoints: LinkFailpoints::new(options.failpoints),
             failed_shards: Mutex::default(),
             gateways: Arc::default(),
+            observer: Arc::default(),
             stopping: watch::Sender::new(false),
             fenced: watch::Sender::new(false),
             tasks: Mutex::new(vec![verifier_task]),
@@ -344,6 +348,7 @@ impl Replicas {
             records: self.records.clone(),
             failpoints: self.failpoints.clone(),
             shard_map: self.shard_map.clone(),
+            observer: self.observer.clone(),
         };
         let state = Arc::new(State::open(context(), shard, region)?);
         let log = LogStore::open(context(), shard)?;

@@ -19,6 +19,7 @@ use kindred_store::codec::{
     self, decode_committed, decode_query, decode_query_result, decode_submission, encode_committed, encode_query,
     encode_query_result, encode_submission,
 };
+use kindred_wire::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
 use kindred_wire::shards::{BoxFuture, Consistency, LocalView, ReadResult, ShardError, Shards};
 use tokio::time::{Instant, sleep};
@@ -320,6 +321,26 @@ impl Shards for Replicas {
 
     fn is_leader(&self, shard: ShardId) -> bool {
         self.replica(shard).is_some_and(|replica| replica.is_leader())
+    }
+
+    fn node_name(&self) -> String {
+        self.identity.name.clone()
+    }
+
+    fn leader(&self, shard: ShardId) -> Option<String> {
+        self.replica(shard).filter(|replica| replica.has_recent_leader_contact())?.leader()
+    }
+
+    fn set_observer(&self, observer: Arc<dyn HealthObserver>) {
+        self.observer.get_or_init(|| observer);
+    }
+
+    fn health_peers(&self) -> BTreeMap<String, bool> {
+        self.health_peer_states()
+    }
+
+    fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
+        Box::pin(async move { self.query_peer_health(&peer, request).await })
     }
 
     fn local_view(&self) -> LocalView {

@@ -28,7 +28,8 @@ impl StateMachine {
         Self(state)
     }
 
-    fn apply_one(&self, entry: LogEntry) -> Result<Replies, Error> {
+    /// `is_proposer` is true if this replica proposed the entry and still waits for its replies.
+    fn apply_one(&self, entry: LogEntry, is_proposer: bool) -> Result<Replies, Error> {
         let log_id = entry.log_id;
         let mut change = EntryChanges {
             log_id,
@@ -38,7 +39,7 @@ impl StateMachine {
             touched: Vec::new(),
             effects: false,
         };
-        let mut replies = Replies::default();
+        let (mut replies, mut events) = (Replies::default(), Vec::new());
         match entry.payload {
             EntryPayload::Blank => {}
             EntryPayload::Membership(membership) => {
@@ -51,9 +52,13 @@ impl StateMachine {
                 change.time_ms = Some(applied.time_ms);
                 change.touched = applied.touched;
                 change.effects = applied.effects;
+                events = applied.events;
             }
         }
         self.0.commit(change)?;
+        if let Some(observer) = self.0.observer.get().filter(|_| !events.is_empty()) {
+            observer.applied(self.0.shard, &events, is_proposer);
+        }
         Ok(replies)
     }
 
@@ -100,7 +105,7 @@ impl RaftStateMachine<Types> for StateMachine {
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
             let (linked_accounts, index) = (self.0.failpoints().linked_accounts_in(&entry), entry.log_id.index);
-            let replies = self.apply_one(entry).map_err(|error| self.record_error(error))?;
+            let replies = self.apply_one(entry, responder.is_some()).map_err(|error| self.record_error(error))?;
             self.0.failpoints().reach(APPLIED, &linked_accounts, index).await;
             if let Some(responder) = responder {
                 responder.send(replies);

@@ -23,6 +23,7 @@ use kindred_store::engine::{Batch, Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
 use kindred_store::state::{StateView, writes};
+use kindred_wire::routing::health::ObserverSlot;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
@@ -55,6 +56,7 @@ pub struct State {
     records: Arc<RecordCache>,
     failpoints: LinkFailpoints,
     shard_map: SharedShardMap,
+    pub(crate) observer: ObserverSlot,
     write_tap: WriteTap,
     pub(crate) checksums: Checksums,
     /// The next generation for staging a snapshot. Never reused within a process.
@@ -73,6 +75,7 @@ pub struct StorageContext {
     pub failpoints: LinkFailpoints,
     /// Updated with every applied shard map.
     pub shard_map: SharedShardMap,
+    pub observer: ObserverSlot,
 }
 
 /// The position of the applied state.
@@ -112,7 +115,7 @@ pub fn decode_voters(record: &Bytes) -> Option<Vec<BTreeSet<u64>>> {
 impl State {
     /// Opens the shard's state and deletes leftovers of interrupted snapshots.
     pub fn open(context: StorageContext, shard: ShardId, region: RegionIndex) -> Result<Self, Error> {
-        let StorageContext { engine, log_writer, env, health, records, failpoints, shard_map } = context;
+        let StorageContext { engine, log_writer, env, health, records, failpoints, shard_map, observer } = context;
         let stored = read_meta::<AppliedMeta>(engine.as_ref(), shard, MetaKey::Applied)?;
         let (generation, applied, membership) = match stored {
             Some(stored) => (stored.generation, stored.applied, stored.membership),
@@ -138,6 +141,7 @@ impl State {
             records,
             failpoints,
             shard_map,
+            observer,
             write_tap: WriteTap::default(),
             checksums: Checksums::default(),
             next_generation: Mutex::new(generation + 1),

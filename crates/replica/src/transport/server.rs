@@ -324,6 +324,7 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
         Kind::MayLeave => return replicas.serve_may_leave(shard, payload).await,
         Kind::Form => return replicas.serve_form(payload).await,
         Kind::Heard => return replicas.serve_ack_query(payload).await,
+        Kind::Health => return replicas.serve_health(payload),
         Kind::Announce => return replicas.serve_announce(caller, payload).await,
         Kind::Standing => return replicas.serve_shard_status(shard).await,
         Kind::HandOver => return replicas.serve_transfer_leadership(shard, payload).await,

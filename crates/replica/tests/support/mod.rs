@@ -45,6 +45,7 @@ pub fn store(engine: Arc<dyn Engine>) -> (LogStore, StateMachine) {
         health: Arc::default(),
         records: Arc::default(),
         failpoints: Default::default(),
+        observer: Arc::default(),
     };
     let log = LogStore::open(context(), SHARD).unwrap();
     let state = Arc::new(State::open(context(), SHARD, RegionIndex(0)).unwrap());

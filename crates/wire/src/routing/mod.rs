@@ -1,5 +1,6 @@
-//! Request routing shared by frontends and replicas: home regions, revocation subscribers and bulk reads.
+//! Request routing shared by frontends and replicas: home regions, revocation subscribers, bulk reads and health.
 
 pub mod account_routing;
 pub mod bulk_throttle;
+pub mod health;
 pub mod subscribers;

@@ -14,6 +14,7 @@ use crate::model::{
 };
 use crate::recovery::incarnation;
 use crate::state_machine::command::{Command, Decision, Envelope, Principal};
+use crate::state_machine::events::Event;
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
@@ -504,6 +505,7 @@ impl Tx<'_> {
             panic!("session-set invariant violated, stopping this replica: {violation}");
         }
         self.revoke(before, &change.ended);
+        self.events.extend(change.ended.iter().map(|tombstone| Event::SignedOut(tombstone.reason)));
         (account, Some(change))
     }
 

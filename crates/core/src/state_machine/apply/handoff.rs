@@ -6,9 +6,9 @@ use crate::id::{AccountId, SessionId};
 use crate::limits::{HANDOFF_REPORTS_MAX, TICK_INTERVAL_MS};
 use crate::model::{Account, Redirect, Rejection, Session};
 use crate::state_machine::command::{Envelope, Principal};
-use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
+use crate::state_machine::{events, invariants};
 
 impl Tx<'_> {
     pub(super) fn handoff_step(
@@ -180,6 +180,7 @@ impl Tx<'_> {
         if stored == next {
             return;
         }
+        self.events.extend(events::of_handoff(id, stored.as_ref(), next.as_ref(), self.shard.time_ms));
         let [old_due_ms, new_due_ms] = [&stored, &next].map(|handoff| handoff.as_ref().map(|handoff| handoff.due_ms));
         #[cfg(kindred_mutants)]
         let new_due_ms = new_due_ms

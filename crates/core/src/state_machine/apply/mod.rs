@@ -29,6 +29,7 @@ use crate::id::{AccountId, Digest, KeyType, PublicKey, RegionIndex, RequestId, S
 use crate::limits;
 use crate::model::{Method, Rejection, Stub, SuspensionNotice, Ticket, TicketState};
 use crate::state_machine::command::{Command, Entry, Envelope, Principal};
+use crate::state_machine::events::Event;
 use crate::state_machine::outcome::{Aggregate, Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
 use crate::state_machine::state::{self, ApplyResult, Key, ReadError, Record, Shard, Timer, View};
 
@@ -60,6 +61,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         notices: Vec::new(),
         touched: Vec::new(),
         effects: false,
+        events: Vec::new(),
         shard: Shard { time_ms, idle_ms, ..shard },
         log_index,
         wall_ms: entry.wall_ms,
@@ -85,6 +87,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         touched: tx.touched,
         time_ms: tx.shard.time_ms,
         effects: tx.effects,
+        events: tx.events,
     })
 }
 
@@ -122,6 +125,7 @@ struct Tx<'a> {
     notices: Vec<SuspensionNotice>,
     touched: Vec<Aggregate>,
     effects: bool,
+    events: Vec<Event>,
     shard: Shard,
     log_index: u64,
     wall_ms: u64,

@@ -7,9 +7,9 @@ use crate::id::{RequestId, SessionId, TicketId};
 use crate::limits;
 use crate::model::{Account, Method, Rejection, Role, Scan, Ticket, TicketOutcome, TicketState, oversized_field};
 use crate::state_machine::command::{Command, Envelope, Principal};
-use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
+use crate::state_machine::{events, invariants};
 
 impl Tx<'_> {
     pub(super) fn ticket(&self, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
@@ -26,6 +26,7 @@ impl Tx<'_> {
             panic!("ticket invariant violated, stopping this replica: {violation}");
         }
         self.notify_home(&before, &ticket);
+        self.events.extend(events::of_ticket(&before, &ticket, self.shard.time_ms));
         match &before {
             TicketState::Open | TicketState::Scanned(_) => {
                 self.delete(Key::Timer(ticket.deadline_ms, Timer::TicketDeadline(ticket.id)));

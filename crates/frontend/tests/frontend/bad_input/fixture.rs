@@ -141,6 +141,7 @@ impl Fixture {
             "kindred.handoff.v1.Handoff" => handoff::request(self, name, case),
             "kindred.pairing.v1.Pairing" => pairing_calls::request(self, name, case),
             "kindred.session.v1.Session" => session_calls::request(self, name, case),
+            "kindred.status.v1.Status" => super::status::request(self, name, case),
             _ => panic!("no request builder for {method}"),
         }
     }

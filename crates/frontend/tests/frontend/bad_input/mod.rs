@@ -13,6 +13,7 @@ mod memory;
 mod pairing;
 mod revocations;
 mod session;
+mod status;
 mod table;
 
 use std::collections::BTreeSet;

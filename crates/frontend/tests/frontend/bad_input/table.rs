@@ -676,4 +676,41 @@ pub const TABLE: &[Row] = &[
             (C::ForeignAccount, refused(Reason::SessionUnknown)),
         ],
     },
+    Row {
+        method: "kindred.status.v1.Status/Diagnose",
+        shared: &[GATEWAY, ANY_REGION],
+        own: &[
+            (C::Empty, Accepted("a client may know nothing about its failure")),
+            (C::Oversized, Field("error")),
+            (C::WrongLength, NotApplicable("it has no bytes fields")),
+            (C::Deadline, NotApplicable("it queries no shard")),
+            (C::UnknownRegion, Accepted("a region without attempts is left out of the diagnosis")),
+            (C::UnknownEnum, Field("stage")),
+        ],
+    },
+    Row {
+        method: "kindred.status.v1.Status/GetHealth",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[
+            (C::Empty, Accepted("the window has a default")),
+            (C::Oversized, Field("window_seconds")),
+            (C::WrongLength, NotApplicable("it has no bytes fields")),
+            (C::Deadline, NotApplicable("it queries no shard")),
+        ],
+    },
+    Row {
+        method: "kindred.status.v1.Status/GetSummary",
+        shared: &[GATEWAY, CLUSTER_WIDE, FIELDLESS],
+        own: &[(C::Deadline, NotApplicable("it queries no shard"))],
+    },
+    Row {
+        method: "kindred.status.v1.Status/GetTicket",
+        shared: &[OPERATOR, TICKET],
+        own: &[
+            (C::Empty, Field("ticket")),
+            (C::Oversized, Field("ticket")),
+            (C::WrongLength, Field("ticket")),
+            (C::ForeignAccount, NO_ACCOUNT),
+        ],
+    },
 ];

@@ -148,7 +148,7 @@ impl Cluster {
         let net: Arc<dyn Net> = Arc::new(MemoryNet::default());
         let (calls, mut servers) = (Arc::<Mutex<BTreeMap<_, _>>>::default(), BTreeMap::new());
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
-            let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)));
+            let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)).named(NODES[servers.len()]));
             let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(PlaintextVault::default()) };
             let mut routes = routes_with(vault, shards, failpoints.clone(), &env, !is_ops);
             if is_ops {

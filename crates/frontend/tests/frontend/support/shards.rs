@@ -25,6 +25,7 @@ use kindred_core::state_machine::outcome::{Aggregate, CommitResult, Effect, Outb
 use kindred_core::state_machine::query::answer;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, View};
+use kindred_wire::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use kindred_wire::routing::subscribers::Subscribers;
 use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
 use kindred_wire::token::signing::{Secret, Vault};
@@ -63,6 +64,8 @@ pub struct Groups {
     migration_steps: Mutex<usize>,
     /// The cluster version that the nodes have reached.
     cluster_version: Mutex<ClusterVersion>,
+    /// The observers of the nodes that are up, by node name.
+    observers: Mutex<BTreeMap<&'static str, Arc<dyn HealthObserver>>>,
 }
 
 impl Groups {
@@ -76,6 +79,7 @@ impl Groups {
             auto_deliver: Mutex::new(true),
             migration_steps: Mutex::new(usize::MAX),
             cluster_version: Mutex::new(ClusterVersion::LATEST),
+            observers: Mutex::default(),
         })
     }
 
@@ -118,6 +122,11 @@ impl Groups {
         let records = &mut groups.get_mut(&self.map.directory[0]).unwrap().memory.records;
         let Some(Record::Registry(registry)) = records.get_mut(&Key::Registry) else { panic!("no registry") };
         registry.cluster_version = ClusterVersion::INITIAL;
+    }
+
+    /// Makes one of the [`NODES`] stop answering its peers.
+    pub fn disconnect(&self, node: &str) {
+        self.observers.lock().remove(node);
     }
 
     pub fn region_keys(&self) -> RegionKeys {
@@ -288,6 +297,10 @@ impl Groups {
         });
         let committed = committed.collect();
         drop(groups);
+        let observers = self.observers.lock().clone();
+        for (node, observer) in observers {
+            observer.applied(shard, &applied.events, node == NODES[0]);
+        }
         self.changed.send_modify(|n| *n += 1);
         committed
     }
@@ -404,11 +417,17 @@ pub struct MemoryShards {
     groups: Arc<Groups>,
     region: RegionIndex,
     gateways: Arc<Subscribers>,
+    /// One of the [`NODES`], or `None` for a frontend that takes no part in pairing health.
+    node: Option<&'static str>,
 }
 
 impl MemoryShards {
     pub fn at(groups: Arc<Groups>, region: RegionIndex) -> Self {
-        Self { groups, region, gateways: Arc::default() }
+        Self { groups, region, gateways: Arc::default(), node: None }
+    }
+
+    pub fn named(self, node: &'static str) -> Self {
+        Self { node: Some(node), ..self }
     }
 }
 
@@ -433,6 +452,24 @@ impl Shards for MemoryShards {
     }
     fn is_leader(&self, _: ShardId) -> bool {
         true
+    }
+
+    fn node_name(&self) -> String {
+        self.node.unwrap_or_default().to_owned()
+    }
+    fn leader(&self, shard: ShardId) -> Option<String> {
+        self.groups.groups.lock()[&shard].leaderless_for_ms.is_none().then(|| NODES[0].to_owned())
+    }
+    fn set_observer(&self, observer: Arc<dyn HealthObserver>) {
+        self.groups.observers.lock().extend(self.node.map(|node| (node, observer)));
+    }
+    fn health_peers(&self) -> BTreeMap<String, bool> {
+        let peers = NODES.into_iter().filter(|peer| self.node.is_some_and(|node| node != *peer));
+        peers.map(|peer| (peer.to_owned(), self.groups.observers.lock().contains_key(peer))).collect()
+    }
+    fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
+        let observer = self.groups.observers.lock().get(peer.as_str()).cloned();
+        Box::pin(async move { Some(observer?.answer(request)) })
     }
 
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {

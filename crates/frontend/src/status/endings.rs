@@ -1,0 +1,222 @@
+//! Turns refused calls into attempts that count once.
+//!
+//! A client fails over to the next node with every retry, so each attempt's refusals go to one node, which drops the
+//! repeats. A retryable error first waits here for its grace period, and is forgotten if the pairing moves on.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kindred_core::crypto::canonical::sha256;
+use kindred_core::id::{PublicKey, ShardId, TicketId};
+use kindred_core::model::TicketState;
+use kindred_core::state_machine::events::{Event, TicketStep};
+use kindred_health::recorder::retries::{Held, RecentKeys};
+use kindred_health::snapshot::Stage;
+use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::reason::Reason;
+use kindred_wire::routing::health::{Arm, Ending, HealthRequest, Origin};
+use kindred_wire::shards::Shards;
+use kindred_wire::status::Failure;
+
+use super::calls::Call;
+use super::classify::Class;
+use super::monitor::Monitor;
+
+const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
+/// Endings per flush. Beyond that, this node counts them itself, and another node may count the same attempt.
+const READY_MAX: usize = 4_096;
+/// Interrupted calls per flush. Further ones are not counted.
+const INTERRUPTED_MAX: usize = 4_096;
+/// How long this node ignores the repeats of an ending that it has passed on.
+const SENT_KEPT_MS: u64 = 10_000;
+
+pub(super) struct Refusal {
+    pub(super) ending: Ending,
+    pub(super) class: Class,
+    /// The shard whose leader counts it.
+    pub(super) shard: Option<ShardId>,
+    /// The ticket whose state shows whether the call took effect after all.
+    pub(super) ticket: Option<TicketId>,
+}
+
+pub(super) struct Queue {
+    interrupted: Vec<Call>,
+    held: Held<Refusal>,
+    ready: Vec<Refusal>,
+    sent: RecentKeys,
+    is_flushing: bool,
+}
+
+impl Default for Queue {
+    fn default() -> Self {
+        let sent = RecentKeys::new(SENT_KEPT_MS);
+        Self { interrupted: Vec::new(), held: Held::default(), ready: Vec::new(), sent, is_flushing: false }
+    }
+}
+
+impl Queue {
+    fn is_repeat(&mut self, now_ms: u64, attempt: u64, class: Class, reason: i32) -> bool {
+        (class == Class::Retryable && self.held.get(attempt).is_some())
+            || self.sent.contains(now_ms, repeat_key(attempt, (class == Class::Declined).then_some(reason), None))
+    }
+
+    fn mark_sent(&mut self, now_ms: u64, ending: &Ending) {
+        self.sent.insert(now_ms, repeat_key(ending.attempt, ending.is_declined.then_some(ending.reason), None));
+    }
+}
+
+impl Monitor {
+    pub(super) fn is_repeat(&self, attempt: u64, class: Class, reason: Reason) -> bool {
+        self.queue.lock().is_repeat(self.now_ms(), attempt, class, reason.proto().into())
+    }
+
+    pub(super) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
+        let (now_ms, attempt, mut queue) = (self.now_ms(), refusal.ending.attempt, self.queue.lock());
+        if queue.is_repeat(now_ms, attempt, refusal.class, refusal.ending.reason) {
+            return;
+        }
+        let due = match refusal.class {
+            Class::Retryable => queue.held.hold(now_ms, attempt, refusal),
+            Class::Failed | Class::Declined => Some(refusal),
+        };
+        let mut overflow = None;
+        if let Some(due) = due {
+            queue.mark_sent(now_ms, &due.ending);
+            if queue.ready.len() < READY_MAX { queue.ready.push(due) } else { overflow = Some(due.ending) }
+        }
+        drop(queue);
+        overflow.iter().for_each(|ending| self.count_ending(ending));
+        self.start_flushing();
+    }
+
+    /// Notes a call that was dropped. This runs in a destructor, maybe at shutdown, so the rest waits for the flush.
+    pub(super) fn interrupted(self: &Arc<Self>, call: Call) {
+        let mut queue = self.queue.lock();
+        if queue.interrupted.len() < INTERRUPTED_MAX {
+            queue.interrupted.push(call);
+        }
+        drop(queue);
+        self.start_flushing();
+    }
+
+    /// Drops the held errors of the pairings that `events` move on. Every replica sees them, whichever node was called.
+    pub(super) fn forget_overcome(&self, events: &[Event]) {
+        let mut queue = self.queue.lock();
+        for event in events {
+            if queue.held.is_empty() {
+                return;
+            }
+            let Event::Ticket(event) = event else { continue };
+            let (reached, account) = match &event.step {
+                TicketStep::Opened => (pb::Stage::Open, None),
+                TicketStep::Scanned { account, .. } => (pb::Stage::Scan, Some(account_attempt(account.as_bytes()))),
+                TicketStep::Approved { .. } => (pb::Stage::Approve, None),
+                TicketStep::Linked { .. } | TicketStep::Ended { .. } => (pb::Stage::Link, None),
+            };
+            for attempt in account.into_iter().chain([device_attempt(event.device_key.as_bytes())]) {
+                if queue.held.get(attempt).is_some_and(|held| held.ending.stage <= reached as i32) {
+                    queue.held.remove(attempt);
+                }
+            }
+        }
+    }
+
+    fn start_flushing(self: &Arc<Self>) {
+        if let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && !std::mem::replace(&mut self.queue.lock().is_flushing, true)
+        {
+            runtime.spawn(self.clone().flush());
+        }
+    }
+
+    /// Passes endings on as they fall due, until none is left.
+    async fn flush(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(FLUSH_INTERVAL).await;
+            let Some(shards) = self.shards.upgrade() else { return };
+            let interrupted = std::mem::take(&mut self.queue.lock().interrupted);
+            interrupted.iter().for_each(|call| self.refused(call, &Failure::new(Reason::OutcomeUnknown)));
+            self.deliver(shards.as_ref(), self.take_due()).await;
+            let mut queue = self.queue.lock();
+            if queue.interrupted.is_empty() && queue.held.is_empty() && queue.ready.is_empty() {
+                queue.is_flushing = false;
+                return;
+            }
+        }
+    }
+
+    fn take_due(&self) -> Vec<Refusal> {
+        let (now_ms, mut queue) = (self.now_ms(), self.queue.lock());
+        let mut due = std::mem::take(&mut queue.ready);
+        let matured: Vec<_> = std::iter::from_fn(|| queue.held.take_due(now_ms)).take(READY_MAX).collect();
+        drop(queue);
+        for refusal in matured.into_iter().filter(|refusal| !self.has_moved_on(refusal)) {
+            self.queue.lock().mark_sent(now_ms, &refusal.ending);
+            due.push(refusal);
+        }
+        due
+    }
+
+    /// Whether the refused step has committed. Its event may have come before the error, as with a lost reply.
+    fn has_moved_on(&self, refusal: &Refusal) -> bool {
+        let Some(ticket) = refusal.ticket.and_then(|id| self.local_ticket(&id)) else { return false };
+        let reached = match ticket.state {
+            TicketState::Open | TicketState::Expired => pb::Stage::Open,
+            TicketState::Scanned(_) => pb::Stage::Scan,
+            TicketState::Approved { .. } => pb::Stage::Approve,
+            _ => pb::Stage::Link,
+        };
+        refusal.ending.stage <= reached as i32
+    }
+
+    /// Sends each ending to the leader of its shard, which also counts that shard's links. A missing node then takes
+    /// failures and successes with it alike. Without a leader, the attempt's hash picks one of the connected nodes.
+    async fn deliver(&self, shards: &dyn Shards, due: Vec<Refusal>) {
+        if due.is_empty() {
+            return;
+        }
+        let own = shards.node_name();
+        let peers = shards.health_peers().into_iter().filter_map(|(name, can_answer)| can_answer.then_some(name));
+        let mut nodes: Vec<String> = peers.chain([own.clone()]).collect();
+        nodes.sort();
+        let (mut leaders, mut batches) = (BTreeMap::new(), BTreeMap::<usize, Vec<Ending>>::new());
+        for Refusal { ending, shard, .. } in due {
+            let leader = leaders.entry(shard).or_insert_with(|| nodes.binary_search(&shards.leader(shard?)?).ok());
+            let node = leader.unwrap_or((ending.attempt % nodes.len() as u64) as usize);
+            batches.entry(node).or_default().push(ending);
+        }
+        let (nodes, own) = (&nodes, &own);
+        let sends = batches.into_iter().map(|(node, endings)| async move {
+            let request = || HealthRequest { endings: endings.clone(), ..HealthRequest::default() };
+            if nodes[node] == *own || shards.peer_health(nodes[node].clone(), request()).await.is_none() {
+                endings.iter().for_each(|ending| self.count_ending(ending));
+            }
+        });
+        futures::future::join_all(sends.collect::<Vec<_>>()).await;
+    }
+}
+
+pub(super) fn ending(attempt: u64, origin: Origin, (stage, reason): (Stage, Reason), is_declined: bool) -> Ending {
+    Ending { attempt, origin, stage: pb::Stage::from(stage).into(), reason: reason.proto().into(), is_declined }
+}
+
+/// Identifies a companion's attempts by its key as it was sent. Both encodings of a P-256 key give the same result.
+pub(super) fn device_attempt(key: &[u8]) -> u64 {
+    hash(&[b"device", key.get(1..PublicKey::P256_LEN).unwrap_or(key)])
+}
+
+pub(super) fn account_attempt(account: &[u8]) -> u64 {
+    hash(&[b"account", account])
+}
+
+/// Equal for endings that repeat each other: all of an attempt's failures, or those declined for one reason.
+pub(super) fn repeat_key(attempt: u64, declined_for: Option<i32>, arm: Option<Arm>) -> u64 {
+    let (rollout, stage) = arm.map_or((0, 0), |arm| (arm.rollout, arm.stage));
+    // `attempt` is a hash, so different attempts do not collide by this.
+    attempt ^ (rollout << 16) ^ (u64::from(stage) << 8) ^ u64::from(declined_for.unwrap_or(0).unsigned_abs())
+}
+
+fn hash(parts: &[&[u8]]) -> u64 {
+    sha256(parts).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
+}

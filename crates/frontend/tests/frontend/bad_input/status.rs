@@ -1,0 +1,36 @@
+//! Requests to kindred.status.v1.Status.
+
+use kindred_wire::convert::raw;
+use kindred_wire::pb::status::v1 as pb;
+use prost::Message;
+
+use super::fixture::{Fixture, with_region};
+use super::table::Case;
+
+pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
+    match name {
+        "GetHealth" => {
+            pb::GetHealthRequest { window_seconds: if case == Case::Oversized { 3_601 } else { 60 } }.encode_to_vec()
+        }
+        "GetSummary" => pb::GetSummaryRequest {}.encode_to_vec(),
+        "Diagnose" => pb::DiagnoseRequest {
+            stage: if case == Case::UnknownEnum { 99 } else { pb::Stage::Scan.into() },
+            error: "X".repeat(if case == Case::Oversized { 65 } else { 8 }),
+            region: if case == Case::UnknownRegion { "atlantis" } else { "east" }.into(),
+            ..Default::default()
+        }
+        .encode_to_vec(),
+        "GetTicket" => {
+            let id = fixture.ticket();
+            let ticket = match case {
+                Case::WrongLength => id.as_bytes()[1..].to_vec(),
+                Case::Oversized => vec![1; 17],
+                Case::WrongRegion => with_region(id.as_bytes(), 1),
+                Case::UnknownRegion => with_region(id.as_bytes(), 99),
+                _ => id.as_bytes().to_vec(),
+            };
+            pb::GetTicketRequest { ticket: raw(&ticket) }.encode_to_vec()
+        }
+        _ => panic!("no request builder for {name}"),
+    }
+}

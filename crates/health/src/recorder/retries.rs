@@ -1,0 +1,90 @@
+//! Bounded collections that turn a stream of refused calls into attempts that count once.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use crate::limits::{HELD_MAX, RECENT_KEYS_MAX, RETRY_GRACE_MS};
+
+/// The keys that were inserted within a fixed time.
+pub struct RecentKeys {
+    kept_ms: u64,
+    keys: BTreeSet<u64>,
+    /// Each key after its expiry time, oldest first.
+    expiries: VecDeque<(u64, u64)>,
+}
+
+impl RecentKeys {
+    pub fn new(kept_ms: u64) -> Self {
+        Self { kept_ms, keys: BTreeSet::new(), expiries: VecDeque::new() }
+    }
+
+    pub fn contains(&mut self, now_ms: u64, key: u64) -> bool {
+        while self.expiries.front().is_some_and(|(expires_ms, _)| *expires_ms <= now_ms) {
+            self.forget_oldest();
+        }
+        self.keys.contains(&key)
+    }
+
+    /// Returns false for a repeat. A repeat does not extend the key's life, so a lasting fault stays visible.
+    pub fn insert(&mut self, now_ms: u64, key: u64) -> bool {
+        if self.contains(now_ms, key) {
+            return false;
+        }
+        if self.keys.len() >= RECENT_KEYS_MAX {
+            self.forget_oldest();
+        }
+        self.expiries.push_back((now_ms + self.kept_ms, key));
+        self.keys.insert(key)
+    }
+
+    fn forget_oldest(&mut self) {
+        if let Some((_, key)) = self.expiries.pop_front() {
+            self.keys.remove(&key);
+        }
+    }
+}
+
+/// Retryable errors in their grace period, at most one for each key.
+pub struct Held<T> {
+    items: BTreeMap<u64, (u64, T)>,
+    /// Each key after its due time.
+    due: BTreeSet<(u64, u64)>,
+}
+
+impl<T> Default for Held<T> {
+    fn default() -> Self {
+        Self { items: BTreeMap::new(), due: BTreeSet::new() }
+    }
+}
+
+impl<T> Held<T> {
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    pub fn get(&self, key: u64) -> Option<&T> {
+        self.items.get(&key).map(|(_, item)| item)
+    }
+
+    /// Starts a grace period, unless the key has one. At the limit, returns the oldest item before it is due.
+    pub fn hold(&mut self, now_ms: u64, key: u64, item: T) -> Option<T> {
+        if self.items.contains_key(&key) {
+            return None;
+        }
+        let oldest = if self.items.len() >= HELD_MAX { self.take_due(u64::MAX) } else { None };
+        self.items.insert(key, (now_ms + RETRY_GRACE_MS, item));
+        self.due.insert((now_ms + RETRY_GRACE_MS, key));
+        oldest
+    }
+
+    pub fn remove(&mut self, key: u64) -> Option<T> {
+        let (due_ms, item) = self.items.remove(&key)?;
+        self.due.remove(&(due_ms, key));
+        Some(item)
+    }
+
+    /// Removes the oldest item if its grace period has ended.
+    pub fn take_due(&mut self, now_ms: u64) -> Option<T> {
+        let (_, key) = self.due.first().copied().filter(|(due_ms, _)| *due_ms <= now_ms)?;
+        self.remove(key)
+    }
+}
