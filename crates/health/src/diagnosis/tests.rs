@@ -240,7 +240,8 @@ fn the_cluster_state_is_reported() {
 #[test]
 fn noise_rarely_changes_the_answer() {
     let mut rng = StdRng::seed_from_u64(1);
-    let cases: [(Cause, fn(&Segment) -> bool); 6] = [
+    type Selector = fn(&Segment) -> bool;
+    let cases: [(Cause, Selector); 6] = [
         (LocalNetwork, |_| false),
         (Server, |_| true),
         (Region, |s| s.region == "eu"),
