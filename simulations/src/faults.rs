@@ -119,6 +119,8 @@ faults! {
     SlowReader = "slow_reader",
     /// Many watches open and close at the same time.
     StreamFlood = "stream_flood",
+    /// Strangers request typed codes for an account while its owner pairs by one.
+    StrangerCodes = "stranger_codes",
     /// The source of a handoff goes offline, and resumes when it returns.
     SourceGone = "source_gone",
     CompanionGone = "companion_gone",

@@ -192,7 +192,7 @@ pub struct CodeLookup {
     pub ttl_ms: u64,
 }
 
-/// Maps one code of an account to its ticket, so that no number of other codes can displace it (I35).
+/// Maps one code of an account to its ticket, so that no number of other codes can displace it (I32).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CodeIndex {
     pub ticket: TicketId,

@@ -84,6 +84,7 @@ built_in! {
     "stampede",
     "two-gateways",
     "unheard-of-apps",
+    "unscanned-tickets",
     "wiped-twice",
     "woken-leaders",
     "wrong-clocks",

@@ -70,7 +70,27 @@ impl RecordingClient<'_> {
         (code, wrong): (&Code, bool),
         request: RequestId,
     ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
-        let op = Operation::ScanCode { account: signer.account.to_string(), wrong, request: Some(request.to_string()) };
+        self.type_code(signer, (code, wrong, None), request).await
+    }
+
+    /// Submits the code of `ticket`, which must have been opened at cluster version 2 or later.
+    pub async fn scan_code_of(
+        self,
+        signer: &LinkedDevice,
+        (code, ticket): (&Code, &TicketId),
+        request: RequestId,
+    ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
+        self.type_code(signer, (code, false, Some(ticket.to_string())), request).await
+    }
+
+    async fn type_code(
+        self,
+        signer: &LinkedDevice,
+        (code, wrong, ticket): (&Code, bool, Option<String>),
+        request: RequestId,
+    ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
+        let account = signer.account.to_string();
+        let op = Operation::ScanCode { account, wrong, request: Some(request.to_string()), ticket };
         let mut member = signer.clone();
         let call = async {
             let reply = self.client.scan_code(&mut member, code, request).await?;

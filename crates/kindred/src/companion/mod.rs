@@ -149,8 +149,8 @@ impl Companion {
         let ticket = TicketId::from_slice(&opened.ticket)
             .ok_or_else(|| Exit::failed("open a ticket: the reply has no ticket id"))?;
         let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env));
-        let number = account.map(|_| MatchNumber::of(&self.device.key(), &ticket));
-        let mut display = PairingDisplay::new(self.output, number);
+        let number = MatchNumber::of(&self.device.key(), &ticket);
+        let mut display = PairingDisplay::new(self.output, number, account.is_some());
         let ended = unless_interrupted(follow(&mut watch, &mut display)).await.transpose()?;
         display.clear();
         match ended {
@@ -227,6 +227,10 @@ async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow
                 () = tokio::time::sleep(Duration::from_secs(1)), if display.screen.is_some() => display.tick(),
             }
         };
+        // A watch that was cut off for minutes finds that its ticket has been removed.
+        if reply.as_ref().is_err_and(|error| error.reason() == Some(kindred_wire::reason::Reason::TicketNotFound)) {
+            return Err(Exit::refused("not linked: TICKET_NOT_FOUND: the ticket has expired; run the command again"));
+        }
         let reply = reply.rpc_context("watch the ticket")?;
         let Some(reply) = reply else {
             return Err(Exit::unavailable("the ticket watch ended early; run the command again"));
@@ -234,7 +238,7 @@ async fn follow(watch: &mut TicketWatch, display: &mut PairingDisplay) -> anyhow
         let Some(event) = reply.event else { continue };
         match &event {
             Event::Offered(offered) => display.show(offered, reply.ticket_ttl_ms)?,
-            Event::Scanned(_) => display.show_scanned()?,
+            Event::Scanned(scanned) => display.show_scanned(scanned.number_match)?,
             Event::Contested(_) => display.set_status("contested", CONTESTED_STATUS)?,
             Event::Approved(_) => display.set_status("approved", "approved; linking")?,
             Event::Linked(_) | Event::Refused(_) => return Ok(event),
@@ -247,8 +251,9 @@ const CONTESTED_STATUS: &str =
 
 struct PairingDisplay {
     output: Output,
-    // Typed-code pairing only: the match number that the phone must also show.
-    number: Option<MatchNumber>,
+    number: MatchNumber,
+    // A typed code always needs the match number, and the first release's nodes do not say so.
+    is_typed_code: bool,
     // Only for table output to a terminal.
     screen: Option<Screen>,
     // The QR payload and its rendering.
@@ -260,11 +265,21 @@ struct PairingDisplay {
 }
 
 impl PairingDisplay {
-    fn new(output: Output, number: Option<MatchNumber>) -> Self {
+    fn new(output: Output, number: MatchNumber, is_typed_code: bool) -> Self {
         let is_drawn = output == Output::Table && std::io::stdout().is_terminal();
         let screen = is_drawn.then(Screen::new);
         let (status, expires_at) = ("waiting for a scan".into(), Instant::now());
-        Self { output, number, screen, qr: None, is_qr_hidden: false, status, expires_at, rotates_at: None }
+        Self {
+            output,
+            number,
+            is_typed_code,
+            screen,
+            qr: None,
+            is_qr_hidden: false,
+            status,
+            expires_at,
+            rotates_at: None,
+        }
     }
 
     fn show_code(&mut self, code: &str, ticket_ttl_ms: u64) -> anyhow::Result<()> {
@@ -279,11 +294,12 @@ impl PairingDisplay {
         Ok(())
     }
 
-    /// Reports a scan. With a typed code, both devices now show the match number.
-    fn show_scanned(&mut self) -> anyhow::Result<()> {
-        let Some(number) = self.number else {
+    /// Reports a scan. With a number match, both devices now show the number.
+    fn show_scanned(&mut self, number_match: bool) -> anyhow::Result<()> {
+        if !number_match && !self.is_typed_code {
             return self.set_status("scanned", "scanned; waiting for the owner to approve");
-        };
+        }
+        let number = self.number;
         if self.output == Output::Json {
             return output::json(&json!({ "event": "scanned", "number": number.to_string() }));
         }

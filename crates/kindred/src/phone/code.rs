@@ -1,7 +1,6 @@
 //! Pairing by typed code, confirmed by a match number that the owner compares on both devices.
 
 use kindred_cli::output::{Exit, Output};
-use kindred_client::Approve;
 use kindred_core::code::{ALPHABET, Code, MatchNumber};
 use kindred_core::id::{PublicKey, SessionId, TicketId};
 use kindred_wire::pb::pairing::v1::ScanTicketReply;
@@ -21,12 +20,14 @@ impl TypedCode {
             let letters = String::from_utf8_lossy(ALPHABET);
             Exit::usage(format!("a pairing code must be eight consonants of {letters}: XXXX-XXXX"))
         };
-        let invalid_number = || Exit::usage("--number must be four digits");
         let code = convert::decode_code(code).map_err(invalid_code)?;
-        let number =
-            number.map(|number| MatchNumber::parse(&pasted::clean(number)).ok_or_else(invalid_number)).transpose()?;
-        Ok(Self { code, number })
+        Ok(Self { code, number: parse_number(number)? })
     }
+}
+
+pub(super) fn parse_number(number: Option<&str>) -> anyhow::Result<Option<MatchNumber>> {
+    let invalid = || Exit::usage("--number must be four digits");
+    number.map(|number| MatchNumber::parse(&pasted::clean(number)).ok_or_else(invalid)).transpose()
 }
 
 struct LinkRequest {
@@ -57,7 +58,7 @@ impl Phone {
         self.show_request(&link.reply, yes);
         let number = link.number();
         check_numbers_match(typed.number.unwrap_or(number), number)?;
-        if !yes && !confirm(&format!("Does the other device also show {number}, and do you want to link it?"))? {
+        if !yes && !confirm(&match_prompt(number))? {
             return self.deny(&link.ticket).await;
         }
         self.approve_matched(&link, replacing).await
@@ -96,18 +97,16 @@ impl Phone {
     }
 
     async fn approve_matched(&mut self, link: &LinkRequest, replaces: Option<SessionId>) -> anyhow::Result<()> {
-        let (ticket, device_key) = (link.ticket, link.device_key);
-        let approval = Approve { ticket, device_key, replaces, envelope: Vec::new() };
-        let suffix = replaces.map_or_else(String::new, |session| format!(" replacing {session}"));
-        let request = self.file.begin(&format!("approve {ticket}{suffix}"))?;
-        let result = self.client.approve_with_number(&self.member, &approval, link.number(), request).await;
-        let receipt = finish_request(&mut self.file, "approve", result)?;
-        show::linked(&self.member, &receipt, replaces, self.output)
+        self.send_approval((link.ticket, link.device_key), Some(link.number()), replaces).await
     }
 }
 
+pub(super) fn match_prompt(number: MatchNumber) -> String {
+    format!("Does the other device also show {number}, and do you want to link it?")
+}
+
 /// Fails if the match numbers differ, which means that the request comes from a device the owner is not looking at.
-fn check_numbers_match(displayed: MatchNumber, expected: MatchNumber) -> anyhow::Result<()> {
+pub(super) fn check_numbers_match(displayed: MatchNumber, expected: MatchNumber) -> anyhow::Result<()> {
     if displayed == expected {
         return Ok(());
     }

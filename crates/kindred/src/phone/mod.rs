@@ -16,6 +16,7 @@ use kindred_cli::keys::{KeyFile, account_id, session_id};
 use kindred_cli::output::{Exit, Output};
 use kindred_cli::process::signals::{self, Hangup};
 use kindred_client::{Approve, Client, Error, LinkedDevice, Qr};
+use kindred_core::code::MatchNumber;
 use kindred_core::id::{KeyType, PublicKey, SessionId, TicketId};
 use kindred_wire::convert::raw;
 use kindred_wire::pasted;
@@ -24,7 +25,7 @@ use kindred_wire::pb::session::v1::UnlinkReply;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 
-use self::code::TypedCode;
+use self::code::{TypedCode, check_numbers_match, match_prompt, parse_number};
 use crate::session::manage::{Companions, IncidentConfirmation};
 use crate::session::wait::Wait;
 use crate::session::why::{self, SessionSelector};
@@ -74,8 +75,8 @@ enum Command {
         /// Code shown on the companion, instead of a QR code.
         #[arg(long, value_name = "XXXX-XXXX", conflicts_with = "qr")]
         code: Option<String>,
-        /// Four-digit number shown on the companion. Required when --code is used with --yes.
-        #[arg(long, value_name = "NNNN", requires = "code")]
+        /// Four-digit number shown on the companion. Required with --yes if the companion shows one.
+        #[arg(long, value_name = "NNNN")]
         number: Option<String>,
         /// Approve without prompting.
         #[arg(long)]
@@ -101,8 +102,8 @@ enum Command {
         /// Code that was passed to `scan`, instead of a QR code.
         #[arg(long, value_name = "XXXX-XXXX", conflicts_with = "qr", requires = "number")]
         code: Option<String>,
-        /// Four-digit number shown on the companion after the scan.
-        #[arg(long, value_name = "NNNN", requires = "code")]
+        /// Four-digit number shown on the companion after the scan, if it shows one.
+        #[arg(long, value_name = "NNNN")]
         number: Option<String>,
         /// Atomically end this session and link the new device in its place.
         #[arg(long, value_name = "SESSION")]
@@ -221,26 +222,18 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
         Command::Pair { code: Some(code), number, yes, replacing, .. } => {
             phone.pair_code(&TypedCode::parse(&code, number.as_deref())?, yes, parse_replacing(replacing)?).await
         }
-        Command::Pair { qr, yes, replacing, .. } => {
-            phone.pair(&parse_qr(&qr.unwrap_or_default())?, yes, parse_replacing(replacing)?).await
+        Command::Pair { qr, number, yes, replacing, .. } => {
+            let (qr, number) = (parse_qr(&qr.unwrap_or_default())?, parse_number(number.as_deref())?);
+            phone.pair(&qr, number, yes, parse_replacing(replacing)?).await
         }
         Command::Scan { code: Some(code), .. } => phone.scan_code(&TypedCode::parse(&code, None)?).await,
-        Command::Scan { qr, .. } => {
-            let qr = qr.unwrap_or_default();
-            let reply = phone.scan(&parse_qr(&qr)?).await?;
-            show::scanned(&phone.member, &reply, output)?;
-            if output == Output::Table {
-                // Pasted text may hold quotes and line breaks.
-                let (keys, qr) = (phone.file.path().display(), pasted::clean(&qr).replace('\'', "%27"));
-                println!("To approve, run: kindred phone --keys {keys} approve '{qr}'");
-            }
-            Ok(())
-        }
+        Command::Scan { qr, .. } => phone.scan_and_show(&qr.unwrap_or_default()).await,
         Command::Approve { code: Some(code), number, replacing, .. } => {
             phone.approve_code(&TypedCode::parse(&code, number.as_deref())?, parse_replacing(replacing)?).await
         }
-        Command::Approve { qr, replacing, .. } => {
-            phone.approve(&parse_qr(&qr.unwrap_or_default())?, parse_replacing(replacing)?).await
+        Command::Approve { qr, number, replacing, .. } => {
+            let (qr, number) = (parse_qr(&qr.unwrap_or_default())?, parse_number(number.as_deref())?);
+            phone.approve(&qr, number, parse_replacing(replacing)?).await
         }
         Command::Deny { ticket } => phone.deny(&parse_ticket(&ticket)?).await,
         Command::List => phone.list().await,
@@ -310,13 +303,42 @@ impl Phone {
         Ok(Self { client, file, member, output: args.output, view })
     }
 
-    async fn pair(&mut self, qr: &Qr, yes: bool, replacing: Option<SessionId>) -> anyhow::Result<()> {
+    /// `displayed` is the match number on the companion's screen, if given.
+    async fn pair(
+        &mut self,
+        qr: &Qr,
+        displayed: Option<MatchNumber>,
+        yes: bool,
+        replacing: Option<SessionId>,
+    ) -> anyhow::Result<()> {
         let reply = self.scan(qr).await?;
         self.show_request(&reply, yes);
-        if !yes && !confirm("Link this device?")? {
+        let required = show::match_number(&reply);
+        if yes && required.is_some() && displayed.is_none() {
+            return Err(Exit::usage(
+                "the linking policy requires a number match, and --yes skips that prompt; pass the number now shown on \
+                 the other device with --number NNNN",
+            ));
+        }
+        if !yes && !confirm(&required.map_or_else(|| String::from("Link this device?"), match_prompt))? {
             return self.deny(&ticket_from_reply(&reply)?).await;
         }
-        self.approve(qr, replacing).await
+        self.approve(qr, displayed.or(required), replacing).await
+    }
+
+    async fn scan_and_show(&mut self, qr: &str) -> anyhow::Result<()> {
+        let reply = self.scan(&parse_qr(qr)?).await?;
+        show::scanned(&self.member, &reply, self.output)?;
+        if self.output == Output::Table {
+            // Pasted text may hold quotes and line breaks.
+            let (keys, qr) = (self.file.path().display(), pasted::clean(qr).replace('\'', "%27"));
+            let command = format!("kindred phone --keys {keys} approve '{qr}'");
+            match show::match_number(&reply) {
+                Some(number) => println!("If the other device also shows {number}, run: {command} --number {number}"),
+                None => println!("To approve, run: {command}"),
+            }
+        }
+        Ok(())
     }
 
     fn show_request(&self, reply: &ScanTicketReply, yes: bool) {
@@ -340,12 +362,29 @@ impl Phone {
         Ok(reply)
     }
 
-    async fn approve(&mut self, qr: &Qr, replaces: Option<SessionId>) -> anyhow::Result<()> {
+    async fn approve(
+        &mut self,
+        qr: &Qr,
+        number: Option<MatchNumber>,
+        replaces: Option<SessionId>,
+    ) -> anyhow::Result<()> {
         let ticket = qr.ticket().ok_or_else(|| Exit::usage("the QR code has no ticket id"))?;
-        let approval = Approve { ticket, device_key: qr.device_key, replaces, envelope: Vec::new() };
+        if let Some(number) = number {
+            check_numbers_match(number, MatchNumber::of(&qr.device_key, &ticket))?;
+        }
+        self.send_approval((ticket, qr.device_key), number, replaces).await
+    }
+
+    async fn send_approval(
+        &mut self,
+        (ticket, device_key): (TicketId, PublicKey),
+        number: Option<MatchNumber>,
+        replaces: Option<SessionId>,
+    ) -> anyhow::Result<()> {
+        let approval = Approve { ticket, device_key, replaces, envelope: Vec::new() };
         let suffix = replaces.map_or_else(String::new, |session| format!(" replacing {session}"));
         let request = self.file.begin(&format!("approve {ticket}{suffix}"))?;
-        let result = self.client.approve(&self.member, &approval, request).await;
+        let result = self.client.approve_with_policy_version(&self.member, &approval, number, request).await;
         let receipt = finish_request(&mut self.file, "approve", result)?;
         show::linked(&self.member, &receipt, replaces, self.output)
     }

@@ -62,7 +62,7 @@ pub(super) fn scanned(member: &LinkedDevice, reply: &ScanTicketReply, output: Ou
     }))
 }
 
-fn match_number(reply: &ScanTicketReply) -> Option<MatchNumber> {
+pub(super) fn match_number(reply: &ScanTicketReply) -> Option<MatchNumber> {
     let (key, ticket) = (PublicKey::from_slice(&reply.device_key)?, TicketId::from_slice(&reply.ticket)?);
     reply.number_match.then(|| MatchNumber::of(&key, &ticket))
 }
@@ -87,7 +87,7 @@ pub(super) fn describe_request(member: &LinkedDevice, reply: &ScanTicketReply) -
 
 pub(super) fn linked(
     member: &LinkedDevice,
-    receipt: &Receipt,
+    (receipt, policy_version): &(Receipt, u64),
     replaced: Option<SessionId>,
     output: Output,
 ) -> anyhow::Result<()> {
@@ -102,6 +102,7 @@ pub(super) fn linked(
             "sessions_before": ids(&receipt.sessions_before),
             "sessions_after": ids(&receipt.sessions_after),
             "log_index": receipt.log_index,
+            "policy_version": policy_version,
         }));
     }
     let siblings: Vec<_> = receipt.sessions_before.iter().filter(|id| Some(**id) != replaced).collect();

@@ -26,3 +26,4 @@ mod slot_migration;
 mod state;
 mod support;
 mod suspensions;
+mod ticket_terms;

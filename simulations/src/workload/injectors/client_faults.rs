@@ -49,6 +49,9 @@ impl SimAccount {
             Fault::ForeignToken => self.present_foreign_token(at, rng).await,
             Fault::SlowReader => self.read_slowly(at, Duration::from_millis(client_fault.amount)).await,
             Fault::StreamFlood => self.flood_streams(at, client_fault.amount).await,
+            Fault::StrangerCodes => {
+                Box::pin(self.request_strangers_codes((index, client_fault.amount), at)).await.is_some()
+            }
             Fault::HotAccount => {
                 self.make_hot(client_fault);
                 true

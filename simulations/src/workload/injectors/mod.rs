@@ -2,4 +2,5 @@
 
 mod abuse;
 mod client_faults;
+mod stranger_codes;
 pub mod topology_events;

@@ -77,6 +77,7 @@ pub const ALL: &[FaultRate] = &[
     rate(Fault::HandoffFailed, 1..3),
     rate(Fault::HandoffUnlinked, 1..3),
     rate(Fault::HandoffMoved, 1..3),
+    rate(Fault::StrangerCodes, 1..4),
 ];
 
 /// Draws one event. Faults that destroy data hit only `victim`, so that a majority keeps the data.
@@ -210,6 +211,7 @@ fn client_fault(fault: Fault, bounds: PlanBounds, rng: &mut StdRng) -> ClientFau
         Fault::Stampede => 10..100,
         Fault::RetryStorm => 4..24,
         Fault::Replay => 1..4,
+        Fault::StrangerCodes => 2..24,
         Fault::BrokenWatch => 20..1_500,
         Fault::HotAccount => 4..12,
         Fault::SlowReader => 300..4_000,

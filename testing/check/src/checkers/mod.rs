@@ -17,7 +17,7 @@
 //! | [`account::idempotency`] | retries get the same reply (I6, I17) | `answered_twice` |
 //! | [`account::registration`] | one of two racing phones gets the id (I16) | `registration_race` |
 //! | [`account::permissions`] | pins and quarantine hold (I20) | `pin_broken`, `quarantine_broken` |
-//! | [`pairing::ticket_states`] | no ticket is lost (I6, L1) | `tickets_lost` |
+//! | [`pairing::ticket_states`] | no ticket is lost or removed early (I6, I33, L1) | `tickets_lost` |
 //! | [`pairing::auth_epoch`] | `UnlinkOthers` invalidates pending approvals (I22) | `door_left_open` |
 //! | [`pairing::key_binding`] | a link uses the approved key (I7) | `wrong_key_linked` |
 //! | [`pairing::deadlines`] | a ticket does not expire early (I13, I18) | `expired_early` |
@@ -25,6 +25,7 @@
 //! | [`pairing::settlement`] | an approved ticket settles (L1) | `ticket_stuck` |
 //! | [`pairing::outcome_delivery`] | a companion gets its outcome (P3) | `outcome_not_delivered` |
 //! | [`pairing::code_limit`] | five wrong codes lock a ticket, and no fewer | `code_limit` |
+//! | [`pairing::code_displacement`] | other codes do not displace the owner's (I32) | `code_displaced` |
 //! | [`cluster::elections`] | one leader per shard and term | `two_leaders` |
 //! | [`cluster::liveness`] | requests are answered after healing (L1) | `not_served` |
 //! | [`gateway::token_validity`] | an issued token is accepted until it expires (I11) | `token_not_taken` |
@@ -96,6 +97,7 @@ pub const ALL: [Check; 45] = [
     pairing::settlement::check,
     pairing::outcome_delivery::check,
     pairing::code_limit::check,
+    pairing::code_displacement::check,
     gateway::retired_keys::check,
     handoff::false_blame::check,
     handoff::missed_stall::check,

@@ -110,6 +110,9 @@ pub enum Operation {
         /// The request id. Retries with one id are one attempt at the code.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         request: Option<String>,
+        /// The ticket that has this code, if the client knows that it was opened at cluster version 2 or later.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        ticket: Option<String>,
     },
     /// Waits for the next events of an account watch.
     Watch {

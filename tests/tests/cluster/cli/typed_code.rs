@@ -90,22 +90,28 @@ fn pair_by_code(cli: &Cli<'_>) {
     assert!(companion.child.0.wait().unwrap().success());
 }
 
-/// Starts two companions in turn. The older one must exit and say why, whether or not the account exists.
-fn supersede_code(cli: &Cli<'_>, account: &str) {
-    let mut command = cli.command(&["companion", "--keys", "older.json", "--code", "--account", account]);
-    let mut older = KillOnDrop(command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap());
-    let mut events = BufReader::new(older.0.stdout.take().unwrap()).lines();
-    assert!(events.next().unwrap().unwrap().contains("offered"));
-    let mut newer = cli.follow(&["companion", "--keys", "newer.json", "--code", "--account", account]);
-    newer.next("offered");
-    let message = std::io::read_to_string(older.0.stderr.take().unwrap()).unwrap();
-    assert!(message.contains("TICKET_ALREADY_USED") && message.contains("superseded"), "{account}: {message}");
-    assert_eq!(older.0.wait().unwrap().code(), Some(3));
-    assert!(newer.child.0.try_wait().unwrap().is_none(), "the newer companion keeps waiting");
+/// A stranger requests a code for the account after its owner did. The owner's still links.
+fn pair_despite_a_newer_code(cli: &Cli<'_>) {
+    let mut watch = cli.follow(&["phone", "--keys", "phone.json", "watch"]);
+    let mut request_code = |name: &str| {
+        let mut companion = cli.follow(&["companion", "--keys", &format!("{name}.json"), "--code", "--account", "ann"]);
+        let code = companion.next("offered")["code"].as_str().unwrap().to_owned();
+        let is_announced = |line: String| line.contains("link_requested") && line.contains(&format!("\"{name}\""));
+        assert!(watch.lines.any(is_announced), "the request of {name} did not reach the account");
+        (companion, code)
+    };
+    let (mut owner, code) = request_code("owner");
+    let (mut stranger, _) = request_code("stranger");
+    let (exit, scanned) = cli.phone(&["scan", "--code", &code]);
+    assert_eq!((exit, &scanned["device"]["display_name"]), (0, &Value::from("owner")), "{scanned}");
+    let number = owner.next("scanned")["number"].as_str().unwrap().to_owned();
+    let (exit, linked) = cli.phone(&["approve", "--code", &code, "--number", &number]);
+    assert_eq!((exit, &linked["policy_version"]), (0, &Value::from(0)), "{linked}");
+    assert!(stranger.child.0.try_wait().unwrap().is_none(), "the stranger is told nothing");
 }
 
 #[tokio::test]
-async fn typed_code_links_only_with_the_matching_number_and_reports_supersession() {
+async fn typed_code_links_only_with_the_matching_number_and_survives_newer_codes() {
     run_test(async {
         let cluster = start().await;
         let address = addresses(&cluster);
@@ -114,10 +120,7 @@ async fn typed_code_links_only_with_the_matching_number_and_reports_supersession
             let dir = tempfile::tempdir().unwrap();
             let cli = Cli { dir: dir.path(), address, tls };
             pair_by_code(&cli);
-            supersede_code(&cli, "ann");
-            supersede_code(&cli, "nobody");
-            assert_eq!(cli.phone(&["delete", "--yes"]).0, 0);
-            supersede_code(&cli, "ann");
+            pair_despite_a_newer_code(&cli);
         })
         .await
         .unwrap();

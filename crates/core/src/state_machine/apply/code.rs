@@ -7,7 +7,7 @@
 //! ```
 //!
 //! These notifications may arrive late, twice or out of order. Regardless, at most one code is the account's latest and
-//! a closed code stays closed. A ticket with terms also gets an index entry, which no other ticket affects (I35).
+//! a closed code stays closed. A ticket with terms also gets an index entry, which no other ticket affects (I32).
 
 use super::ticket::rejection_for;
 use super::{StepResult, Tx};
@@ -94,6 +94,8 @@ impl Tx<'_> {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
         }
+        #[cfg(kindred_mutants)]
+        let lookup = lookup.filter(|_| !crate::mutants::is("latest-code-displaces"));
         if let Some(lookup) = lookup {
             self.index_code(account, ticket, lookup)?;
         }

@@ -285,9 +285,15 @@ impl Tx<'_> {
     }
 }
 
-/// How long a ticket is kept after it ends. Anyone can open tickets, so those that no account touched go early (I36).
+/// How long a ticket is kept after it ends. Anyone can open tickets, so those that no account touched go early (I33).
 fn retention_ms(ticket: &Ticket) -> u64 {
     let is_abandoned = ticket.terms.is_some() && ticket.is_unscanned();
+    #[cfg(kindred_mutants)]
+    let is_abandoned = is_abandoned || crate::mutants::is("scanned-ticket-removed-early");
+    #[cfg(kindred_mutants)]
+    if is_abandoned && crate::mutants::is("unscanned-ticket-removed-at-once") {
+        return 0;
+    }
     if is_abandoned { limits::UNSCANNED_TICKET_KEPT_MS } else { limits::TICKET_KEPT_MS }
 }
 

@@ -3,4 +3,5 @@
 mod code_admission;
 mod codes;
 mod same_shard;
+mod terms;
 mod tickets;

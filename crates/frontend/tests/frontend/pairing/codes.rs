@@ -1,7 +1,7 @@
 //! Pairing by typed code.
 
-use crate::support::{Cluster, FailAt, REGIONS, refusal_reason};
-use kindred_client::{Approve, Client, Device, Error, LinkedDevice};
+use crate::support::{Cluster, FailAt, OPS, REGIONS, refusal_reason};
+use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Operator};
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::id::{AccountId, PublicKey, ShardId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Requester};
@@ -282,11 +282,6 @@ async fn account_watch_reports_link_request_and_its_end() {
         matches!(next(&mut late).await, AccountEvent::LinkRequested(r) if r.ticket == raw(second.ticket.as_bytes()))
     );
 
-    assert_eq!(
-        reason_and_tries(try_code(&cluster, &mut phone, &first.code()).await),
-        mismatch(4),
-        "the older code no longer matches"
-    );
     try_code(&cluster, &mut phone, &second.code()).await.unwrap();
     let number = second.number();
     client.approve_with_number(&phone, &second.approve(), number, cluster.request()).await.unwrap();
@@ -370,4 +365,42 @@ async fn code_pairing_futures_are_send() {
     spawnable(client.scan_code(&mut phone, &companion.code(), cluster.request())).await.unwrap();
     let (approval, number) = (companion.approve(), companion.number());
     spawnable(client.approve_with_number(&phone, &approval, number, cluster.request())).await.unwrap();
+}
+
+#[tokio::test]
+async fn strangers_cannot_void_or_lock_the_owners_code() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    let owner = open(&cluster, "north", &phone.account).await;
+    for region in REGIONS.iter().cycle().take(kindred_core::limits::CODES_OVER_MAX + 2) {
+        open(&cluster, region, &phone.account).await;
+    }
+    // The owner's typos lock the latest ticket, which is a stranger's.
+    for left in (0..5).rev() {
+        assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &owner.wrong(0)).await), mismatch(left));
+    }
+    let scanned = try_code(&cluster, &mut phone, &owner.code()).await.unwrap();
+    assert_eq!(scanned.ticket, raw(owner.ticket.as_bytes()));
+    let client = cluster.client(&["north"]);
+    client.approve_with_number(&phone, &owner.approve(), owner.number(), cluster.request()).await.unwrap();
+}
+
+#[tokio::test]
+async fn code_is_found_after_its_account_migrates() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    let owner = open(&cluster, "north", &phone.account).await;
+    open(&cluster, "north", &phone.account).await;
+    let operator = cluster.client(&[OPS]);
+    Operator { client: &operator, account: &phone.account, request: cluster.request() }.move_to("west").await.unwrap();
+    assert_eq!(operator.account(&phone.account, "").await.unwrap().home_region, "west");
+    assert_eq!(try_code(&cluster, &mut phone, &owner.code()).await.unwrap().ticket, raw(owner.ticket.as_bytes()));
+}
+
+#[tokio::test]
+async fn only_the_latest_code_works_at_cluster_version_1() {
+    let (cluster, mut phone) = Cluster::with_account("east").await;
+    cluster.groups.undo_finalization();
+    let older = open(&cluster, "north", &phone.account).await;
+    let newer = open(&cluster, "north", &phone.account).await;
+    assert_eq!(reason_and_tries(try_code(&cluster, &mut phone, &older.code()).await), mismatch(4));
+    try_code(&cluster, &mut phone, &newer.code()).await.unwrap();
 }

@@ -3,4 +3,5 @@
 mod approve_stream;
 mod codes;
 mod location;
+mod policy;
 mod region_outage;

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Violation;
 use crate::history::{Operation, Outcome};
-use crate::timeline::{Op, Timeline};
+use crate::timeline::Timeline;
 
 pub const NAME: &str = "refused_with_effect";
 
@@ -15,11 +15,6 @@ pub const NAME: &str = "refused_with_effect";
 /// from a watch, because it can also mean that one approval expired.
 pub(crate) const TERMINAL_REASONS: [&str; 5] =
     ["TICKET_CANCELLED", "TICKET_LOCKED", "TICKET_DENIED", "COMPANION_LIMIT_REACHED", "DEVICE_KEY_ALREADY_LINKED"];
-
-/// Whether a watch reported that its code was superseded. From other calls, the same reason decides nothing.
-pub(crate) fn is_superseded(op: &Op<'_>) -> bool {
-    matches!(op.op, Operation::WatchLinked { .. }) && op.reason() == Some("TICKET_ALREADY_USED")
-}
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
@@ -60,7 +55,7 @@ fn refused_tickets_make_no_session(timeline: &Timeline<'_>, found: &mut Vec<Viol
         match op.outcome {
             Outcome::Refused(refusal) => {
                 let is_expired = !is_approval && refusal.reason == "TICKET_EXPIRED";
-                if is_expired || is_superseded(op) || TERMINAL_REASONS.contains(&refusal.reason.as_str()) {
+                if is_expired || TERMINAL_REASONS.contains(&refusal.reason.as_str()) {
                     terminal.entry(ticket).or_insert(op.id);
                 }
                 if is_approval {
@@ -127,7 +122,7 @@ mod tests {
 
     #[test]
     fn failed_ticket_cannot_link() {
-        for reason in ["TICKET_CANCELLED", "TICKET_ALREADY_USED"] {
+        for reason in ["TICKET_CANCELLED", "TICKET_EXPIRED"] {
             let mut history = HistoryBuilder::base();
             history.refuse("web4", watch("t4", "k4"), reason);
             history.link_s4("k4");
@@ -155,7 +150,7 @@ mod tests {
     #[test]
     fn accepted_wrong_code_is_detected() {
         let mut history = HistoryBuilder::base();
-        let wrong_code = || Operation::ScanCode { account: "a".into(), wrong: true, request: None };
+        let wrong_code = || Operation::ScanCode { account: "a".into(), wrong: true, request: None, ticket: None };
         history.refuse("phone", wrong_code(), "CODE_MISMATCH");
         assert_passes(check, &history);
         history.ok("phone", wrong_code(), Answer::default());

@@ -58,6 +58,11 @@ pub(super) fn locks<'t>(timeline: &'t Timeline<'t>) -> impl Iterator<Item = (&'t
     tickets(timeline).into_iter().filter_map(|ticket| Some((ticket.id?, *ticket.mismatches.get(WRONG_CODES_MAX - 1)?)))
 }
 
+/// The first wrong code that was surely counted against the ticket.
+pub(super) fn first_mismatch<'t>(timeline: &'t Timeline<'t>, id: &str) -> Option<&'t Op<'t>> {
+    tickets(timeline).into_iter().find(|ticket| ticket.id == Some(id))?.mismatches.first().copied()
+}
+
 fn tickets<'t>(timeline: &'t Timeline<'_>) -> Vec<CodeTicket<'t>> {
     let mut decided: BTreeMap<&str, Position> = BTreeMap::new();
     // By device key and ticket. An unanswered call may have opened another ticket than its retry, in another region.
@@ -124,7 +129,7 @@ mod tests {
     use crate::history::Answer;
 
     fn code(wrong: bool, request: usize) -> Operation {
-        Operation::ScanCode { account: "a".into(), wrong, request: Some(format!("r{request}")) }
+        Operation::ScanCode { account: "a".into(), wrong, request: Some(format!("r{request}")), ticket: None }
     }
 
     fn reply(ticket: &str) -> Answer {

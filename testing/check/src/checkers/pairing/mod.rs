@@ -1,6 +1,7 @@
 //! Checkers for tickets and approvals.
 
 pub mod auth_epoch;
+pub mod code_displacement;
 pub mod code_limit;
 pub mod deadlines;
 pub mod key_binding;

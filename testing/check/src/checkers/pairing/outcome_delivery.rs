@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::Violation;
-use crate::checkers::account::refusals::{TERMINAL_REASONS, is_superseded};
+use crate::checkers::account::refusals::TERMINAL_REASONS;
 use crate::checkers::pairing::code_limit;
 use crate::history::{Operation, Outcome};
 use crate::timeline::healthy_periods::healthy_periods;
@@ -64,7 +64,7 @@ pub(super) fn decided_ticket<'a>(op: &Op<'a>) -> Option<&'a str> {
         return None;
     };
     let is_decided = op.answer().is_some() || op.reason().is_some_and(|reason| TERMINAL_REASONS.contains(&reason));
-    (is_decided || is_superseded(op)).then_some(ticket.as_str())
+    is_decided.then_some(ticket.as_str())
 }
 
 #[cfg(test)]

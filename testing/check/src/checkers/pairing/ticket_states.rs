@@ -3,15 +3,19 @@
 //! Uses the `tickets` notes, which list what each replica stores at the end. Every opened ticket is stored on some
 //! replica, and every stored ticket can be explained by an Open. A ticket acknowledged as linked, denied or cancelled
 //! is in a matching state. A recovery may lose the tickets that its note lists, and the outcome of tickets whose links
-//! it lost.
+//! it lost. A ticket that nobody scanned may be gone [`UNSCANNED_KEPT_US`] after it can have ended (I33).
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::Violation;
+use crate::checkers::pairing::deadlines::TICKET_TTL_MIN_US;
 use crate::history::{Note, Operation, StoredTicket, TicketState};
-use crate::timeline::Timeline;
+use crate::timeline::{Position, Timeline};
 
 pub const NAME: &str = "tickets_lost";
+
+/// Half the retention of an unscanned ticket, to allow for clock jumps.
+pub const UNSCANNED_KEPT_US: u64 = 30_000_000;
 
 /// Compares the stored tickets with what clients saw. Does nothing if the history has no `tickets` note.
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
@@ -32,7 +36,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             None => {}
         }
     }
-    let lost = lost(timeline);
+    let mut lost = lost(timeline);
+    lost.extend(removable(timeline));
     let gone = opened.iter().filter(|(ticket, _)| !stored.contains_key(*ticket) && !lost.contains(*ticket));
     for (ticket, reported_by) in gone {
         let text = format!("ticket {ticket} was opened, but no replica stores it at the end");
@@ -71,6 +76,38 @@ fn lost<'t>(timeline: &'t Timeline<'_>) -> BTreeSet<&'t str> {
         _ => None,
     });
     lost.flatten().map(String::as_str).collect()
+}
+
+/// The tickets that may have been removed by the time of the last listing: unscanned ones that ended long enough ago.
+fn removable<'t>(timeline: &'t Timeline<'_>) -> Vec<&'t str> {
+    let listed = timeline.notes.iter().rfind(|(.., note)| matches!(note, Note::Tickets { .. }));
+    let listed_us = listed.map_or(0, |(at_us, ..)| *at_us);
+    // First Open call per device key: an unanswered attempt may have opened the ticket.
+    let mut first_calls: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut earliest_ends: BTreeMap<&str, u64> = BTreeMap::new();
+    let mut scanned = BTreeSet::new();
+    for op in &timeline.operations {
+        let answered = op.answer().and_then(|answer| answer.ticket.as_deref());
+        let (ticket, end_us) = match op.op {
+            Operation::Open { device_key } | Operation::OpenCode { device_key, .. } => {
+                (answered, *first_calls.entry(device_key).or_insert(op.called_us) + TICKET_TTL_MIN_US)
+            }
+            Operation::Cancel { ticket } => (Some(ticket.as_str()), op.called_us),
+            Operation::Scan { ticket, .. } | Operation::Approve { ticket, .. } | Operation::Deny { ticket, .. } => {
+                // A recovery may undo the scan.
+                let holds = op.answer().is_some() && !timeline.has_recovery(op.call, Position::MAX);
+                scanned.extend(holds.then_some(ticket.as_str()));
+                continue;
+            }
+            _ => continue,
+        };
+        if let Some(ticket) = ticket {
+            let earliest_us = earliest_ends.entry(ticket).or_insert(end_us);
+            *earliest_us = end_us.min(*earliest_us);
+        }
+    }
+    earliest_ends.retain(|ticket, end_us| !scanned.contains(ticket) && *end_us + UNSCANNED_KEPT_US <= listed_us);
+    earliest_ends.into_keys().collect()
 }
 
 fn states_match(timeline: &Timeline<'_>, stored: &BTreeMap<&str, Vec<&StoredTicket>>, found: &mut Vec<Violation>) {
@@ -141,6 +178,23 @@ mod tests {
         assert_passes(check, &history);
         listing(&mut history, Vec::new());
         assert_eq!(findings(check, &history), ["tickets_lost t4"]);
+    }
+
+    #[test]
+    fn only_an_unscanned_ticket_may_be_removed_and_only_after_a_while() {
+        let missing = |is_scanned: bool, after_us| {
+            let mut history = opened("t4");
+            if is_scanned {
+                history.ok("phone", Operation::Scan { account: "a".into(), ticket: "t4".into() }, Answer::default());
+            }
+            history.ok("web4", Operation::Cancel { ticket: "t4".into() }, Answer::default());
+            history.advance(after_us);
+            listing(&mut history, Vec::new());
+            findings(check, &history)
+        };
+        assert_eq!(missing(false, UNSCANNED_KEPT_US), NONE);
+        assert_eq!(missing(false, UNSCANNED_KEPT_US / 2), ["tickets_lost t4"]);
+        assert_eq!(missing(true, 10 * UNSCANNED_KEPT_US), ["tickets_lost t4"]);
     }
 
     #[test]
