@@ -225,7 +225,9 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
         Some(why) => (String::new(), if sent == reason.advice() { why.as_str() } else { sent }),
         None => (details(error), sent),
     };
-    let message = printable(&format!("{operation}: {}{details}: {explanation}", reason.name()));
+    let wait = error.retry_after().filter(|_| matches!(reason, Reason::RateLimited | Reason::Overloaded));
+    let wait = wait.map(|wait| format!(" (wait {} s)", wait.as_millis().div_ceil(1_000))).unwrap_or_default();
+    let message = printable(&format!("{operation}: {}{details}: {explanation}{wait}", reason.name()));
     Exit::from_cluster(code, message, reason.name(), metadata)
 }
 
@@ -291,6 +293,13 @@ mod tests {
         }
         let unreachable = Error::from(tonic::Status::unavailable("connection refused"));
         assert_eq!((code(&unreachable), is_final(&unreachable)), (exit::UNAVAILABLE, false));
+    }
+
+    #[test]
+    fn rate_limit_message_says_how_long_to_wait() {
+        let limited = Failure::new(Reason::RateLimited).with("scope", "device").after(11_200);
+        let message = rpc_error("open", &Error::from(tonic::Status::from(limited))).to_string();
+        assert_eq!(message, "open: RATE_LIMITED (scope device): too many attempts; try again later (wait 12 s)");
     }
 
     #[test]

@@ -58,7 +58,7 @@ use kindred_wire::convert::Invalid;
 use kindred_wire::net::Net;
 use kindred_wire::nonce;
 use kindred_wire::reason::{Reason, Retry};
-use kindred_wire::status::{Failure, metadata, retry_after};
+use kindred_wire::status::{Failure, SCOPE, metadata, retry_after};
 use tonic::{Code, Response, Status};
 
 use crate::device::SigningContext;
@@ -115,6 +115,11 @@ impl Error {
         }
     }
 
+    /// How long the cluster asked the caller to wait before it retries.
+    pub fn retry_after(&self) -> Option<Duration> {
+        retry_after(self.status()?)
+    }
+
     /// A numeric field of the error's metadata, such as `auth_epoch` for EPOCH_CHANGED.
     pub fn number(&self, key: &str) -> Option<u64> {
         self.status().and_then(|status| metadata(status).get(key)?.parse().ok())
@@ -137,7 +142,7 @@ pub struct RetryPolicy {
     /// Initial backoff. It doubles after each pass over all nodes, and a retry hint from the server overrides it. The
     /// result is capped at [`Self::pause_max`], then gets up to 50% jitter.
     pub pause: Duration,
-    /// Maximum backoff, before jitter.
+    /// Maximum backoff, before jitter. RATE_LIMITED with a longer delay is returned to the caller.
     pub pause_max: Duration,
 }
 
@@ -153,6 +158,13 @@ impl Default for RetryPolicy {
             pause: Duration::from_millis(50),
             pause_max: Duration::from_secs(1),
         }
+    }
+}
+
+impl RetryPolicy {
+    /// Whether a rate limit would still refuse a retry after the longest backoff.
+    fn is_limited_for_too_long(&self, status: &Status) -> bool {
+        Reason::of(status) == Some(Reason::RateLimited) && retry_after(status) > Some(self.pause_max)
     }
 }
 
@@ -273,10 +285,13 @@ impl Client {
                 Err(_) => Status::deadline_exceeded("the attempt timed out"),
             };
             attempts += 1;
-            if !may_retry(&status) || attempts >= self.retry_policy.attempts || !self.retries.take() {
+            let is_futile = !may_retry(&status) || self.retry_policy.is_limited_for_too_long(&status);
+            if is_futile || attempts >= self.retry_policy.attempts || !self.retries.take() {
                 return Err(status.into());
             }
-            self.fail_over(node);
+            if may_be_local_to_node(&status) {
+                self.fail_over(node);
+            }
             tokio::time::sleep(self.backoff(&status, attempts)).await;
         }
     }
@@ -315,6 +330,16 @@ async fn signed<Rep, F: Future<Output = Result<Response<Rep>, Error>>>(
                 None => return Err(error),
             },
         }
+    }
+}
+
+/// Whether to try another node. An overloaded shard is the same through every node, and a rate limit is not to be
+/// evaded.
+fn may_be_local_to_node(status: &Status) -> bool {
+    match Reason::of(status) {
+        Some(Reason::RateLimited) => false,
+        Some(Reason::Overloaded) => metadata(status).get(SCOPE).is_none_or(|scope| scope != "shard"),
+        _ => true,
     }
 }
 

@@ -143,6 +143,9 @@ pub const ALL: &[&str] = &[
     "feed-resumes-from-latest",
     "watch-withholds-refusal",
     "outage-blamed-on-source",
+    "budget-blocks-renewal",
+    "refused-open-commits",
+    "stranger-spends-budget",
     "rollback-ends-sessions",
     "incident-blocks-unlink",
     // client

@@ -14,10 +14,12 @@
 //! - A shard that fails to answer never results in a claim about a session's state.
 //!
 //! Start with `context`, which all services share, then `pairing::approve` and `session::validate`. Each gRPC package
-//! has a folder: `account`, `pairing`, `session`, `handoff`, `status`, `edge` and `admin`. `middleware` wraps them all.
+//! has a folder: `account`, `pairing`, `session`, `handoff`, `status`, `edge` and `admin`. `middleware` wraps them all,
+//! and `admission` decides which calls run under load.
 
 mod account;
 mod admin;
+mod admission;
 mod context;
 pub mod edge;
 mod handoff;
@@ -107,7 +109,7 @@ pub fn services_and_controller(
     limits: ServiceLimits,
 ) -> (Routes, BoxFuture<'static, ()>) {
     metrics::describe();
-    let ctx = context::ServiceContext::new(shards, failpoints, env, signing, limits.call_timeout);
+    let ctx = context::ServiceContext::new(shards, failpoints, env, signing, &limits);
     let (logged, bytes_max) = (Logged(ctx.clone()), limits.request_bytes_max);
     let recovery = AccountRecoveryService { ctx: ctx.clone(), wait: limits.account_recovery_wait };
     let handoff = handoff::HandoffService::new(ctx.clone());

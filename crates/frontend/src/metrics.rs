@@ -16,6 +16,11 @@ pub const PAIRING_FAILURES: &str = "kindred_frontend_pairing_failures_total";
 pub const PAIRING_DECLINED: &str = "kindred_frontend_pairing_declined_total";
 pub const PAIRING_STAGE_SECONDS: &str = "kindred_frontend_pairing_stage_seconds";
 pub const SIGN_OUTS: &str = "kindred_frontend_sign_outs_total";
+pub const ADMISSION_REFUSALS: &str = "kindred_frontend_admission_refusals_total";
+pub const ADMISSION_WAIT_SECONDS: &str = "kindred_frontend_admission_wait_seconds";
+pub const ADMISSION_LIMIT: &str = "kindred_frontend_admission_limit";
+pub const ADMISSION_QUEUED: &str = "kindred_frontend_admission_queued";
+pub const OPEN_TICKETS: &str = "kindred_frontend_open_tickets";
 
 /// Every metric of this crate: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
@@ -53,6 +58,22 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         "Duration of each stage of a pairing",
     ),
     (SIGN_OUTS, "counter", "reason: as in kindred.session.v1.EndReason", "Sessions that ended, by reason"),
+    (
+        ADMISSION_REFUSALS,
+        "counter",
+        "scope: account, device, address, gateway, tickets, incident, shard, node, \
+         priority: renew, in_progress, new_pairing, listing",
+        "Calls that admission control refused",
+    ),
+    (
+        ADMISSION_WAIT_SECONDS,
+        "histogram",
+        "priority: unlink, renew, in_progress, new_pairing, listing",
+        "Time that an admitted call spent in a queue",
+    ),
+    (ADMISSION_LIMIT, "gauge", "", "The node's adaptive limit on concurrent writes"),
+    (ADMISSION_QUEUED, "gauge", "", "Calls that wait for admission"),
+    (OPEN_TICKETS, "gauge", "", "Tickets that counted against open_tickets_max at the latest OpenTicket"),
 ];
 
 /// Registers the descriptions with the metrics recorder.

@@ -21,7 +21,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (SNAPSHOTS_INSTALLED, "counter", "", "Snapshots received and installed"),
     (ENTRY_COMMANDS, "histogram", "", "Commands per proposed entry"),
     (PROPOSAL_SECONDS, "histogram", "", "Time from proposing an entry to its result"),
-    (PROPOSALS_SHED, "counter", "", "Proposals refused because the queue was full"),
+    (PROPOSALS_SHED, "counter", "", "Proposals refused because the queue was full or they expired in it"),
     (REPLICAS_REBUILT, "counter", "", "Replicas rebuilt from their peers after corruption or divergence"),
     (CHECKSUM_COMPARISONS, "counter", "", "State checksums compared with a peer's"),
     (CHECKSUM_MISMATCHES, "counter", "", "State checksums that differed from a peer's"),

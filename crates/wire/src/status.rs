@@ -65,12 +65,14 @@ pub struct Failure {
 }
 
 impl Failure {
-    /// Creates a failure without metadata. For SIGNED_OUT use [`Self::signed_out`], which attaches the tombstone.
+    /// Creates a failure without metadata, except that OVERLOADED has the scope `node` until another is set. For
+    /// SIGNED_OUT use [`Self::signed_out`], which attaches the tombstone.
     pub fn new(reason: Reason) -> Self {
         let is_retryable = matches!(reason.retry(), Retry::After | Retry::SameRequestId);
+        let scope = (reason == Reason::Overloaded).then(|| (SCOPE.to_owned(), "node".to_owned()));
         Self {
             reason,
-            metadata: BTreeMap::new(),
+            metadata: scope.into_iter().collect(),
             retry_after_ms: is_retryable.then_some(RETRY_AFTER_MS),
             tombstone: None,
         }
@@ -203,7 +205,9 @@ impl From<ShardError> for Failure {
     fn from(error: ShardError) -> Self {
         match error {
             ShardError::Unavailable { retry_after_ms } => Self::new(Reason::ShardUnavailable).after(retry_after_ms),
-            ShardError::Overloaded { retry_after_ms } => Self::new(Reason::Overloaded).after(retry_after_ms),
+            ShardError::Overloaded { retry_after_ms } => {
+                Self::new(Reason::Overloaded).with(SCOPE, "shard").after(retry_after_ms)
+            }
             ShardError::OutcomeUnknown => Self::new(Reason::OutcomeUnknown),
             ShardError::DiskFull => Self::new(Reason::DiskFull).after(5_000),
         }
@@ -334,6 +338,13 @@ mod tests {
             assert_eq!(retry_after(&status), is_retryable.then(|| Duration::from_millis(1_500)), "{reason:?}");
             assert_eq!(tombstone(&status).is_some(), reason == Reason::SignedOut);
         }
+    }
+
+    #[test]
+    fn every_overload_has_a_scope() {
+        let scope = |status: Status| metadata(&status)[SCOPE].clone();
+        assert_eq!(scope(Failure::from(ShardError::Overloaded { retry_after_ms: 3 }).into()), "shard");
+        assert_eq!(scope(with_reason(&Status::unavailable(""), tonic::Code::Unavailable, Reason::Overloaded)), "node");
     }
 
     #[test]

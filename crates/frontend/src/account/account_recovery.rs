@@ -106,7 +106,8 @@ impl AccountRecoveryService {
             let nonce = self.ctx.check_nonce(read.shard, &signed.proof.nonce).await?;
             return Ok((progress.map_err(|rejection| Failure::from(&rejection))?, nonce));
         }
-        Err(Failure::new(Reason::Overloaded).with(WHY, "the account's sessions keep changing; try again"))
+        let failure = Failure::new(Reason::Overloaded).with(kindred_wire::status::SCOPE, "account");
+        Err(failure.with(WHY, "the account's sessions keep changing; try again"))
     }
 
     /// The shard decides again, so an objection that commits after the read still wins.

@@ -33,6 +33,8 @@ use tonic::{Response, Status};
 use self::activity_tracker::ActivityTracker;
 use self::home_cache::HomeCache;
 use self::unreachable_shards::UnreachableShards;
+use crate::ServiceLimits;
+use crate::admission::Admission;
 use crate::edge::signing::TokenSigner;
 use crate::status::Monitor;
 
@@ -66,6 +68,7 @@ struct Inner {
     call_timeout: Duration,
     await_permits: Semaphore,
     bulk_throttle: BulkThrottle,
+    admission: Option<Admission>,
     monitor: Arc<Monitor>,
 }
 
@@ -136,9 +139,10 @@ impl ServiceContext {
         failpoints: Arc<dyn FailpointHook>,
         env: Env,
         signing: Arc<TokenSigner>,
-        call_timeout: Duration,
+        limits: &ServiceLimits,
     ) -> Self {
         Self(Arc::new(Inner {
+            admission: Admission::new(&limits.admission, &env),
             monitor: Monitor::start(&shards, &env),
             shards,
             failpoints,
@@ -147,7 +151,7 @@ impl ServiceContext {
             activity: ActivityTracker::default(),
             signing,
             unreachable_shards: UnreachableShards::default(),
-            call_timeout,
+            call_timeout: limits.call_timeout,
             await_permits: Semaphore::new(CONCURRENT_AWAITS_MAX),
             bulk_throttle: BulkThrottle::default(),
         }))
@@ -159,6 +163,11 @@ impl ServiceContext {
 
     pub(crate) fn monitor(&self) -> &Arc<Monitor> {
         &self.0.monitor
+    }
+
+    /// `None` if admission control is turned off.
+    pub(crate) fn admission(&self) -> Option<&Admission> {
+        self.0.admission.as_ref()
     }
 
     pub(crate) fn activity(&self) -> &ActivityTracker {
@@ -219,7 +228,7 @@ impl ServiceContext {
     }
 
     pub(crate) async fn submit(&self, shard: ShardId, submission: Submission) -> Result<CommitResult, ShardError> {
-        let submit = self.shards().submit(shard, submission);
+        let submit = self.submit_measured(shard, submission);
         let committed =
             tokio::time::timeout(SUBMIT_TIMEOUT, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
         Ok(CommitResult { shard: committed.shard.or(Some(shard)), ..committed })
@@ -279,7 +288,13 @@ impl ServiceContext {
     ) -> Result<(Ticket, CommitResult), Failure> {
         self.check_key_types(&submission).await?;
         let caller = caller(&submission);
-        let committed = self.submit(self.ticket_shard(ticket)?, submission).await?;
+        let shard = self.ticket_shard(ticket)?;
+        let permit = self.admit_step(shard, &submission).await?;
+        let committed = self.submit(shard, submission).await?;
+        drop(permit);
+        if let Ok(Outcome::Ticket(ticket)) = &committed.reply {
+            self.note_ticket_for_admission(ticket);
+        }
         match &committed.reply {
             Ok(Outcome::Ticket(ticket)) => Ok((Ticket::clone(ticket), committed)),
             Ok(_) => Err(unexpected()),

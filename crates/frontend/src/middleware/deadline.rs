@@ -8,6 +8,7 @@ use std::time::Duration;
 use http::{HeaderMap, Request, Response};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
+use tokio::time::Instant;
 use tonic::Status;
 use tonic::service::Routes;
 use tower::{Layer, Service};
@@ -15,6 +16,15 @@ use tower::{Layer, Service};
 const GRPC_TIMEOUT: &str = "grpc-timeout";
 /// Maximum number of digits in `grpc-timeout`, per the gRPC specification.
 const DIGITS_MAX: usize = 8;
+
+tokio::task_local! {
+    static DEADLINE: Instant;
+}
+
+/// The time that the current call has left. `None` in a background task or a stream that has started.
+pub(crate) fn remaining() -> Option<Duration> {
+    DEADLINE.try_with(|deadline| deadline.saturating_duration_since(Instant::now())).ok()
+}
 
 pub(crate) fn with_deadline(routes: Routes, timeout: Duration) -> Routes {
     Routes::from(routes.into_axum_router().layer(DeadlineLayer(timeout)))
@@ -56,7 +66,8 @@ where
             parse_grpc_timeout(request.headers()).map_or(self.timeout, |requested| requested.min(self.timeout));
         let response = self.inner.call(request);
         Box::pin(async move {
-            match tokio::time::timeout(timeout, response).await {
+            let deadline = Instant::now() + timeout;
+            match tokio::time::timeout_at(deadline, DEADLINE.scope(deadline, response)).await {
                 Ok(result) => result,
                 // The command may have been proposed. A retry with the same request id returns the outcome.
                 Err(_) => Ok(Status::from(Failure::new(Reason::OutcomeUnknown)).into_http()),

@@ -25,6 +25,7 @@ use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::account::saturating_u32;
+use crate::admission::{Applicant, Origin};
 use crate::context::{NonceResult, ServiceContext, SignedRequest, reply, unexpected};
 use crate::pairing::approve::{linked_message, outcome_to_result};
 use crate::pairing::policy::NewTicket;
@@ -41,8 +42,9 @@ impl pb::pairing_server::Pairing for ServiceContext {
         request: Request<pb::OpenTicketRequest>,
     ) -> Result<Response<pb::OpenTicketReply>, Status> {
         let location = location::from_gateway(request.metadata()).map_err(|failure| self.annotate(failure))?;
+        let origin = Origin::of(&request).map_err(|failure| self.annotate(failure))?;
         let call = self.track_open(request.get_ref());
-        self.pairing_reply(call.finish(self.open(request.into_inner(), location).await))
+        self.pairing_reply(call.finish(self.open(request.into_inner(), location, origin).await))
     }
 
     async fn watch_ticket(
@@ -96,7 +98,12 @@ impl ServiceContext {
         reply(answer.map_err(|failure| self.annotate(failure)))
     }
 
-    async fn open(&self, request: pb::OpenTicketRequest, location: Option<String>) -> NonceResult<pb::OpenTicketReply> {
+    async fn open(
+        &self,
+        request: pb::OpenTicketRequest,
+        location: Option<String>,
+        origin: Origin,
+    ) -> NonceResult<pb::OpenTicketReply> {
         let (proof, key) = convert::decode_proof(request.proof)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
         let mut requester = convert::decode_requester(request.requester)?;
@@ -118,6 +125,8 @@ impl ServiceContext {
             }
             _ => error.into(),
         })?;
+        let applicant = Applicant { origin, ticket: id, device_key };
+        let place = self.admit_open(applicant, &requester.device.app_version).await?;
         let new =
             NewTicket { id: &id, device_key: &device_key, method: &method, device: &requester.device, is_located };
         let terms = self.ticket_terms(new).await?;
@@ -127,7 +136,7 @@ impl ServiceContext {
         let command = Command::Open { ticket: id, device_key, method, requester, key: None, terms, code_digest: None };
         let mut submission = SignedRequest { proof, key }.submission(command);
         submission.reference = signed_location.map(String::into_bytes);
-        let (_, committed) = self.submit_ticket(&id, submission).await.map_err(refuse)?;
+        let (_, committed) = self.submit_open(place, submission).await.map_err(refuse)?;
 
         // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
         let read = self.read_ticket(&id).await;
@@ -159,7 +168,10 @@ impl ServiceContext {
             Answer::Ticket(Some(answer)) if answer.reference.is_empty() && !answer.is_keyless => {
                 Err(Failure::new(Reason::ShardUnavailable))
             }
-            Answer::Ticket(Some(answer)) => Ok((*answer, read.applied_index)),
+            Answer::Ticket(Some(answer)) => {
+                self.note_ticket_for_admission(&answer.ticket);
+                Ok((*answer, read.applied_index))
+            }
             Answer::Ticket(None) => Err(Failure::new(Reason::TicketNotFound)),
             _ => Err(unexpected()),
         }
@@ -177,6 +189,7 @@ impl ServiceContext {
         if let ScanInput::Reference(id, _) = &input {
             self.ticket_shard(id)?;
         }
+        let attempt = self.admit_scan(&signed, input.arguments(), matches!(input, ScanInput::Code(_)))?;
         // Do not reveal whether the account exists to a caller that has no session in it.
         let found = self.account_for_caller(Some(&approver), &account, &request.home_region).await;
         let (home, found, _) = found.map_err(|failure| match failure.reason {
@@ -211,14 +224,17 @@ impl ServiceContext {
             scanned_at_ms: 0,
             location: location.filter(|_| compares_locations),
         };
-        let (id, submission) = self.scan_submission(&signed, scan, &input, &found).await?;
-        call.set_ticket(id);
-        let (ticket, committed) = self.submit_step(&id, submission).await?;
+        let submit = async {
+            let (id, submission) = self.scan_submission(&signed, scan, &input, &found).await?;
+            call.set_ticket(id);
+            self.submit_step(&id, submission).await
+        };
+        let (ticket, committed) = attempt.run(&session.device_key, submit).await?;
 
         let companions = found.sessions.iter().filter(|s| s.role == Role::Companion).count();
         let companions_max = ticket.terms.as_ref().and_then(|terms| terms.companions_max);
         let reply = pb::ScanTicketReply {
-            ticket: convert::raw(id.as_bytes()),
+            ticket: convert::raw(ticket.id.as_bytes()),
             device_key: convert::raw(ticket.device_key.as_bytes()),
             requester: Some(convert::requester(&ticket.requester)),
             ticket_ttl_ms: ticket.deadline_ms.saturating_sub(committed.shard_time_ms),

@@ -69,7 +69,9 @@ impl pb::session_server::Session for ServiceContext {
         &self,
         request: Request<pb::ListSessionsRequest>,
     ) -> Result<Response<pb::ListSessionsReply>, Status> {
-        Ok(Response::new(self.list(request.into_inner()).await?))
+        let (_, extensions, request) = request.into_parts();
+        let _permit = self.admit_listing(&extensions, &request.account, &request.home_region).await?;
+        Ok(Response::new(self.list(request).await?))
     }
 
     async fn unlink(&self, request: Request<pb::UnlinkRequest>) -> Result<Response<pb::UnlinkReply>, Status> {
@@ -105,7 +107,9 @@ impl pb::session_server::Session for ServiceContext {
     }
 
     async fn reconcile(&self, request: Request<pb::ReconcileRequest>) -> Result<Response<pb::ReconcileReply>, Status> {
-        Ok(Response::new(self.reconcile_view(request.into_inner()).await?))
+        let (_, extensions, request) = request.into_parts();
+        let _permit = self.admit_listing(&extensions, &request.account, &request.home_region).await?;
+        Ok(Response::new(self.reconcile_view(request).await?))
     }
 
     async fn watch_account(

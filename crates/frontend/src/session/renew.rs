@@ -25,6 +25,7 @@ impl ServiceContext {
         };
         let signed = SignedRequest::decode(request.proof)?;
         let (id, session) = (signed.account()?, signed.session()?);
+        let _permit = self.admit_renewal((&id, &session), &request.home_region).await?;
         let arguments = renew_arguments(&id, &session, audience.name());
         let (mut home, mut account, mut read) =
             self.account_for_caller(Some(&session), &id, &request.home_region).await?;

@@ -11,6 +11,7 @@ use std::time::Duration;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use kindred_admission::ConnectionLoad;
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
 use kindred_wire::caller::{Caller, Role};
@@ -152,10 +153,11 @@ impl GrpcServer {
             .initial_connection_window_size(16 << 20)
             .keep_alive_interval(limits.keepalive_interval)
             .keep_alive_timeout(limits.keepalive_timeout);
-        let routes = self.routes.clone();
+        let (routes, load) = (self.routes.clone(), ConnectionLoad::new(limits.streams_per_connection_max));
         let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
             let mut request = request.map(tonic::body::Body::new);
             request.extensions_mut().insert(caller.clone());
+            request.extensions_mut().insert(load.clone());
             routes.clone().oneshot(request)
         });
         let stream = PrefaceDeadline::new(stream, limits.handshake_timeout);

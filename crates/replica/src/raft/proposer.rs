@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::error::{NO_LEADER, RequestError};
 use crate::failpoints::{ANSWERED, PROPOSED};
+use crate::raft::network::leader_age_ms;
 use crate::raft::state_machine::Raft;
 use crate::raft::types::{Data, Types};
 use crate::state::State;
@@ -68,7 +69,7 @@ impl Proposer {
         let (mut envelopes, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
         for Proposal { envelope, deadline, reply } in batch {
             if deadline < now {
-                let _ = reply.send(Err(NO_LEADER.into()));
+                let _ = reply.send(Err(self.expiry_error().into()));
             } else if !reply.is_closed() {
                 envelopes.push(envelope);
                 waiting.push(reply);
@@ -110,6 +111,15 @@ impl Proposer {
                 });
             }
         }
+    }
+
+    /// Why a command expired in the queue. Without a quorum the cause is not load, and the caller may fail over.
+    fn expiry_error(&self) -> ShardError {
+        if leader_age_ms(&self.raft).is_none_or(|age_ms| age_ms >= self.raft.config().election_timeout_max) {
+            return NO_LEADER;
+        }
+        metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
+        ShardError::Overloaded { retry_after_ms: 100 }
     }
 
     /// Builds an entry with the leader's time and entropy; `None` on a non-leader. Elapsed time is measured from the

@@ -1,0 +1,188 @@
+//! Connects the services to admission control (docs/design/admission.md). `open` and `scan` apply the link budgets.
+//!
+//! **Invariant:** `Validate`, `WhySignedOut` and unlinks never wait here, and no budget applies to `RenewToken` (I17).
+
+mod open;
+mod scan;
+
+use std::time::Duration;
+
+use http::Extensions;
+use kindred_admission::{Budgets, Call, Clock, Config, Flow, Gate, Holds, Permit, Priority, Refusal, Scope};
+use kindred_core::env::Env;
+use kindred_core::id::{AccountId, SessionId, ShardId};
+use kindred_core::model::{Ticket, TicketState};
+use kindred_core::state_machine::command::{Command, Submission};
+use kindred_core::state_machine::outcome::CommitResult;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::ShardError;
+use kindred_wire::status::{Failure, SCOPE, WHY};
+use tokio::time::Instant;
+
+pub(crate) use self::open::{Applicant, Origin};
+use crate::context::ServiceContext;
+use crate::metrics;
+use crate::middleware::deadline;
+use crate::principal::require_operator;
+
+pub(crate) struct Admission {
+    gate: Gate,
+    budgets: Budgets,
+    holds: Holds,
+}
+
+impl Admission {
+    /// `None` if admission control is turned off.
+    pub(crate) fn new(config: &Config, env: &Env) -> Option<Self> {
+        let clock = env.clock.clone();
+        let clock = Clock::new(move || clock.monotonic_ms());
+        config.enabled.then(|| Self {
+            gate: Gate::new(config, clock.clone()),
+            budgets: Budgets::new(config, clock),
+            holds: Holds::default(),
+        })
+    }
+
+    async fn enter(&self, shard: ShardId, priority: Priority, flow: Flow) -> Result<Permit<'_>, Refusal> {
+        let (arrived, _gauges) = (Instant::now(), GaugeUpdate(self));
+        let permit = self.gate.enter(Call { shard: shard.0, priority, flow, deadline: wait_deadline() }).await?;
+        ::metrics::histogram!(metrics::ADMISSION_WAIT_SECONDS, "priority" => priority.name()).record(arrived.elapsed());
+        Ok(permit)
+    }
+}
+
+/// Sets the gauges when a call leaves the queue, even if it is cancelled.
+struct GaugeUpdate<'a>(&'a Admission);
+
+impl Drop for GaugeUpdate<'_> {
+    fn drop(&mut self) {
+        let status = self.0.gate.status();
+        ::metrics::gauge!(metrics::ADMISSION_LIMIT).set(status.limit as f64);
+        ::metrics::gauge!(metrics::ADMISSION_QUEUED).set(status.queued as f64);
+    }
+}
+
+/// When a call must stop waiting, so that its caller gets a refusal instead of a timeout.
+fn wait_deadline() -> Instant {
+    Instant::now() + deadline::remaining().map_or(kindred_admission::limits::HOLD_MAX, |left| left * 3 / 4)
+}
+
+fn count_refusal(refusal: &Refusal, priority: Priority) {
+    ::metrics::counter!(metrics::ADMISSION_REFUSALS, "scope" => refusal.scope.name(), "priority" => priority.name())
+        .increment(1);
+}
+
+fn refuse(refusal: Refusal, priority: Priority) -> Failure {
+    count_refusal(&refusal, priority);
+    failure(refusal)
+}
+
+fn failure(Refusal { scope, retry_after }: Refusal) -> Failure {
+    let reason = if scope.is_overload() { Reason::Overloaded } else { Reason::RateLimited };
+    let failure = Failure::new(reason).with(SCOPE, scope.name()).after(millis(retry_after));
+    let why = match scope {
+        Scope::Account => "this account has scanned too many codes; try again later",
+        Scope::Device => "this device has opened too many tickets; try again later",
+        Scope::Address => "too many tickets were opened from this network; try again later",
+        Scope::Gateway => "too many tickets were opened through this gateway; try again later",
+        Scope::Tickets => "too many tickets are open; try again later",
+        Scope::Incident => "new pairings are throttled during an incident; try again later",
+        Scope::Shard | Scope::Node => return failure,
+    };
+    failure.with(WHY, why)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+fn session_flow(account: &AccountId, session: Option<&SessionId>) -> Flow {
+    Flow::new(account.as_bytes(), session.map_or(&[][..], SessionId::as_bytes))
+}
+
+impl ServiceContext {
+    /// Submits a command to a shard and measures its latency. No leader proposes it once the caller has given up.
+    pub(crate) async fn submit_measured(
+        &self,
+        shard: ShardId,
+        mut submission: Submission,
+    ) -> Result<CommitResult, ShardError> {
+        if let Some(left) = deadline::remaining() {
+            submission.propose_within_ms = submission.propose_within_ms.min(millis(left));
+        }
+        let Some(admission) = self.admission() else { return self.shards().submit(shard, submission).await };
+        let _permit = match submission.envelope.command {
+            Command::Unlink { .. } | Command::UnlinkOthers { .. } | Command::Revoke { .. } => {
+                admission.enter(shard, Priority::Unlink, Flow::default()).await.ok()
+            }
+            _ => None,
+        };
+        let log_index = |result: &Result<CommitResult, ShardError>| result.as_ref().map_or(0, |done| done.log_index);
+        admission.gate.measure(shard.0, self.shards().submit(shard, submission), log_index).await
+    }
+
+    /// Admits a command for a ticket that was issued. A new ticket already has its place.
+    pub(crate) async fn admit_step(
+        &self,
+        shard: ShardId,
+        submission: &Submission,
+    ) -> Result<Option<Permit<'_>>, Failure> {
+        let is_new = matches!(submission.envelope.command, Command::Open { .. });
+        let Some(admission) = self.admission().filter(|_| !is_new) else { return Ok(None) };
+        let proof = submission.proof.as_ref();
+        let account = proof.and_then(|proof| Some(session_flow(proof.account.as_ref()?, proof.session.as_ref())));
+        let permit = admission.enter(shard, Priority::InProgress, account.unwrap_or_default()).await;
+        permit.map(Some).map_err(|refusal| refuse(refusal, Priority::InProgress))
+    }
+
+    pub(crate) async fn admit_renewal(
+        &self,
+        (account, session): (&AccountId, &SessionId),
+        hint: &str,
+    ) -> Result<Option<Permit<'_>>, Failure> {
+        #[cfg(kindred_mutants)]
+        if let Some(admission) = self.admission().filter(|_| kindred_core::mutants::is("budget-blocks-renewal")) {
+            let keys = kindred_admission::ScanKeys { account: account.as_bytes(), request: [0; 32] };
+            admission.budgets.check_scan(&keys).map_err(failure)?;
+        }
+        self.admit_read(Priority::Renew, (account, Some(session)), hint).await
+    }
+
+    /// Operators are exempt, because they need listings most during an overload.
+    pub(crate) async fn admit_listing(
+        &self,
+        extensions: &Extensions,
+        account: &[u8],
+        hint: &str,
+    ) -> Result<Option<Permit<'_>>, Failure> {
+        match AccountId::new(account).filter(|_| require_operator(extensions).is_err()) {
+            Some(account) => self.admit_read(Priority::Listing, (&account, None), hint).await,
+            None => Ok(None),
+        }
+    }
+
+    async fn admit_read(
+        &self,
+        priority: Priority,
+        (account, session): (&AccountId, Option<&SessionId>),
+        hint: &str,
+    ) -> Result<Option<Permit<'_>>, Failure> {
+        let Some(admission) = self.admission() else { return Ok(None) };
+        // Finding the home region would cost a shard call, and most accounts are at home here.
+        let local = || self.shards().map().account(self.shards().region(), account);
+        let Some(shard) = self.likely_shard(account, hint).or_else(local) else { return Ok(None) };
+        let permit = admission.enter(shard, priority, session_flow(account, session)).await;
+        permit.map(Some).map_err(|refusal| refuse(refusal, priority))
+    }
+
+    /// Updates the known app versions and the open tickets from a ticket that a shard returned.
+    pub(crate) fn note_ticket_for_admission(&self, ticket: &Ticket) {
+        let Some(admission) = self.admission() else { return };
+        match ticket.state {
+            TicketState::Scanned(_) => admission.gate.observe_version(ticket.requester.device.app_version.as_bytes()),
+            // Not a cancelled ticket: a stranger could open and cancel without bound, and each takes disk space.
+            TicketState::Approved { .. } | TicketState::Linked { .. } => admission.budgets.close_ticket(&ticket.id.0),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,76 @@
+//! The account's budget. A scan is the first step of a pairing that one of the account's devices signs, so only scans
+//! are charged to it.
+
+use kindred_admission::{Priority, ScanKeys};
+use kindred_core::crypto::canonical::sha256;
+use kindred_core::crypto::request_hash::METHOD_SCAN;
+use kindred_core::id::{AccountId, Digest, PublicKey};
+use kindred_wire::reason::Reason;
+use kindred_wire::status::Failure;
+
+use super::refuse;
+use crate::context::{ServiceContext, SignedRequest};
+
+/// A scan that the account's budget has room for.
+pub(crate) struct ScanAttempt<'a> {
+    ctx: &'a ServiceContext,
+    signed: &'a SignedRequest,
+    account: AccountId,
+    arguments: Digest,
+    /// False for a QR scan without a nonce, which only fetches one.
+    may_count: bool,
+}
+
+impl ServiceContext {
+    /// Fails if the account's budget is used up. `arguments` is the hash that the proof signs.
+    pub(crate) fn admit_scan<'a>(
+        &'a self,
+        signed: &'a SignedRequest,
+        arguments: Digest,
+        is_typed: bool,
+    ) -> Result<ScanAttempt<'a>, Failure> {
+        let may_count = is_typed || !signed.proof.nonce.is_empty();
+        let attempt = ScanAttempt { ctx: self, signed, account: signed.account()?, arguments, may_count };
+        if let Some(admission) = self.admission() {
+            admission.budgets.check_scan(&attempt.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?;
+            #[cfg(kindred_mutants)]
+            if kindred_core::mutants::is("stranger-spends-budget") {
+                drop(admission.budgets.charge_scan(attempt.keys()));
+            }
+        }
+        Ok(attempt)
+    }
+}
+
+impl ScanAttempt<'_> {
+    fn keys(&self) -> ScanKeys<'_> {
+        let request = sha256(&[&self.signed.proof.request.0, &self.arguments.0, self.account.as_bytes()]).0;
+        ScanKeys { account: self.account.as_bytes(), request }
+    }
+
+    /// Runs `scan`, and charges the account if `session_key`, a live session's key, signed it.
+    pub(crate) async fn run<T>(
+        self,
+        session_key: &PublicKey,
+        scan: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        let budgets = self.ctx.admission().map(|admission| &admission.budgets).filter(|budgets| {
+            budgets.limits_scans()
+                && self.may_count
+                && self.ctx.is_valid_proof(session_key, METHOD_SCAN, &self.signed.proof, &self.arguments)
+        });
+        let Some(budgets) = budgets else { return scan.await };
+        let charge = budgets.charge_scan(self.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?;
+        let result = scan.await;
+        if let Some(charge) = charge.filter(|_| result.as_ref().is_err_and(is_free)) {
+            charge.refund();
+        }
+        result
+    }
+}
+
+/// Whether the server caused the failure, or only asks for a new signature.
+fn is_free(failure: &Failure) -> bool {
+    failure.retry_after_ms.is_some()
+        || matches!(failure.reason, Reason::NonceStale | Reason::EpochChanged | Reason::NewTicket)
+}
