@@ -26,7 +26,7 @@ pub use budgets::{Budgets, OpenCharge, OpenKeys, ScanCharge, ScanKeys};
 pub use config::Config;
 pub use gate::{Call, Flow, Gate, GateStatus, Permit, Priority};
 pub use holds::{ConnectionLoad, Holds};
-pub use rate_limit::Clock;
+pub use rate_limit::{Clock, RateLimit};
 pub use refusal::{Refusal, Scope};
 
 /// An account, device key, app version or other key of a table.

@@ -71,7 +71,8 @@ impl StateStore for Table {
     }
 }
 
-pub(crate) struct RateLimit {
+/// A rate for each key. It tracks [`RATE_KEYS_MAX`] keys.
+pub struct RateLimit {
     scope: Scope,
     limiter: RateLimiter<Access, Table, Clock, NoOpMiddleware<Nanos>>,
     table: Table,
@@ -81,7 +82,7 @@ pub(crate) struct RateLimit {
 
 impl RateLimit {
     /// `None` for a rate of 0, which means no limit.
-    pub(crate) fn per_minute(scope: Scope, rate: u32, clock: &Clock) -> Option<Self> {
+    pub fn per_minute(scope: Scope, rate: u32, clock: &Clock) -> Option<Self> {
         Some(Self::new(scope, Quota::per_minute(NonZeroU32::new(rate)?), clock))
     }
 
@@ -100,7 +101,8 @@ impl RateLimit {
         self.decide(&Access { key: key.into(), is_dry_run: true })
     }
 
-    pub(crate) fn charge(&self, key: &[u8]) -> Result<(), Refusal> {
+    /// Counts one attempt of `key`, unless its budget is used up.
+    pub fn charge(&self, key: &[u8]) -> Result<(), Refusal> {
         self.decide(&Access { key: key.into(), is_dry_run: false })
     }
 

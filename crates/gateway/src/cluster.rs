@@ -10,6 +10,7 @@ use bytes::Bytes;
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
+use kindred_admission::Scope;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
 use kindred_wire::reason::Reason;
@@ -184,7 +185,7 @@ pub(crate) fn unavailable(cause: &str) -> Status {
 
 /// Whether another node may have room. Repeating a call that its shard refused would multiply that shard's load.
 fn is_node_overloaded(error: &Status) -> bool {
-    status::metadata(error).get(SCOPE).is_none_or(|scope| scope == "node")
+    status::metadata(error).get(SCOPE).is_none_or(|scope| scope == Scope::Node.name())
 }
 
 fn causes(status: &Status) -> impl Iterator<Item = &(dyn std::error::Error + 'static)> {

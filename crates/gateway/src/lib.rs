@@ -73,7 +73,7 @@ impl PublicGateway {
             cluster: cluster::Cluster::new(net, addresses)?,
             owners: auth::owner::Owners::new(&config.ownership)?,
             dpop: kindred_client::dpop::Verifier::new(env, config.dpop.clone()),
-            quotas: quota::Quotas::new(&config.limits),
+            quotas: quota::Quotas::new(&config.limits, env),
             tls: config.tls.clone().map(server::tls::ServerTls::load).transpose()?,
             reload: Arc::default(),
             env: env.clone(),

@@ -3,32 +3,24 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 use std::sync::Arc;
-use std::time::Duration;
 
+use kindred_admission::{Clock, RateLimit, Refusal, Scope};
+use kindred_core::env::Env;
 use parking_lot::Mutex;
-use tokio::time::Instant;
 
 use crate::{Limits, metrics};
-
-/// The `scope` of a refusal that concerns one client address.
-pub(crate) const ADDRESS_SCOPE: &str = "address";
-/// The `scope` of a refusal that concerns all clients of this gateway.
-pub(crate) const GATEWAY_SCOPE: &str = "gateway";
-
-const MINUTE: Duration = Duration::from_secs(60);
-/// Addresses that a rate limit tracks. Further ones are not limited until some expire.
-const ADDRESSES_MAX: usize = 100_000;
-const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
 
 pub(crate) struct Quotas {
     pub(crate) connections: Arc<Concurrency>,
     pub(crate) requests: Arc<Concurrency>,
-    pub(crate) request_rate: RateLimit,
-    pub(crate) anonymous_write_rate: RateLimit,
+    pub(crate) request_rate: AddressRate,
+    pub(crate) anonymous_write_rate: AddressRate,
 }
 
 impl Quotas {
-    pub(crate) fn new(limits: &Limits) -> Self {
+    pub(crate) fn new(limits: &Limits, env: &Env) -> Self {
+        let clock = env.clock.clone();
+        let clock = Clock::new(move || clock.monotonic_ms());
         Self {
             connections: Concurrency::new(
                 metrics::CONNECTIONS,
@@ -36,8 +28,8 @@ impl Quotas {
                 limits.connections_per_address_max,
             ),
             requests: Concurrency::new(metrics::REQUESTS, limits.requests_max, limits.requests_per_address_max),
-            request_rate: RateLimit::new(limits.requests_per_minute),
-            anonymous_write_rate: RateLimit::new(limits.anonymous_writes_per_minute),
+            request_rate: AddressRate::new(limits.requests_per_minute, &clock),
+            anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),
         }
     }
 }
@@ -111,40 +103,20 @@ impl Drop for Permit {
     }
 }
 
-/// A token bucket per address, which holds one minute's allowance.
-pub(crate) struct RateLimit {
-    cost: Duration,
-    buckets: Mutex<Buckets>,
-}
+/// A rate per subscriber, which may use a minute's allowance at once.
+pub(crate) struct AddressRate(Option<RateLimit>);
 
-struct Buckets {
-    /// When each bucket will be full again. A full bucket needs no entry.
-    full_at: BTreeMap<IpAddr, Instant>,
-    swept_at: Instant,
-}
-
-impl RateLimit {
-    fn new(per_minute: u32) -> Self {
-        let buckets = Buckets { full_at: BTreeMap::new(), swept_at: Instant::now() };
-        Self { cost: MINUTE / per_minute.max(1), buckets: Mutex::new(buckets) }
+impl AddressRate {
+    fn new(per_minute: u32, clock: &Clock) -> Self {
+        Self(RateLimit::per_minute(Scope::Address, per_minute.max(1), clock))
     }
 
-    /// Takes one token, or returns the time until there is one.
-    pub(crate) fn take(&self, address: IpAddr, now: Instant) -> Result<(), Duration> {
-        let (address, mut buckets) = (subscriber(address), self.buckets.lock());
-        if now >= buckets.swept_at + SWEEP_INTERVAL {
-            buckets.full_at.retain(|_, full_at| *full_at > now);
-            buckets.swept_at = now;
+    pub(crate) fn take(&self, address: IpAddr) -> Result<(), Refusal> {
+        let Some(limit) = &self.0 else { return Ok(()) };
+        match subscriber(address) {
+            IpAddr::V4(address) => limit.charge(&address.octets()),
+            IpAddr::V6(address) => limit.charge(&address.octets()),
         }
-        let known = buckets.full_at.get(&address).copied();
-        let full_at = known.map_or(now, |full_at| full_at.max(now)) + self.cost;
-        if full_at > now + MINUTE {
-            return Err(full_at - (now + MINUTE));
-        }
-        if known.is_some() || buckets.full_at.len() < ADDRESSES_MAX {
-            buckets.full_at.insert(address, full_at);
-        }
-        Ok(())
     }
 }
 
@@ -170,12 +142,10 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_allows_a_burst_then_refills_and_is_forgotten() {
-        let (limit, now) = (RateLimit::new(3), Instant::now());
-        let take = |address, after_s| limit.take(ip(address), now + Duration::from_secs(after_s));
-        assert_eq!([0; 4].map(|_| take("192.0.2.1", 0)), [Ok(()), Ok(()), Ok(()), Err(Duration::from_secs(20))]);
-        assert_eq!(take("192.0.2.2", 0), Ok(()));
-        assert_eq!([take("192.0.2.1", 20), take("192.0.2.1", 25)], [Ok(()), Err(Duration::from_secs(15))]);
-        assert_eq!((take("192.0.2.3", 100), limit.buckets.lock().full_at.len()), (Ok(()), 1));
+    fn a_subscriber_shares_one_rate() {
+        let rate = AddressRate::new(2, &Clock::new(|| 0));
+        let wait_s = |address| rate.take(ip(address)).err().map(|refusal| refusal.retry_after.as_secs());
+        let addresses = ["2001:db8::1", "2001:db8::2", "2001:db8::3", "2001:db8:0:1::1", "192.0.2.1"];
+        assert_eq!(addresses.map(wait_s), [None, None, Some(30), None, None]);
     }
 }

@@ -24,7 +24,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("frontend", "core wire admission health"),
     ("node", "core wire store replica admission health frontend"),
     ("client", "core wire"),
-    ("gateway", "core wire client"),
+    ("gateway", "core wire admission client"),
     ("console", "core wire health client cli"),
     ("cli", "core wire admission health node client"),
     // `bench` and `chaos` only with the `tools` feature.

@@ -2,6 +2,7 @@
 //! that starts after an unlink is refused.
 
 use futures::StreamExt as _;
+use kindred_admission::Scope;
 use kindred_client::dpop::{self, Scheme};
 use kindred_core::id::PublicKey;
 use kindred_wire::convert::raw;
@@ -18,7 +19,6 @@ use tonic::metadata::MetadataMap;
 use super::Credential;
 use crate::State;
 use crate::cluster::unavailable;
-use crate::quota::GATEWAY_SCOPE;
 use crate::rpc::methods::VALIDATE;
 use crate::rpc::{Call, decode_reply, not_allowed};
 
@@ -137,7 +137,7 @@ fn dpop_error(verifier: &dpop::Verifier, error: dpop::Error) -> Status {
     match verifier.nonce().filter(|_| error.needs_nonce()) {
         Some(nonce) => Failure::new(Reason::NonceStale).with("dpop_nonce", nonce).with(WHY, error).into(),
         None if error == dpop::Error::Overloaded => {
-            Failure::new(Reason::Overloaded).with(SCOPE, GATEWAY_SCOPE).with(WHY, error).into()
+            Failure::new(Reason::Overloaded).with(SCOPE, Scope::Gateway.name()).with(WHY, error).into()
         }
         None => Credential::Dpop.invalid(error),
     }

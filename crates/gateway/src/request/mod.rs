@@ -15,7 +15,7 @@ use http::request::Parts;
 use http::{HeaderName, HeaderValue, Method, Request, Version};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
-use tokio::time::{Instant, timeout};
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tower::{Layer as _, ServiceExt as _};
 use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
@@ -116,7 +116,7 @@ impl Context {
         let (mut parts, body) = request.into_parts();
         let State { config, quotas, .. } = &*self.state;
         let client = self.peer.client_address(&parts.headers, &config.trusted_proxies);
-        quotas.request_rate.take(client, Instant::now()).map_err(Rejection::Rate)?;
+        quotas.request_rate.take(client).map_err(Rejection::Rate)?;
         let permit = quotas.requests.acquire(Some(client)).map_err(Rejection::Concurrency)?;
         let response = match (self.protocol, methods::find(parts.uri.path(), &config.methods)) {
             (Some(_), None) => return Err(Rejection::Method),
@@ -134,7 +134,7 @@ impl Context {
             }
             (Some(protocol), Some(method)) => {
                 if method.access.is_anonymous_write() {
-                    quotas.anonymous_write_rate.take(client, Instant::now()).map_err(Rejection::Rate)?;
+                    quotas.anonymous_write_rate.take(client).map_err(Rejection::Rate)?;
                 }
                 let body = read_body(body, &config.limits).await?;
                 // tonic-web knows only the exact media types, and replies in binary unless `Accept` asks for text.

@@ -1,24 +1,22 @@
 //! Responses to requests that are rejected before they become a call.
 
-use std::time::Duration;
-
 use axum::response::{IntoResponse as _, Response};
 use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, StatusCode, Version};
+use kindred_admission::{Refusal, Scope};
 use kindred_wire::convert::Invalid;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, SCOPE, WHY};
 
 use super::Protocol;
 use crate::metrics;
-use crate::quota::{ADDRESS_SCOPE, Exceeded, GATEWAY_SCOPE};
+use crate::quota::Exceeded;
 
 #[derive(Debug)]
 pub(super) enum Rejection {
     Origin,
     Concurrency(Exceeded),
-    /// With the time until the next request is allowed.
-    Rate(Duration),
+    Rate(Refusal),
     Method,
     ContentType,
     /// With the limit.
@@ -35,18 +33,18 @@ impl Rejection {
                 ("origin", StatusCode::FORBIDDEN, failure(Reason::CallerNotAllowed, why))
             }
             Self::Concurrency(Exceeded::Total) => {
-                let failure = Failure::new(Reason::Overloaded).with(SCOPE, GATEWAY_SCOPE);
+                let failure = Failure::new(Reason::Overloaded).with(SCOPE, Scope::Gateway.name());
                 ("requests", StatusCode::SERVICE_UNAVAILABLE, failure.after(1_000))
             }
             Self::Concurrency(Exceeded::Address) => {
                 let why = "this address has too many requests in progress; close some streams or try again later";
-                let failure = failure(Reason::RateLimited, why).with(SCOPE, ADDRESS_SCOPE);
+                let failure = failure(Reason::RateLimited, why).with(SCOPE, Scope::Address.name());
                 ("requests", StatusCode::TOO_MANY_REQUESTS, failure.after(1_000))
             }
-            Self::Rate(wait) => {
-                let wait_ms = u64::try_from(wait.as_millis() + 1).unwrap_or(u64::MAX);
+            Self::Rate(refusal) => {
+                let wait_ms = u64::try_from(refusal.retry_after.as_millis()).unwrap_or(u64::MAX);
                 let why = "this address has sent too many requests; try again later";
-                let failure = failure(Reason::RateLimited, why).with(SCOPE, ADDRESS_SCOPE);
+                let failure = failure(Reason::RateLimited, why).with(SCOPE, Scope::Address.name());
                 ("rate", StatusCode::TOO_MANY_REQUESTS, failure.after(wait_ms))
             }
             Self::Method => {
@@ -65,7 +63,7 @@ impl Rejection {
             }
             Self::BodyIncomplete => {
                 let why = "the request body did not arrive in time; the request had no effect; try again";
-                let failure = failure(Reason::Overloaded, why).with(SCOPE, ADDRESS_SCOPE);
+                let failure = failure(Reason::Overloaded, why).with(SCOPE, Scope::Address.name());
                 ("body_incomplete", StatusCode::REQUEST_TIMEOUT, failure)
             }
         }
