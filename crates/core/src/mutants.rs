@@ -144,6 +144,7 @@ pub const ALL: &[&str] = &[
     "watch-withholds-refusal",
     "outage-blamed-on-source",
     "budget-blocks-renewal",
+    "budget-blocks-approval",
     "refused-open-commits",
     "stranger-spends-budget",
     "rollback-ends-sessions",

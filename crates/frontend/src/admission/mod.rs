@@ -129,6 +129,13 @@ impl ServiceContext {
     ) -> Result<Option<Permit<'_>>, Failure> {
         let is_new = matches!(submission.envelope.command, Command::Open { .. });
         let Some(admission) = self.admission().filter(|_| !is_new) else { return Ok(None) };
+        #[cfg(kindred_mutants)]
+        if let Command::Approve { approval, .. } = &submission.envelope.command
+            && kindred_core::mutants::is("budget-blocks-approval")
+        {
+            let keys = kindred_admission::ScanKeys { account: approval.account.as_bytes(), request: [0; 32] };
+            admission.budgets.check_scan(&keys).map_err(failure)?;
+        }
         let proof = submission.proof.as_ref();
         let account = proof.and_then(|proof| Some(session_flow(proof.account.as_ref()?, proof.session.as_ref())));
         let permit = admission.enter(shard, Priority::InProgress, account.unwrap_or_default()).await;

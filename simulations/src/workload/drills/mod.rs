@@ -23,6 +23,8 @@ use crate::summary::Violation;
 const RULE: &str = "drill";
 /// Simulated time after healing in which a drill must finish.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
+/// The same for a storm, whose tickets may have to expire first.
+const STORM_FINISH_TIMEOUT: Duration = Duration::from_secs(230);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -56,15 +58,16 @@ pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
             Drill::PolicyChanges => Box::pin(operator::run(clients, spec)).await,
         }
     };
+    let limit = if drill == Drill::RetryStorm { STORM_FINISH_TIMEOUT } else { FINISH_TIMEOUT };
     let overdue = async {
         clients.run_state.wait(Phase::Heal).await;
-        sleep(FINISH_TIMEOUT).await;
+        sleep(limit).await;
     };
     tokio::select! {
         biased;
         result = play => result.unwrap_or_else(|problem| fail(clients, problem)),
         () = overdue => {
-            let (goal, seconds) = (clients.run_state.drill_goal(), FINISH_TIMEOUT.as_secs());
+            let (goal, seconds) = (clients.run_state.drill_goal(), limit.as_secs());
             fail(clients, format!("{seconds} s after healing, the drill still waits for {goal}"));
         }
     }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use kindred_check::STORM_CLIENT_PREFIX;
 use kindred_client::{Client, Error, request_id};
+use kindred_core::limits::QR_TICKET_TTL_MS;
 use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_recorder::driver::{LinkOptions, TestAccount, device_info};
 use kindred_recorder::{RecordingClient, throttle};
@@ -22,8 +23,9 @@ use crate::workload::spec::WorkloadSpec;
 const BY_DEVICE: &str = "refused_by_device_limit";
 const BY_ADDRESS: &str = "refused_by_address_limit";
 const BY_GATEWAY: &str = "refused_by_gateway_limit";
+const BY_TICKETS: &str = "refused_by_open_tickets";
 const RECOVERED: &str = "storm_recovered";
-pub(super) const MILESTONES: [&str; 4] = [BY_DEVICE, BY_ADDRESS, BY_GATEWAY, RECOVERED];
+pub(super) const MILESTONES: [&str; 5] = [BY_DEVICE, BY_ADDRESS, BY_GATEWAY, BY_TICKETS, RECOVERED];
 
 const RNG_STREAM: u64 = 1_600;
 const STORM_CLIENTS: u8 = 24;
@@ -36,20 +38,21 @@ const REFILL: Duration = Duration::from_secs(5);
 
 struct Storm<'a> {
     clients: &'a Clients,
-    /// The number of address prefixes. With few the address limit holds the storm; with many, the gateway's.
+    /// The number of address prefixes. With few the address limit holds the storm; with many, the gateway's
+    /// and the bound on open tickets.
     prefixes: u8,
     refusals: Cell<u64>,
     /// The milestones of the limits that have refused a call.
-    scopes: [(&'static str, &'static str, Cell<bool>); 3],
+    scopes: [(&'static str, &'static str, Cell<bool>); 4],
 }
 
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
     let mut rng = spec.rng(RNG_STREAM);
     sleep(Duration::from_millis(rng.random_range(1_000..25_000))).await;
-    let scopes = [("device", BY_DEVICE), ("address", BY_ADDRESS), ("gateway", BY_GATEWAY)];
+    let scopes = [("device", BY_DEVICE), ("address", BY_ADDRESS), ("gateway", BY_GATEWAY), ("tickets", BY_TICKETS)];
     let storm = Storm {
         clients,
-        prefixes: if rng.random_bool(0.3) { STORM_CLIENTS } else { 2 },
+        prefixes: if rng.random_bool(0.25) { STORM_CLIENTS } else { 2 },
         refusals: Cell::new(0),
         scopes: scopes.map(|(scope, milestone)| (scope, milestone, Cell::new(false))),
     };
@@ -71,6 +74,10 @@ pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillRes
         }
     };
     let (flooded, attacked) = tokio::join!(flooding, Box::pin(strangers::run(clients, spec)));
+    if storm.prefixes == STORM_CLIENTS {
+        // So many addresses can take all places for open tickets, which only expiry frees.
+        sleep(Duration::from_millis(QR_TICKET_TTL_MS)).await;
+    }
     flooded.and(attacked)
 }
 
