@@ -61,7 +61,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (
         ADMISSION_REFUSALS,
         "counter",
-        "scope: account, device, address, gateway, tickets, incident, shard, node, \
+        "scope: account, device, address, gateway, tickets, incident, shard, node; \
          priority: renew, in_progress, new_pairing, listing",
         "Calls that admission control refused",
     ),

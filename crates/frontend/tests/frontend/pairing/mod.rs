@@ -1,5 +1,6 @@
 //! Tests of the pairing service.
 
+mod admission;
 mod approve_stream;
 mod codes;
 mod location;

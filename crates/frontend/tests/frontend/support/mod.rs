@@ -61,7 +61,7 @@ impl Entropy for FakeEnv {
 
 /// The public services, with token signing keys.
 pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> tonic::service::Routes {
-    routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env, true)
+    routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env, (true, Default::default()))
 }
 
 fn routes_with(
@@ -69,7 +69,7 @@ fn routes_with(
     shards: Arc<dyn Shards>,
     failpoints: Arc<FailpointLog>,
     env: &Env,
-    has_account_recovery: bool,
+    (has_account_recovery, admission): (bool, kindred_admission::Config),
 ) -> tonic::service::Routes {
     let account_recovery_wait = has_account_recovery.then_some(std::time::Duration::from_millis(RECOVERY_WAIT_MS));
     let issuer = Some("https://kindred.example".to_owned());
@@ -79,7 +79,7 @@ fn routes_with(
         failpoints,
         env.clone(),
         signing,
-        ServiceLimits { account_recovery_wait, ..ServiceLimits::default() },
+        ServiceLimits { account_recovery_wait, admission, ..ServiceLimits::default() },
     )
 }
 
@@ -140,6 +140,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub async fn start() -> Self {
+        Self::start_with(kindred_admission::Config::default()).await
+    }
+
+    pub async fn start_with(admission: kindred_admission::Config) -> Self {
         let fake_env = Arc::new(FakeEnv { now_ms: AtomicU64::new(5), draws: AtomicU64::new(0) });
         let env = Env { clock: fake_env.clone(), entropy: fake_env.clone() };
         let (groups, failpoints) = (Groups::new(), Arc::new(FailpointLog::default()));
@@ -150,7 +154,7 @@ impl Cluster {
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
             let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)).named(NODES[servers.len()]));
             let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(PlaintextVault::default()) };
-            let mut routes = routes_with(vault, shards, failpoints.clone(), &env, !is_ops);
+            let mut routes = routes_with(vault, shards, failpoints.clone(), &env, (!is_ops, admission));
             if is_ops {
                 // Stands in for the identity from a client certificate.
                 let caller = Caller { role: Role::Operator, name: "root".into() };

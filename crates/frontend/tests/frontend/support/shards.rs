@@ -64,6 +64,8 @@ pub struct Groups {
     migration_steps: Mutex<usize>,
     /// The cluster version that the nodes have reached.
     cluster_version: Mutex<ClusterVersion>,
+    /// How long each submission takes. They then take turns, as on one processor.
+    submit_time: tokio::sync::Mutex<Duration>,
     /// The observers of the nodes that are up, by node name.
     observers: Mutex<BTreeMap<&'static str, Arc<dyn HealthObserver>>>,
 }
@@ -79,6 +81,7 @@ impl Groups {
             auto_deliver: Mutex::new(true),
             migration_steps: Mutex::new(usize::MAX),
             cluster_version: Mutex::new(ClusterVersion::LATEST),
+            submit_time: tokio::sync::Mutex::default(),
             observers: Mutex::default(),
         })
     }
@@ -209,6 +212,10 @@ impl Groups {
         }
         drop(groups);
         self.changed.send_modify(|n| *n += 1);
+    }
+
+    pub fn set_submit_time(&self, time: Duration) {
+        *self.submit_time.try_lock().unwrap() = time;
     }
 
     pub fn fail_submits(&self, shard: ShardId, errors: &[(FailAt, ShardError)]) {
@@ -477,6 +484,11 @@ impl Shards for MemoryShards {
             if self.groups.groups.lock()[&shard].leaderless_for_ms.is_some() {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });
             }
+            let turn = self.groups.submit_time.lock().await;
+            if !turn.is_zero() {
+                tokio::time::sleep(*turn).await;
+            }
+            drop(turn);
             let fault = self.groups.groups.lock().get_mut(&shard).unwrap().submit_errors.pop_front();
             if let Some((FailAt::Before, error)) = fault {
                 return Err(error);
