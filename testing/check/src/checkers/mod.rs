@@ -66,7 +66,7 @@ use crate::timeline::Timeline;
 
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
 
-pub const ALL: [Check; 45] = [
+pub const ALL: [Check; 46] = [
     session_set::siblings::check,
     session_set::tombstones::check,
     session_set::duplicates::check,
