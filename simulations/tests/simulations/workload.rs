@@ -71,6 +71,28 @@ fn handoff_faults_all_take_effect() {
     std::fs::remove_dir_all(out).unwrap();
 }
 
+#[track_caller]
+fn assert_reaches(summary: &serde_json::Value, milestones: &[&str]) {
+    for milestone in milestones {
+        assert!(summary["milestones"][milestone].as_u64() > Some(0), "{milestone}: {summary:#}");
+    }
+}
+
+#[test]
+fn retry_storm_is_refused_and_pairing_recovers() {
+    assert_reaches(&assert_passes("retry-storm", 1, &[]), &["storm_recovered"]);
+    let calm = assert_passes("retry-storm", 2, &["--until-ms", "1"]);
+    assert_reaches(&calm, &["refused_by_device_limit", "owner_code_kept", "served_without_budget"]);
+    assert!(calm["operations"]["storm"]["refused"].as_u64() >= Some(1_000), "{calm:#}");
+}
+
+#[test]
+fn bad_policy_is_rolled_back() {
+    assert_reaches(&assert_passes("bad-policy", 1, &[]), &["guardrail_rollback", "cohort_recovered"]);
+    let calm = assert_passes("bad-policy", 2, &["--until-ms", "1"]);
+    assert_reaches(&calm, &["guardrail_rollback", "rollout_completed", "operator_rollback", "unlinked_in_incident"]);
+}
+
 #[test]
 fn node_wiped_during_catch_up_becomes_ready() {
     let summary = assert_passes("wiped-twice", 1, &[]);
