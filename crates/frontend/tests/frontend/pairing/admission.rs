@@ -14,11 +14,11 @@ use kindred_wire::caller::CLIENT_ADDRESS_METADATA;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::admin::v1::OpenIncidentRequest;
 use kindred_wire::pb::pairing::v1 as pb;
-use kindred_wire::pb::session::v1::Audience;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 use kindred_wire::status::metadata;
+use kindred_wire::token::Audience;
 use tokio::time::{Instant, sleep};
 
 use crate::support::{Cluster, FailAt, OPS, Summary, refusal_reason, summarize, verdict};
