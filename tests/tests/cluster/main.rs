@@ -10,6 +10,7 @@ mod node;
 mod public_gateway;
 mod replication;
 mod security;
+mod status;
 mod support;
 mod tools;
 mod topology;

@@ -142,7 +142,8 @@ impl Monitor {
         Some(Refusal {
             ending: ending(attempt, origin, (Stage::Open, failure.reason), class == Class::Declined),
             class,
-            shard: shards.map().slot(region, slot),
+            // A client that fails over may try several regions, each with its own shard.
+            shard: None,
             ticket: request.map(|request| TicketId::compose(region, slot, &key, &request)),
         })
     }
@@ -177,9 +178,9 @@ impl Monitor {
                     _ => {}
                 }
                 let region = id.map_or(shards.region(), |id| id.region());
-                let shard = map.slot(region, Slot::of(account))?;
+                map.regions.get(usize::from(region.0))?;
                 let origin = origin(region, &Device::default(), shards.registry().linking.active.version, None);
-                (account_attempt(account), origin, stage, Some(shard))
+                (account_attempt(account), origin, stage, None)
             }
         };
         let ending = ending(attempt, origin, (stage, failure.reason), class == Class::Declined);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use futures::FutureExt as _;
 use futures::future::{BoxFuture, Shared, join_all};
 use kindred_core::id::RegionIndex;
-use kindred_health::limits::{WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX};
+use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::merge::merge;
 use kindred_health::snapshot::{IncidentNotice, Snapshot};
 use kindred_health::trials::{ArmCounts, TrialCounts};
@@ -16,7 +16,7 @@ use parking_lot::Mutex;
 use crate::context::ServiceContext;
 
 /// The windows that public calls use, shortest first.
-pub(super) const PUBLIC_WINDOWS: [u32; 4] = [10, 60, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX];
+pub(super) const PUBLIC_WINDOWS: [u32; 4] = [10, 60, WINDOW_SECONDS_DEFAULT, 900];
 /// How long public calls share one fetch. It exceeds a peer's timeout, so each window has one fetch in flight.
 const CACHED_MS: u64 = 2_000;
 
@@ -48,7 +48,7 @@ impl ServiceContext {
         }
     }
 
-    /// A recent snapshot of one of the [`PUBLIC_WINDOWS`]. Everybody asks at once during an outage.
+    /// A recent snapshot of one of the [`PUBLIC_WINDOWS`]. All clients ask at once during an outage.
     pub(super) fn cached_snapshot(&self, window_seconds: u32) -> Fetch {
         let (now_ms, mut cache) = (self.monitor().now_ms(), self.monitor().cache.0.lock());
         if let Some((_, fetch)) = cache.get(&window_seconds).filter(|(since_ms, _)| now_ms < since_ms + CACHED_MS) {

@@ -34,7 +34,7 @@ const SENT_KEPT_MS: u64 = 10_000;
 pub(super) struct Refusal {
     pub(super) ending: Ending,
     pub(super) class: Class,
-    /// The shard whose leader counts it.
+    /// The shard of the ticket, if one is known to exist.
     pub(super) shard: Option<ShardId>,
     /// The ticket whose state shows whether the call took effect after all.
     pub(super) ticket: Option<TicketId>,
@@ -170,8 +170,8 @@ impl Monitor {
         refusal.ending.stage <= reached as i32
     }
 
-    /// Sends each ending to the leader of its shard, which also counts that shard's links. A missing node then takes
-    /// failures and successes with it alike. Without a leader, the attempt's hash picks one of the connected nodes.
+    /// Sends each ending to the leader of its ticket's shard, which also counts the outcome that the shard commits.
+    /// Without a ticket or a leader, the attempt's hash picks one of the connected nodes.
     async fn deliver(&self, shards: &dyn Shards, due: Vec<Refusal>) {
         if due.is_empty() {
             return;

@@ -23,6 +23,7 @@ use kindred_health::snapshot::{Segment, Snapshot};
 use kindred_health::summary::{self, Condition};
 use kindred_wire::convert;
 use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
@@ -92,18 +93,18 @@ impl ServiceContext {
         for window_seconds in shorter {
             let snapshot = self.cached_snapshot(window_seconds).await;
             let diagnosis = diagnosis::diagnose(&snapshot, report);
-            let is_fault = matches!(
-                diagnosis.cause,
-                Cause::AppVersion | Cause::Platform | Cause::Region | Cause::Rollout | Cause::Server
-            );
-            // A rare or invented app version never has enough attempts, so its search stops at the default window.
-            let has_peers = window_seconds >= WINDOW_SECONDS_DEFAULT
-                || attempts(&snapshot, |segment| is_like(segment, report)) >= diagnosis::GROUP_ATTEMPTS_MIN;
-            let is_enough = has_peers && attempts(&snapshot, |_| true) >= ENOUGH_ATTEMPTS;
-            // The error alone can name a cause, but a few more attempts may show that a rollout is behind it.
-            let is_measured = attempts(&snapshot, |_| true) >= diagnosis::ATTEMPTS_MIN
-                && (has_peers || diagnosis.cause != Cause::AppVersion);
-            if is_enough || (is_fault && is_measured) {
+            let total = attempts(&snapshot, |_| true);
+            let alike = attempts(&snapshot, |segment| is_like(segment, report));
+            // A rare or invented app version never has enough attempts, so the default window needs only the minimum.
+            let is_enough = (total >= ENOUGH_ATTEMPTS && alike >= diagnosis::GROUP_ATTEMPTS_MIN)
+                || (total >= diagnosis::ATTEMPTS_MIN && window_seconds >= WINDOW_SECONDS_DEFAULT);
+            let shows_fault = match diagnosis.cause {
+                // CLIENT_OUTDATED alone gives this cause, but more attempts may show that a rollout is behind it.
+                Cause::AppVersion => report.error != Reason::ClientOutdated.name(),
+                Cause::Platform | Cause::Region | Cause::Rollout | Cause::Server => true,
+                _ => false,
+            };
+            if is_enough || (shows_fault && total >= diagnosis::ATTEMPTS_MIN) {
                 return diagnosis;
             }
         }

@@ -14,4 +14,5 @@ mod recovery;
 mod revocations;
 mod services;
 mod session;
+mod status;
 mod support;

@@ -1,0 +1,77 @@
+//! GetSummary and Diagnose.
+
+use kindred_wire::pb::status::v1::{self as pb, Cause, Condition};
+
+use super::*;
+
+/// Makes `count` attempts to link from the north region, each for its own account.
+async fn attempt_links(cluster: &Cluster, count: usize, app_version: &str) {
+    let client = cluster.no_retry("north");
+    for _ in 0..count {
+        if let Ok(companion) = Companion::open(cluster, &client, cluster.device(), app_version).await {
+            let mut phone = cluster.register(&cluster.request().to_string(), "north").await;
+            companion.link(cluster, &mut phone).await.unwrap();
+        }
+    }
+    // Lets the cached snapshots expire.
+    pass(cluster, 2_000).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_summary_follows_the_traffic_and_is_cached_briefly() {
+    let cluster = Cluster::start().await;
+    let client = cluster.client(&["west"]);
+    let check = async |condition: Condition, phrase: &str| {
+        let summary = client.health_summary().await.unwrap();
+        assert!(summary.condition() == condition && summary.message.contains(phrase), "{summary:?}");
+        assert!(!summary.message.contains("evil"), "{summary:?}");
+        assert_eq!(summary.server_time_ms, cluster.env.clock.wall_ms());
+        summary
+    };
+    check(Condition::Unspecified, "too few").await;
+    attempt_links(&cluster, 10, "1.0").await;
+    check(Condition::Operational, "working normally").await;
+    roll_out(&cluster, requiring_version("2.0"));
+    attempt_links(&cluster, 16, "see evil.example").await;
+    assert!(!check(Condition::Degraded, "Some attempts").await.is_partial);
+
+    let (request, message) = (cluster.request(), "We are on it".to_owned());
+    let region = Some(cluster.groups.region("east"));
+    cluster.groups.change_linking(LinkingStep::OpenIncident { request, region, message, tickets_per_second: 100 });
+    cluster.groups.disconnect("b");
+    cluster.advance(1_000);
+    assert!(check(Condition::Degraded, "Some attempts").await.incidents.is_empty());
+    cluster.advance(1_000);
+    let summary = check(Condition::Degraded, "1 of 4 servers did not report").await;
+    let incident = pb::IncidentNotice { id: 1, region: "east".into(), message: "We are on it".into() };
+    assert_eq!((summary.is_partial, summary.incidents), (true, vec![incident]));
+}
+
+#[tokio::test(start_paused = true)]
+async fn diagnose_names_a_fresh_fault_and_forgets_a_past_one() {
+    let cluster = Cluster::start().await;
+    let report = pb::DiagnoseRequest {
+        stage: pb::Stage::Open.into(),
+        error: "TIMEOUT".into(),
+        platform: "web".into(),
+        app_version: " 1.0\n".into(),
+        ..Default::default()
+    };
+    let client = cluster.client(&["north"]);
+    let cause = async |report: &pb::DiagnoseRequest| client.diagnose(report.clone()).await.unwrap().cause();
+    assert_eq!(cause(&report).await, Cause::Unknown);
+    attempt_links(&cluster, 40, "1.0").await;
+    assert_eq!(cause(&report).await, Cause::LocalNetwork);
+
+    roll_out(&cluster, requiring_version("2.0"));
+    attempt_links(&cluster, 60, "1.0").await;
+    let outdated = pb::DiagnoseRequest { error: "CLIENT_OUTDATED".into(), policy_version: Some(1), ..report.clone() };
+    assert_eq!(cause(&outdated).await, Cause::Rollout);
+
+    let (request, action) = (cluster.request(), kindred_core::linking::RolloutAction::RollBack);
+    cluster.groups.change_linking(LinkingStep::Change { request, rollout: 1, action, note: String::new() });
+    pass(&cluster, 20_000).await;
+    attempt_links(&cluster, 100, "1.0").await;
+    assert_eq!(cause(&report).await, Cause::LocalNetwork);
+    assert_eq!(client.health_summary().await.unwrap().condition(), Condition::Operational);
+}

@@ -1,0 +1,55 @@
+//! GetTicket: where a pairing is stuck.
+
+use kindred_core::id::TicketId;
+use kindred_core::limits::QR_TICKET_TTL_MS;
+use kindred_wire::pb::status::v1::GetTicketReply;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::ShardError;
+
+use super::*;
+use crate::support::{FailAt, refusal_reason};
+
+async fn check(cluster: &Cluster, ticket: &TicketId, state: &str, phrase: &str) -> GetTicketReply {
+    let reply = cluster.no_retry(OPS).ticket_status(ticket).await.unwrap();
+    assert!(reply.state == state && reply.explanation.contains(phrase), "{reply:?}");
+    reply
+}
+
+#[tokio::test(start_paused = true)]
+async fn each_state_names_who_must_act() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let (client, companion) = (cluster.no_retry("north"), Companion::new(&cluster).await);
+    let ticket = companion.qr.ticket().unwrap();
+    cluster.advance(2_000);
+    let open = check(&cluster, &ticket, "OPEN", "scan the QR code").await;
+    assert_eq!([&open.region, &open.method, &open.location], ["north", "QR", "Lyon"]);
+    assert_eq!((open.age_ms, open.ttl_ms, open.account.len()), (2_000, QR_TICKET_TTL_MS - 2_000, 0));
+
+    let approval = companion.scan(&cluster, &mut phone).await.unwrap();
+    let scanned = check(&cluster, &ticket, "SCANNED", &format!("approve on session {}", phone.session)).await;
+    assert_eq!(scanned.account, phone.account.as_bytes());
+
+    let (shard, request) = (cluster.groups.ticket_shard(&ticket), cluster.request());
+    cluster.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);
+    client.approve(&phone, &approval, request).await.unwrap_err();
+    check(&cluster, &ticket, "APPROVED", "shard in region west").await;
+    let receipt = client.approve(&phone, &approval, request).await.unwrap();
+    let linked = check(&cluster, &ticket, "LINKED", "session exists").await;
+    assert_eq!((&linked.session[..], linked.ttl_ms, linked.is_stale), (receipt.session.as_bytes(), 0, false));
+
+    let abandoned = Companion::new(&cluster).await.qr.ticket().unwrap();
+    cluster.advance(QR_TICKET_TTL_MS + 1_000);
+    check(&cluster, &abandoned, "EXPIRED", "not scanned in time").await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn without_a_leader_the_local_replica_answers_but_never_denies_a_ticket() {
+    let cluster = Cluster::start().await;
+    let ticket = Companion::new(&cluster).await.qr.ticket().unwrap();
+    let mut other = ticket;
+    other.0[TicketId::LEN - 1] ^= 1;
+    assert_eq!(refusal_reason(cluster.no_retry(OPS).ticket_status(&other).await), Reason::TicketNotFound);
+    cluster.groups.set_leaderless(cluster.groups.ticket_shard(&ticket), Some(9_000));
+    assert!(check(&cluster, &ticket, "OPEN", "no reachable leader").await.is_stale);
+    assert_eq!(refusal_reason(cluster.no_retry(OPS).ticket_status(&other).await), Reason::ShardUnavailable);
+}

@@ -1,0 +1,3 @@
+//! Pairing health and diagnosis.
+
+mod health;
