@@ -4,7 +4,7 @@ use futures::future::join_all;
 use kindred_client::{Device, request_id};
 use kindred_core::model::Requester;
 use kindred_tests::http::{get, metric};
-use kindred_tests::run_test;
+use kindred_tests::{REGIONS, run_test};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
 
@@ -14,7 +14,7 @@ use crate::support::{TestAccount, start_with_users};
 async fn one_device_key_cannot_flood_a_node_with_tickets() {
     run_test(async {
         let (cluster, client, users) = start_with_users().await;
-        let mut account = TestAccount::new(users.register(&client, "ann", "eu").await.unwrap());
+        let mut account = TestAccount::new(users.register(&client, "ann", REGIONS[0]).await.unwrap());
         let (env, flooder) = (kindred_client::env::real(), cluster.single_attempt_client(0).unwrap());
         let (device, requester) = (Device::new(&env.random(), account.phone.device.cluster()), Requester::default());
         let flood = join_all((0..400).map(|_| flooder.open(&device, &requester, request_id(&env)))).await;
