@@ -109,9 +109,10 @@ impl<'a> Sample<'a> {
     pub fn new(snapshot: &'a Snapshot, error: &str, is_history: bool) -> Self {
         let mut merged = BTreeMap::<Group<'a>, Tally>::new();
         let mut unattributed = BTreeMap::<Group<'a>, Tally>::new();
+        let spellings = Spellings::new(snapshot);
         for segment in &snapshot.segments {
             let cells = if is_unattributed(segment) { &mut unattributed } else { &mut merged };
-            let tally = cells.entry(key(segment)).or_default();
+            let tally = cells.entry(spellings.key(segment)).or_default();
             *tally = tally.plus(count(segment, error, is_history));
         }
         let mut sample = Self { cells: largest(merged), is_history };
@@ -149,8 +150,7 @@ impl<'a> Sample<'a> {
         let find = |reported: &'a str, field: fn(&Group<'a>) -> Option<&'a str>| {
             let reported = reported.trim();
             let names = || self.cells.iter().filter_map(|cell| field(&cell.key));
-            let listed = names().find(|name| *name == reported);
-            let listed = listed.or_else(|| names().find(|name| name.eq_ignore_ascii_case(reported)));
+            let listed = names().find(|name| name.eq_ignore_ascii_case(reported));
             let listed = listed.or_else(|| names().find(|name| *name == OTHER));
             (!reported.is_empty()).then(|| listed.unwrap_or(reported))
         };
@@ -191,13 +191,30 @@ impl<'a> Sample<'a> {
     }
 }
 
-fn key(segment: &Segment) -> Group<'_> {
-    Group {
-        region: Some(&segment.region),
-        platform: Some(&segment.platform),
-        version: Some(&segment.app_version),
-        policy: Some(segment.policy_version),
-        is_candidate: Some(segment.cohort == Cohort::Candidate),
+/// One spelling for the names that differ only in ASCII case or surrounding space, by their lower-case form.
+struct Spellings<'a>(BTreeMap<String, &'a str>);
+
+impl<'a> Spellings<'a> {
+    fn new(snapshot: &'a Snapshot) -> Self {
+        let mut spellings = BTreeMap::new();
+        for segment in &snapshot.segments {
+            for name in [&segment.region, &segment.platform, &segment.app_version].map(|name| name.trim()) {
+                let spelling = spellings.entry(name.to_ascii_lowercase()).or_insert(name);
+                *spelling = name.max(*spelling);
+            }
+        }
+        Self(spellings)
+    }
+
+    fn key(&self, segment: &Segment) -> Group<'a> {
+        let spelling = |name: &str| self.0.get(&name.trim().to_ascii_lowercase()).copied();
+        Group {
+            region: spelling(&segment.region),
+            platform: spelling(&segment.platform),
+            version: spelling(&segment.app_version),
+            policy: Some(segment.policy_version),
+            is_candidate: Some(segment.cohort == Cohort::Candidate),
+        }
     }
 }
 

@@ -140,6 +140,14 @@ fn a_rollout_that_the_guardrail_stopped_early_is_still_named() {
 }
 
 #[test]
+fn spellings_of_one_name_are_one_group() {
+    let mut snapshot = faulty(0.3, |s| s.platform == "web");
+    let expected = diagnose(&snapshot, &report("TIMEOUT eu web 2.0"));
+    snapshot.segments[2].platform = " WEB ".into();
+    assert_eq!(diagnose(&snapshot, &report("timeout EU Web 2.0")), expected);
+}
+
+#[test]
 fn a_small_sample_is_unknown() {
     let tiny = fail(service(4), "OVERLOADED", 1.0, |s| s.region == "eu");
     for error in ["TIMEOUT", "OVERLOADED", "PROOF_INVALID"] {

@@ -33,7 +33,12 @@ fn read<T>(flag: &str, path: &Path, parse: fn(&str) -> Result<T, String>) -> any
 }
 
 fn parse_report(text: &str) -> Result<Report, String> {
-    let object = parse_object(text)?;
+    let mut object = parse_object(text)?;
+    object.retain(|_, value| !value.is_null());
+    // Also accept the protobuf spelling, such as `STAGE_OPEN`.
+    if let Some(Value::String(stage)) = object.get_mut("stage") {
+        *stage = stage.trim().to_ascii_lowercase().trim_start_matches("stage_").to_owned();
+    }
     if object.contains_key("segments") {
         return Err("this is a snapshot; pass it as --snapshot".to_owned());
     }
@@ -68,17 +73,15 @@ fn parse_object(text: &str) -> Result<Object, String> {
     }
 }
 
-/// Converts to a struct whose fields all have defaults, so that each field can be tried alone to find a bad one. A null
-/// counts as absent.
+/// Converts to a struct whose fields all have defaults, so that each field can be tried alone to find a bad one.
 fn convert<T: DeserializeOwned>(object: &Object, prefix: &str) -> Result<T, String> {
-    let present = || object.iter().filter(|(_, value)| !value.is_null()).map(|(k, v)| (k.clone(), v.clone()));
-    serde_json::from_value(Value::Object(present().collect())).map_err(|error| {
+    serde_json::from_value(Value::Object(object.clone())).map_err(|error| {
         let alone = |field: (String, Value)| {
             let name = format!("{prefix}{}", field.0);
             let error = serde_json::from_value::<T>(Value::Object([field].into_iter().collect())).err()?;
             Some(format!("`{name}`: {error}"))
         };
-        let message = present().find_map(alone).unwrap_or_else(|| error.to_string());
+        let message = object.clone().into_iter().find_map(alone).unwrap_or_else(|| error.to_string());
         let message = message.replace("expected u64", "expected a whole number of 0 or more");
         message.replace("expected u32", "expected a whole number").replace("expected i64", "expected a whole number")
     })
@@ -93,6 +96,7 @@ mod tests {
         for (text, expected) in [
             (r#"{"segments":[{},{"linked":-1}]}"#, "`segments[1].linked`: invalid value: integer `-1`, expected a"),
             (r#"{"segments":[{"failures":[{"stage":"open"}]}]}"#, "`segments[0].failures`: missing field `reason`"),
+            (r#"{"segments":[{"linked":null}]}"#, "`segments[0].linked`: invalid type: null"),
             (r#"{"segments":[7]}"#, "`segments[0]` must be an object"),
             (r#"{"segments":[],"nodes_missing":"a"}"#, "`nodes_missing`: invalid type"),
             (r#"{"error":"TIMEOUT"}"#, "`segments` must be a list"),
@@ -121,7 +125,10 @@ mod tests {
     }
 
     #[test]
-    fn null_is_absent() {
+    fn a_report_may_have_nulls_and_any_spelling_of_its_stage() {
+        for text in [r#"{"stage":" OPEN"}"#, r#"{"stage":"STAGE_OPEN"}"#] {
+            assert_eq!(parse_report(text).unwrap().stage, kindred_health::snapshot::Stage::Open);
+        }
         assert_eq!(parse_report(r#"{"scope":null,"clock_offset_ms":null}"#), Ok(Report::default()));
     }
 

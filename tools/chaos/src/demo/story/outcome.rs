@@ -6,7 +6,7 @@ use std::path::Path;
 use kindred_check::{Report, Violation};
 use kindred_cli::output::fields;
 use kindred_health::diagnosis::Diagnosis;
-use kindred_health::snapshot::Segment;
+use kindred_health::snapshot::{Cohort, Segment};
 use serde::Serialize;
 
 use crate::demo::narrator::{Step, format_ms};
@@ -24,6 +24,10 @@ impl Success {
             attempts: sum.attempts + segment.attempts(),
             linked: sum.linked + segment.linked,
         })
+    }
+
+    pub(super) fn of_arm(segments: &[Segment], cohort: Cohort) -> Self {
+        Self::of(segments.iter().filter(|segment| segment.cohort == cohort))
     }
 
     pub(super) fn since(self, earlier: Self) -> Self {
@@ -112,10 +116,10 @@ impl Outcome {
         let rollback = figures.rollback.as_ref().map(|rollback| format!("after {}", format_ms(rollback.after_ms)));
         let lost = figures.sessions_lost.map(|lost| format!("{lost} of {}", figures.sessions_validated));
         let mut rows = vec![
-            ("  link success before", shown(figures.normal)),
-            ("    with the bad policy", shown(figures.candidate)),
-            ("    in its control", shown(figures.control)),
-            ("    after the rollback", shown(figures.recovered)),
+            ("  link success at first", shown(figures.normal)),
+            ("  with the bad policy", shown(figures.candidate)),
+            ("  in its control", shown(figures.control)),
+            ("  after the rollback", shown(figures.recovered)),
             ("  diagnosis", shown(cause)),
             ("  automatic rollback", shown(rollback)),
             ("  sessions lost", shown(lost)),

@@ -74,7 +74,7 @@ impl Story<'_> {
             let mut groups = BTreeMap::<String, Vec<&Segment>>::new();
             snapshot.segments.iter().for_each(|segment| groups.entry(name(segment)).or_default().push(segment));
             for (name, segments) in groups {
-                self.narrator.say(&format!("{name:16} {} linked", Success::of(segments)));
+                self.narrator.say(&format!("{name:16} link success {}", Success::of(segments)));
             }
         }
         self.figures.normal = Some(Success::of(&snapshot.segments));
@@ -122,8 +122,7 @@ impl Story<'_> {
         let (candidate, control) = self
             .until("failures in the cohort", async || {
                 let segments = self.health().await?.segments;
-                let arm = |cohort: Cohort| Success::of(segments.iter().filter(|segment| segment.cohort == cohort));
-                let (candidate, control) = (arm(Cohort::Candidate), arm(Cohort::Control));
+                let [candidate, control] = [Cohort::Candidate, Cohort::Control].map(|c| Success::of_arm(&segments, c));
                 let failed = candidate.attempts - candidate.linked;
                 if failed >= next_row_at.min(CANDIDATE_FAILURES_MIN) {
                     next_row_at = failed + 2;
@@ -161,10 +160,11 @@ impl Story<'_> {
         for sentence in diagnosis.message.split_inclusive(". ") {
             self.narrator.say(&format!("        {}", sentence.trim_end()));
         }
+        self.narrator.say("evidence, scored by what each group explains that the others do not:");
         for evidence in diagnosis.evidence.iter().filter(|evidence| evidence.dimension != "all") {
             let group = format!("{} {}", evidence.dimension.replace('_', " "), evidence.value);
             let (failures, attempts, score) = (evidence.failures, evidence.attempts, evidence.score);
-            self.narrator.say(&format!("{group:18} {failures:3} of {attempts:3} failed, score {score:5.1}"));
+            self.narrator.say(&format!("        {group:18} {failures:3} of {attempts:3} failed, score {score:5.1}"));
         }
         self.figures.diagnosis = Some(diagnosis);
         self.narrator.end(&self.harness.recorder);
@@ -213,9 +213,12 @@ impl Story<'_> {
         let relinked = results.into_iter().filter(|is_linked| *is_linked).count();
         self.figures.refused_devices_linked = relinked;
         ensure!(relinked == refused.len(), "only {relinked} of the {} refused devices linked", refused.len());
-        let after = Success::of(&self.until("pairing health", async || self.health().await).await?.segments);
-        let recovered = after.since(before);
-        self.narrator.say(&format!("{recovered} linked since the rollback"));
+        let segments = self.until("pairing health", async || self.health().await).await?.segments;
+        // The arms kept growing until the rollback.
+        self.figures.candidate = Some(Success::of_arm(&segments, Cohort::Candidate));
+        self.figures.control = Some(Success::of_arm(&segments, Cohort::Control));
+        let recovered = Success::of(&segments).since(before);
+        self.narrator.say(&format!("link success since the rollback: {recovered}"));
         self.narrator.say(&format!("{relinked} of {} refused devices linked with the same key", refused.len()));
         self.figures.recovered = Some(recovered);
         self.narrator.end(&self.harness.recorder);
