@@ -115,7 +115,7 @@ test('only the printed URL signs a browser in, and a new cluster has useful page
 
   const page = await signIn(newProfile);
   expect([new URL(page.url()).search, await page.evaluate(() => document.cookie)]).toEqual(['', '']);
-  await reloadUntil(page, 'all accept writes');
+  await reloadUntil(page, 'each has a quorum');
   expect([await rows(page, 'Nodes').count(), await rows(page, 'Shards').count()]).toEqual([3, 4]);
   for (const name of PAGES.slice(1)) {
     await visit(page, name);
@@ -178,6 +178,7 @@ test('a bad rollout shows as the worst segment, and then as rolled back', async 
   await visit(page, 'Pairing health');
   expect(await rows(page, 'Segments').first().innerText()).toMatch(/web 2\.8\.1.*v1 candidate.*100%.*CLIENT_OUTDATED/s);
   expect(await rows(page, 'Platform').first().innerText()).toContain('web');
+  expect(await page.getByRole('region', { name: 'Funnel' }).innerText()).toMatch(/Opened\s+\d+ and \d+ failed/);
   const trend = page.getByRole('img', { name: /over time/ });
   const heights = await trend.locator('.failed').evaluateAll((all) => all.map((r) => r.getBoundingClientRect().height));
   expect(Math.max(...heights)).toBeGreaterThan(0);
@@ -203,7 +204,7 @@ test('every page works with a dead node, and the overview names it', async ({ ne
   const [page, [dead]] = [await signIn(newProfile), cluster.nodes];
   process.kill(dead.pid, 'SIGKILL');
   await reloadUntil(page, `unreachable: ${dead.name}`);
-  await reloadUntil(page, 'all accept writes');
+  await reloadUntil(page, 'each has a quorum');
   expect(await rows(page, 'Nodes').first().innerText()).toMatch(new RegExp(`${dead.name}.*unreachable`, 's'));
   await ui.shows(page, 'Incident 2 is open in the whole cluster');
   await inspect(page, 'overview-dead-node');

@@ -76,7 +76,13 @@ async fn with_account(mut page: Page, nodes: &Nodes, account: &AccountId, sessio
         Err(error) if error.reason() == Some(Reason::AccountNotFound) => {
             let help = "It was never registered, or it was deleted. Ids are compared exactly, including case and \
                 spaces.";
-            return refuse(page, StatusCode::NOT_FOUND, "No such account", help);
+            let mut notice = Notice::new(Tone::Warning, "No such account", help);
+            if let Some(trimmed) = AccountId::new(account.as_bytes().trim_ascii()).filter(|other| other != account) {
+                notice = notice.link("Try it without the spaces around it", &href(&trimmed));
+            }
+            page.status = StatusCode::NOT_FOUND;
+            page.push(notice);
+            return page;
         }
         Err(error) => page.push(Notice::failed("the account", &error)),
     }
@@ -137,13 +143,13 @@ pub(super) fn device(device: Option<&pb::Device>) -> Cell {
 /// A session by its device's name and the start of its id, which tells devices of the same name apart.
 fn session_cell(id: &[u8], names: &Names) -> Cell {
     match names.get(id) {
-        Some(name) => Cell::text(name).note(format!("session {}…", hex(id.get(..4).unwrap_or(id)))),
+        Some(name) => Cell::text(name).note(format!("{}…", hex(id.get(..4).unwrap_or(id)))),
         None => Cell::id(id),
     }
 }
 
 fn operator_cell(name: &str) -> Cell {
-    Cell::text(or(name, "unnamed")).note("operator")
+    Cell::text(or(name, "unnamed")).note("an operator")
 }
 
 fn ended_by(tombstone: &pb::Tombstone, names: &Names) -> Cell {

@@ -57,6 +57,6 @@ fn author(event: &LinkingEvent) -> String {
     match event.operator.as_str() {
         _ if event.is_automatic => "the cluster".to_owned(),
         "" => "an unnamed operator".to_owned(),
-        name => format!("operator {name}"),
+        name => name.to_owned(),
     }
 }

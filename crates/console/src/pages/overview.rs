@@ -5,13 +5,14 @@ use std::sync::Arc;
 use axum::extract::State;
 use http::Uri;
 use kindred_cli::topology::{self, Tolerance, has_leader};
+use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::snapshot::Snapshot;
 use kindred_wire::pb::admin::v1::{
     GetClusterStatusReply, GetLinkingReply, GetTopologyReply, NodeStanding, NodeState, RolloutState, ShardStanding,
 };
 use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
 
-use super::health::{DEFAULT_WINDOW_SECONDS, segments};
+use super::health::segments;
 use super::{incidents, rollouts};
 use crate::nodes::Nodes;
 use crate::view::Tone;
@@ -22,7 +23,7 @@ use crate::view::text::{count, duration, or, percent};
 
 pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let (summary, health, linking, status) =
-        tokio::join!(nodes.summary(), nodes.health(DEFAULT_WINDOW_SECONDS), nodes.linking(), nodes.cluster_status());
+        tokio::join!(nodes.summary(), nodes.health(WINDOW_SECONDS_DEFAULT), nodes.linking(), nodes.cluster_status());
     let mut page = Page::live("Overview", &uri);
     page.push(summary.map_or_else(|error| Notice::failed("the service's condition", &error), condition));
     let [reachable, led] = match status.as_ref().ok().and_then(|status| status.topology.as_ref()) {
@@ -96,7 +97,7 @@ fn cluster_figures(topology: &GetTopologyReply) -> [Figure; 2] {
     let leaderless = topology.shards.iter().filter(|shard| !has_leader(shard)).map(|shard| shard.shard.to_string());
     [
         figure("Nodes reachable", members, down, "unreachable", "none is missing"),
-        figure("Shards with a leader", topology.shards.len(), leaderless.collect(), "no leader", "all accept writes"),
+        figure("Shards with a leader", topology.shards.len(), leaderless.collect(), "no leader", "each has a quorum"),
     ]
 }
 

@@ -131,9 +131,7 @@ fn with_progress(mut section: Section, progress: &RolloutProgress) -> Section {
     if !progress.nodes_missing.is_empty() {
         section = section.with(Notice::nodes_missing(&progress.nodes_missing));
     }
-    let left = if progress.bake_left_ms == 0 { "none".to_owned() } else { duration(progress.bake_left_ms) };
-    let facts = Facts::default().with("Bake time left", Cell::text(left));
-    section.with(Bars::new(bars)).with(facts.with("Waiting for", Cell::text(&progress.waiting_for)))
+    section.with(Bars::new(bars)).with(Facts::default().with("Waiting for", Cell::text(&progress.waiting_for)))
 }
 
 fn rules(policy: &LinkingPolicy) -> Facts {

@@ -89,14 +89,13 @@ fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
     };
     let owner = AccountId::new(&reply.account);
     let owner = owner.map_or_else(|| Cell::text(""), |id| Cell::text(&id).link(account::href(&id)));
-    let is_pending = done.is_some_and(|done| done < STEPS.len());
     let facts = Facts::default()
         .with("Device", account::device(reply.device.as_ref()))
         .with("Location", Cell::text(&reply.location))
         .with("Account", owner)
         .with("Method", Cell::text(if reply.method == "CODE" { "typed code" } else { reply.method.as_str() }))
         .with("Opened", Cell::text(format!("{} ago", duration(reply.age_ms))))
-        .with("Expires in", Cell::text(if is_pending { duration(reply.ttl_ms) } else { String::new() }))
+        .with("Expires in", Cell::text(if reply.ttl_ms > 0 { duration(reply.ttl_ms) } else { String::new() }))
         .with("Region", Cell::text(&reply.region).note(format!("shard {}", reply.shard)))
         .with("Policy", Cell::text(format!("v{}", reply.policy_version)).note(cohort))
         .with("Ticket", Cell::code(ticket))

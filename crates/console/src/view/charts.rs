@@ -17,17 +17,21 @@ fn position(share: f64) -> String {
     format!("{:.2}%", share.clamp(0.0, 1.0) * 100.0)
 }
 
+#[derive(Default)]
 pub(crate) struct Bar {
     label: String,
     value: String,
     note: String,
     width: String,
     tone: Tone,
+    /// In a funnel, the failures at this step, and the width of the bar with them.
+    failed: String,
+    width_with_failed: String,
 }
 
 impl Bar {
     pub(crate) fn new(label: &str, value: &str, share: f64, tone: Tone) -> Self {
-        Self { label: label.to_owned(), value: value.to_owned(), note: String::new(), width: length(share), tone }
+        Self { label: label.to_owned(), value: value.to_owned(), width: length(share), tone, ..Self::default() }
     }
 
     pub(crate) fn note(self, note: &str) -> Self {
@@ -48,8 +52,34 @@ impl Bars {
         Self { bars: bars.into_iter().take(ROWS_MAX).collect(), empty: "None." }
     }
 
+    pub(crate) fn funnel(steps: &[FunnelStep]) -> Self {
+        let top = FunnelStep::largest(steps);
+        Self::new(steps.iter().map(|step| Bar {
+            failed: if step.failed == 0 { String::new() } else { thousands(step.failed) },
+            width_with_failed: length(share(step.total(), top)),
+            ..Bar::new(step.name, &thousands(step.passed), share(step.passed, top), Tone::Good)
+        }))
+    }
+
     pub(crate) fn or_empty(self, empty: &'static str) -> Self {
         Self { empty, ..self }
+    }
+}
+
+pub(crate) struct FunnelStep {
+    pub(crate) name: &'static str,
+    pub(crate) passed: u64,
+    pub(crate) failed: u64,
+}
+
+impl FunnelStep {
+    fn total(&self) -> u64 {
+        self.passed.saturating_add(self.failed)
+    }
+
+    /// A later step can be the largest, because a pairing may have started before the window.
+    fn largest(steps: &[Self]) -> u64 {
+        steps.iter().map(Self::total).max().unwrap_or_default()
     }
 }
 
@@ -78,16 +108,20 @@ pub(crate) struct SmallFunnel {
 }
 
 impl SmallFunnel {
-    pub(crate) fn new(steps: &[(&str, u64)]) -> Self {
-        let top = steps.iter().map(|(_, number)| *number).max().unwrap_or_default();
-        let width = 1.0 / steps.len().max(1) as f64;
-        let mut rects = Vec::new();
-        for (index, (_, number)) in steps.iter().enumerate() {
+    pub(crate) fn new(steps: &[FunnelStep]) -> Self {
+        let (top, width) = (FunnelStep::largest(steps), 1.0 / steps.len().max(1) as f64);
+        let (mut rects, mut words) = (Vec::new(), Vec::new());
+        for (index, &FunnelStep { name, passed, failed }) in steps.iter().enumerate() {
             let place = (index as f64 * width, width * 0.85);
             rects.push(Rect::column("track", place, 0.0, 1.0));
-            rects.push(Rect::column("linked", place, 0.0, share(*number, top)));
+            rects.push(Rect::column("linked", place, 0.0, share(passed, top)));
+            rects.push(Rect::column("failed", place, share(passed, top), share(failed, top)));
+            words.push(if failed == 0 {
+                format!("{name}: {passed}")
+            } else {
+                format!("{name}: {passed} ({failed} failed)")
+            });
         }
-        let words: Vec<_> = steps.iter().map(|(name, number)| format!("{name}: {}", thousands(*number))).collect();
         Self { description: words.join(", "), rects }
     }
 }

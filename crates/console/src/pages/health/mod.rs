@@ -9,6 +9,7 @@ use axum::extract::State;
 use http::{StatusCode, Uri};
 use kindred_cli::output::{thousands, timestamp};
 use kindred_health::latency::quantile_ms;
+use kindred_health::limits::{SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX};
 use kindred_health::snapshot::{ReasonCount, Segment, Snapshot, Stage};
 use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::reason::Reason;
@@ -19,21 +20,21 @@ use crate::nodes::Nodes;
 use crate::query::Query;
 use crate::view::Tone;
 use crate::view::blocks::{Choices, Empty, Figure, Figures, Link, Notice};
-use crate::view::charts::{Bar, Bars, SmallFunnel, Trend};
+use crate::view::charts::{Bar, Bars, FunnelStep, SmallFunnel, Trend};
 use crate::view::page::{Page, Section};
 use crate::view::table::{Cell, Table};
 use crate::view::text::{count, duration, or, percent, sentence, share};
 
-pub(super) const DEFAULT_WINDOW_SECONDS: u32 = 300;
-const WINDOW_CHOICES: [u32; 4] = [60, DEFAULT_WINDOW_SECONDS, 900, 3600];
+const WINDOW_CHOICES: [u32; 4] = [60, WINDOW_SECONDS_DEFAULT, 900, WINDOW_SECONDS_MAX];
 const PATH: &str = "/health";
 
 pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let (mut page, query) = (Page::live("Pairing health", &uri), Query::of(&uri));
-    let window = query.get("window").map_or(Some(DEFAULT_WINDOW_SECONDS), |text| text.parse().ok());
+    let window = query.get("window").map_or(Some(WINDOW_SECONDS_DEFAULT), |text| text.parse().ok());
     page.push(window_choices(&query, window));
-    let Some(window) = window.filter(|seconds| (10..=3600).contains(seconds)) else {
-        return refuse(page, StatusCode::BAD_REQUEST, "Invalid window", "It must be a number of seconds, 10 to 3600.");
+    let Some(window) = window.filter(|seconds| (SHORT_INTERVAL_SECONDS..=WINDOW_SECONDS_MAX).contains(seconds)) else {
+        let help = format!("It must be a number of seconds, {SHORT_INTERVAL_SECONDS} to {WINDOW_SECONDS_MAX}.");
+        return refuse(page, StatusCode::BAD_REQUEST, "Invalid window", &help);
     };
     match nodes.health(window).await {
         Ok(snapshot) => push_snapshot(&mut page, snapshot, &query),
@@ -69,7 +70,8 @@ fn push_snapshot(page: &mut Page, mut snapshot: Snapshot, query: &Query) {
     } else {
         let all = segments::total(&snapshot.segments);
         page.push(figures(&all, &snapshot));
-        page.push(Section::new("Funnel").half().hint("Abandoned tickets are not failures.").with(funnel(&all)));
+        let hint = "Attempts that passed or failed each step. Abandoned tickets are not failures.";
+        page.push(Section::new("Funnel").half().hint(hint).with(Bars::funnel(&steps(&all))));
         let trend = Trend::new(&snapshot.series, snapshot.window_seconds);
         let hint = format!("Up to {}.{scope}", timestamp(snapshot.taken_at_ms));
         page.push(Section::new("Trend").half().hint(&hint).with(trend));
@@ -83,7 +85,7 @@ fn push_snapshot(page: &mut Page, mut snapshot: Snapshot, query: &Query) {
         let declined = reasons(&all.declined, Tone::Neutral).or_empty("Nothing was declined in this window.");
         let hint = "Ended by the user or by the account's own state.";
         page.push(Section::new("Declined").half().hint(hint).with(declined));
-        let hint = "Estimated to within a factor of two.";
+        let hint = "Includes the time that users take. Accurate within a factor of two.";
         page.push(Section::new("Latency").half().hint(hint).with(latencies(&all)));
     }
     let section = Section::new("Sign-outs").hint(scope).with(sign_outs(&snapshot));
@@ -121,20 +123,18 @@ fn figures(all: &Segment, snapshot: &Snapshot) -> Figures {
     Figures { figures }
 }
 
-fn steps(segment: &Segment) -> [(&'static str, u64); 5] {
+fn steps(segment: &Segment) -> [FunnelStep; 5] {
+    let step = |name: &'static str, passed: u64, stage: Stage| {
+        let failures = segment.failures.iter().filter(|failure| failure.stage == stage);
+        FunnelStep { name, passed, failed: failures.map(|failure| failure.count).fold(0, u64::saturating_add) }
+    };
     [
-        ("Opened", segment.opened),
-        ("Scanned", segment.scanned),
-        ("Approved", segment.approved),
-        ("Linked", segment.linked),
-        ("History complete", segment.history_complete),
+        step("Opened", segment.opened, Stage::Open),
+        step("Scanned", segment.scanned, Stage::Scan),
+        step("Approved", segment.approved, Stage::Approve),
+        step("Linked", segment.linked, Stage::Link),
+        step("History complete", segment.history_complete, Stage::History),
     ]
-}
-
-fn funnel(all: &Segment) -> Bars {
-    // A later step can be the largest, because a pairing may have started before the window.
-    let top = steps(all).iter().map(|(_, number)| *number).max().unwrap_or_default();
-    Bars::new(steps(all).map(|(name, number)| Bar::new(name, &thousands(number), share(number, top), Tone::Good)))
 }
 
 fn failure_rate(segment: &Segment) -> Cell {
@@ -205,7 +205,14 @@ fn reasons(counts: &[ReasonCount], tone: Tone) -> Bars {
 fn latencies(all: &Segment) -> Table {
     let rows = all.latency.iter().map(|(stage, buckets)| {
         let quantile = |q: f64| Cell::text(quantile_ms(buckets, q).map(duration).unwrap_or_default());
-        [Cell::name(stage_name(*stage)), quantile(0.5), quantile(0.9), quantile(0.99)]
+        let span = match stage {
+            Stage::Open => "Opening a ticket",
+            Stage::Scan => "Open to scan",
+            Stage::Approve => "Scan to approval",
+            Stage::Link => "Whole pairing",
+            other => stage_name(*other),
+        };
+        [Cell::name(span), quantile(0.5), quantile(0.9), quantile(0.99)]
     });
     Table::new("Latency", ["Stage", ">Median", ">p90", ">p99"], rows).or_empty("No stage was completed in this window.")
 }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use kindred_health::latency;
+use kindred_health::merge::add_counts;
 use kindred_health::snapshot::{Cohort, ReasonCount, Segment};
 
 use crate::view::Tone;
@@ -44,27 +44,9 @@ pub(super) fn cohort(segment: &Segment) -> String {
 pub(crate) fn total<'a>(segments: impl IntoIterator<Item = &'a Segment>) -> Segment {
     let mut sum = Segment::default();
     for segment in segments {
-        sum.opened = sum.opened.saturating_add(segment.opened);
-        sum.scanned = sum.scanned.saturating_add(segment.scanned);
-        sum.approved = sum.approved.saturating_add(segment.approved);
-        sum.linked = sum.linked.saturating_add(segment.linked);
-        sum.history_complete = sum.history_complete.saturating_add(segment.history_complete);
-        add_reasons(&mut sum.failures, &segment.failures);
-        add_reasons(&mut sum.declined, &segment.declined);
-        for (stage, buckets) in &segment.latency {
-            latency::add(sum.latency.entry(*stage).or_default(), buckets);
-        }
+        add_counts(&mut sum, segment);
     }
     sum
-}
-
-fn add_reasons(sum: &mut Vec<ReasonCount>, reasons: &[ReasonCount]) {
-    for reason in reasons {
-        match sum.iter_mut().find(|known| known.stage == reason.stage && known.reason == reason.reason) {
-            Some(known) => known.count = known.count.saturating_add(reason.count),
-            None => sum.push(reason.clone()),
-        }
-    }
 }
 
 /// The totals for each value of a dimension, worst first.
