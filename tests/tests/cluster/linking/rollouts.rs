@@ -33,7 +33,7 @@ async fn guide_plan_is_checked_started_halted_and_rolled_back() {
         for (from, to, error) in [
             ("percent = 50", "percent = 100", "stages[1].percent: must be from 1 to 95"),
             (r#""2m""#, r#""10m""#, "policy.qr_ticket_ttl: must be from 1s to 160s"),
-            (r#"["eu"]"#, r#"["mars"]"#, "stages[0].regions: "),
+            (r#"["amsterdam"]"#, r#"["mars"]"#, "stages[0].regions: "),
             ("CLIENT_OUTDATED", "TOO_OLD", "expected_reasons: "),
             ("step_up", "stepup", "policy.stepup: unknown field"),
         ] {
