@@ -33,6 +33,8 @@ const STORM_CLIENTS: u8 = 24;
 const REFUSALS_MIN: u64 = 1_000;
 /// The delay after a failure other than a refusal, without which a node that is down would stop simulated time.
 const FAILURE_DELAY: Duration = Duration::from_millis(50);
+/// Share of refusals after which a client starts over, so that some requests are never anything but refused.
+const START_OVER_RATIO: f64 = 0.1;
 /// Time in which the budgets refill enough for a few tickets.
 const REFILL: Duration = Duration::from_secs(5);
 
@@ -93,13 +95,18 @@ impl Storm<'_> {
         loop {
             let caller = RecordingClient { client: &nodes[node], ..clients.recording(node, &actor) };
             match caller.open(&device, &requester, request).await {
-                Ok(_) if number.is_multiple_of(4) => request = request_id(&clients.env),
-                Ok(_) => (device, request) = (clients.device(), request_id(&clients.env)),
-                Err(error) if self.count_refusal(&error) => {}
-                Err(_) => {
+                Ok(_) => {}
+                Err(error) if !self.count_refusal(&error) => {
                     node = (node + 1) % nodes.len();
                     sleep(FAILURE_DELAY).await;
+                    continue;
                 }
+                Err(_) if rng.random_bool(START_OVER_RATIO) => {}
+                Err(_) => continue,
+            }
+            request = request_id(&clients.env);
+            if !number.is_multiple_of(4) {
+                device = clients.device();
             }
         }
     }
@@ -122,7 +129,7 @@ pub(super) fn connect(clients: &Clients, prefix: u8, host: u8) -> DrillResult<Ve
     clients.connect_from(Ipv4Addr::new(198, 18, prefix, host)).map_err(|error| format!("cannot connect: {error}"))
 }
 
-/// No node refuses a new ticket any more, not even to the storm's address, and a new account links through each.
+/// No rate limit or queue refuses the storm's address any more, and a new account links through each node.
 pub(super) async fn check_recovery(clients: &Arc<Clients>) -> DrillResult {
     sleep(REFILL).await;
     let requester = Requester { device: device_info("web", "neighbour"), location: "somewhere".into() };
@@ -130,7 +137,9 @@ pub(super) async fn check_recovery(clients: &Arc<Clients>) -> DrillResult {
         let actor = format!("neighbour {node}");
         let caller = RecordingClient { client, ..clients.recording(node, &actor) };
         let result = caller.open(&clients.device(), &requester, request_id(&clients.env)).await;
-        if let Some(throttle) = result.err().as_ref().and_then(throttle) {
+        // The storm's own tickets may still count against its address.
+        let refusal = result.err().as_ref().and_then(throttle).filter(|it| it.scope.as_deref() != Some("tickets"));
+        if let Some(throttle) = refusal {
             return Err(format!("{} still refuses tickets after the storm: {throttle}", caller.node));
         }
     }

@@ -24,7 +24,8 @@ const BUDGET_SPENT: &str = "served_without_budget";
 pub(super) const MILESTONES: [&str; 3] = [OWNER_LINKED, CODE_KEPT, BUDGET_SPENT];
 
 const RNG_STREAM: u64 = 1_700;
-/// How often the stranger or the owner tries, as a multiple of the account's limit.
+/// How often the stranger tries, as a multiple of the account's limit. The owner tries twice as often, to outlast a
+/// restart.
 const ATTEMPTS_PER_LIMIT: u32 = 2;
 /// The stranger's address prefix, which no client of the storm has.
 const STRANGER_PREFIX: u8 = 200;
@@ -39,8 +40,9 @@ pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillRes
         let Some(victim) = SimAccount::register(clients, "victim", home, usize::MAX).await else { return Ok(()) };
         attack(&victim, node, attempts).await
     };
-    let spent =
-        async { spend_budget(&*SimAccount::register(clients, "eager", home, usize::MAX).await?, node, attempts).await };
+    let spent = async {
+        spend_budget(&*SimAccount::register(clients, "eager", home, usize::MAX).await?, node, 2 * attempts).await
+    };
     tokio::join!(attacked, spent).0
 }
 
