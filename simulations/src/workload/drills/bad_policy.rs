@@ -32,11 +32,11 @@ const PLATFORM: &str = "tv";
 const OLD_APP: &str = "2.9";
 const NEW_APP: &str = "2.10";
 const NEW_APP_RATIO: f64 = 0.2;
-const COHORT_ACCOUNTS: usize = 6;
+const COHORT_ACCOUNTS: usize = 12;
 /// An account of the cohort unlinks its oldest companion beyond this number.
 const COMPANIONS_KEPT: usize = 2;
 /// The planned upgrades and rollbacks run their course until this time. Then the operator finishes the upgrade.
-const UPGRADE_AT: Duration = Duration::from_secs(25);
+const UPGRADE_AT: Duration = Duration::from_secs(20);
 /// Tickets that the old app must get from each node after the rollback. The policy would apply to half of them.
 const RECOVERY_TICKETS: usize = 4;
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kindred_check::STORM_CLIENT_PREFIX;
+use kindred_check::{STORM_CLIENT_PREFIX, Throttle};
 use kindred_client::{Client, Error, request_id};
 use kindred_core::limits::QR_TICKET_TTL_MS;
 use kindred_core::model::{Device as DeviceInfo, Requester};
@@ -18,6 +18,7 @@ use tokio::time::sleep;
 
 use super::{DrillResult, reach, strangers};
 use crate::workload::clients::Clients;
+use crate::workload::run_state::Phase;
 use crate::workload::spec::WorkloadSpec;
 
 const BY_DEVICE: &str = "refused_by_device_limit";
@@ -29,6 +30,8 @@ pub(super) const MILESTONES: [&str; 5] = [BY_DEVICE, BY_ADDRESS, BY_GATEWAY, BY_
 
 const RNG_STREAM: u64 = 1_600;
 const STORM_CLIENTS: u8 = 24;
+/// A host in the storm's first address prefix that takes no part in it.
+const NEIGHBOUR: u8 = 254;
 /// The storm lasts until it was refused this often, however long the faults keep the nodes from answering.
 const REFUSALS_MIN: u64 = 1_000;
 /// The delay after a failure other than a refusal, without which a node that is down would stop simulated time.
@@ -80,7 +83,29 @@ pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillRes
         // So many addresses can take all places for open tickets, which only expiry frees.
         sleep(Duration::from_millis(QR_TICKET_TTL_MS)).await;
     }
+    await_room_for_tickets(clients).await?;
     flooded.and(attacked)
+}
+
+/// Waits until no node holds so many open tickets that it refuses the storm's address. Opens whose outcome the faults
+/// left unknown count too, so even a storm from few addresses can get that far.
+async fn await_room_for_tickets(clients: &Clients) -> DrillResult {
+    clients.run_state.set_drill_goal("the storm's tickets to expire".to_owned());
+    clients.run_state.wait(Phase::Heal).await;
+    for (node, client) in connect(clients, 0, NEIGHBOUR)?.iter().enumerate() {
+        let actor = format!("{STORM_CLIENT_PREFIX}probe");
+        let caller = RecordingClient { client, ..clients.recording(node, &actor) };
+        while probe(clients, caller).await.is_some_and(|throttle| throttle.is_budget()) {
+            sleep(REFILL).await;
+        }
+    }
+    Ok(())
+}
+
+/// Opens one ticket, and returns the refusal if it was throttled.
+async fn probe(clients: &Clients, caller: RecordingClient<'_>) -> Option<Throttle> {
+    let requester = Requester { device: device_info("web", "neighbour"), location: "somewhere".into() };
+    throttle(&caller.open(&clients.device(), &requester, request_id(&clients.env)).await.err()?)
 }
 
 impl Storm<'_> {
@@ -132,13 +157,11 @@ pub(super) fn connect(clients: &Clients, prefix: u8, host: u8) -> DrillResult<Ve
 /// No rate limit or queue refuses the storm's address any more, and a new account links through each node.
 pub(super) async fn check_recovery(clients: &Arc<Clients>) -> DrillResult {
     sleep(REFILL).await;
-    let requester = Requester { device: device_info("web", "neighbour"), location: "somewhere".into() };
-    for (node, client) in connect(clients, 0, u8::MAX - 1)?.iter().enumerate() {
+    for (node, client) in connect(clients, 0, NEIGHBOUR)?.iter().enumerate() {
         let actor = format!("neighbour {node}");
         let caller = RecordingClient { client, ..clients.recording(node, &actor) };
-        let result = caller.open(&clients.device(), &requester, request_id(&clients.env)).await;
         // The storm's own tickets may still count against its address.
-        let refusal = result.err().as_ref().and_then(throttle).filter(|it| it.scope.as_deref() != Some("tickets"));
+        let refusal = probe(clients, caller).await.filter(|it| it.scope.as_deref() != Some("tickets"));
         if let Some(throttle) = refusal {
             return Err(format!("{} still refuses tickets after the storm: {throttle}", caller.node));
         }
