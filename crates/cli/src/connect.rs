@@ -13,7 +13,7 @@ use kindred_wire::convert::raw;
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::{Reason, Retry};
-use kindred_wire::status::{EXPECTED, INCIDENT, INCIDENT_MESSAGE, WHY, metadata, tombstone};
+use kindred_wire::status::{EXPECTED, INCIDENT, INCIDENT_MESSAGE, POLICY_VERSION, WHY, metadata, tombstone};
 use kindred_wire::tls::Tls;
 
 use crate::keys::KeyFile;
@@ -262,10 +262,10 @@ fn details(error: &Error) -> String {
     if error.reason() == Some(Reason::SignedOut) {
         return tombstone(status).map_or_else(String::new, |t| format!(" ({})", describe_tombstone(&t)));
     }
-    // The status message already gives the expected values.
+    // The status message already gives the expected values, and the built-in policy needs no mention.
     let pairs: Vec<_> = metadata(status)
         .iter()
-        .filter(|(key, _)| *key != EXPECTED)
+        .filter(|(key, value)| *key != EXPECTED && (key.as_str(), value.as_str()) != (POLICY_VERSION, "0"))
         .map(|(key, value)| format!("{key} {value}"))
         .collect();
     if pairs.is_empty() { String::new() } else { format!(" ({})", pairs.join(", ")) }
@@ -305,7 +305,7 @@ mod tests {
     #[test]
     fn refusal_message_includes_metadata() {
         let full = Failure::new(Reason::CompanionLimitReached).with("now", 4).with("max", 4);
-        let error = Error::from(tonic::Status::from(full));
+        let error = Error::from(tonic::Status::from(full.with(POLICY_VERSION, 0)));
         assert!(
             rpc_error("approve", &error).to_string().starts_with("approve: COMPANION_LIMIT_REACHED (max 4, now 4): ")
         );

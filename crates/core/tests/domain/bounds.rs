@@ -31,6 +31,8 @@ fn documented_limits_match_the_constants() {
         QR_TICKET_TTL_MS,
         CODE_TICKET_TTL_MS,
         CODE_TRIES_MAX,
+        OPEN_NONCE_TTL_MS,
+        UNSCANNED_TICKET_KEPT_MS,
         CODES_KEPT_MS,
         TICKET_KEPT_MS,
         OUTCOME_TTL_MS,

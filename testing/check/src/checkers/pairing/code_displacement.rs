@@ -1,9 +1,9 @@
 //! Other codes for an account do not displace the owner's (I32).
 //!
 //! A code reaches its account asynchronously and may be dropped on the way. A mismatch that was counted against its
-//! ticket proves that it arrived. From then on, and for [`CODE_HOLDS_US`] after the ticket was requested, the right code
-//! must find the ticket. A retired ticket key excuses a refusal. So does an account migration, because only the latest
-//! former home region is searched, and only while the wall clocks say that the migration is recent.
+//! ticket proves that it arrived. From then on, and for [`CODE_HOLDS_US`] after the ticket was requested, the right
+//! code must find the ticket. A retired ticket key excuses a refusal. So does an account migration, because only the
+//! latest former home region is searched, and only while the wall clocks say that the migration is recent.
 
 use crate::Violation;
 use crate::checkers::pairing::code_limit;
