@@ -12,7 +12,10 @@ use super::fair_queue::{FairQueue, Flow, RoundRobin};
 use super::{Call, GateStatus, Priority};
 use crate::Key;
 use crate::expiring::Expiring;
-use crate::limits::{IN_PROGRESS_CONCURRENCY_MIN, KNOWN_VERSIONS_MAX, LISTINGS_MAX, QUEUE_VERSIONS_MAX, RENEWALS_MAX};
+use crate::limits::{
+    IN_PROGRESS_CONCURRENCY_MIN, KNOWN_VERSIONS_MAX, LISTINGS_MAX, QUEUE_VERSIONS_MAX, RENEWALS_MAX,
+    SHEDDABLE_QUEUED_MAX,
+};
 use crate::rate_limit::{Clock, RateLimit};
 use crate::refusal::{Refusal, Scope};
 
@@ -72,6 +75,9 @@ pub(super) struct Scheduler {
     new_pairings: usize,
     known_versions: Expiring<Key, ()>,
     incident: Option<(NonZeroU32, RateLimit)>,
+    /// When each app version, and each address or device, last got a ticket from the throttle, in call ids.
+    group_turns: Expiring<Key, ()>,
+    member_turns: Expiring<Key, ()>,
     pub(super) has_timer: bool,
 }
 
@@ -89,6 +95,8 @@ impl Scheduler {
             new_pairings: 0,
             known_versions: Expiring::new(KNOWN_VERSIONS_MAX),
             incident: None,
+            group_turns: Expiring::new(SHEDDABLE_QUEUED_MAX),
+            member_turns: Expiring::new(SHEDDABLE_QUEUED_MAX),
             has_timer: false,
         }
     }
@@ -193,11 +201,32 @@ impl Scheduler {
     fn dispatch(&mut self, now: Instant) {
         for priority in Priority::ALL {
             while let Some(id) = self.next_startable(priority, now) {
+                let is_throttled = priority == Priority::NewPairing && self.incident.is_some();
+                let id = is_throttled.then(|| self.take_throttled_turn(now)).flatten().unwrap_or(id);
                 let Some(call) = self.dequeue(id, true) else { break };
                 self.start(id, call.shard, priority, now);
                 let _ = call.decision.send(Ok(()));
             }
         }
+    }
+
+    /// Picks the new pairing that gets the throttle's next ticket. Flows take turns across shards, because at a low
+    /// rate a single shard's turn comes too rarely to reach a quiet flow before its wait ends.
+    fn take_throttled_turn(&mut self, now: Instant) -> Option<u64> {
+        let priority = Priority::NewPairing;
+        let shards = self.classes[priority as usize].shards.keys_in_turn().copied();
+        let startable: Vec<_> = shards.filter(|shard| self.obstacle(*shard, priority, now).is_none()).collect();
+        let calls =
+            self.waiting.iter().filter(|(_, call)| call.priority == priority && startable.contains(&call.shard));
+        let (id, call) = calls.min_by_key(|(id, call)| {
+            let turn = |turns: &Expiring<Key, ()>, key: &Key| turns.expiry(key).unwrap_or(0).max(**id);
+            (turn(&self.group_turns, &call.flow.group), turn(&self.member_turns, &call.flow.member))
+        })?;
+        let (id, flow) = (*id, call.flow.clone());
+        self.next_id += 1;
+        self.group_turns.insert(flow.group, (), self.next_id);
+        self.member_turns.insert(flow.member, (), self.next_id);
+        Some(id)
     }
 
     fn next_startable(&self, priority: Priority, now: Instant) -> Option<u64> {

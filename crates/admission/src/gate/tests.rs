@@ -227,6 +227,16 @@ async fn incident_throttle_is_fair_and_spares_pairings_in_progress() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn incident_throttle_is_fair_across_shards() {
+    let model = Model::start(16, 1, 500).await;
+    model.gate.set_incident_rate(NonZeroU32::new(4));
+    let quiet = model.load("quiet", 1, |number| (number as u32 * 7 % 16, 0));
+    let _loads = (quiet, model.load("loud", 200, |number| (number as u32 % 16, 1)));
+    let tally = &model.measure(20).await["quiet"];
+    assert!(tally.refusals.is_empty() && tally.linked >= 19, "{tally:?}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn storm_sheds_listings_and_delays_no_higher_priority() {
     let model = Model::start(1, 1, 3_000).await;
     let _storm = model.load("storm", 1_110, |_| (0, 0));
