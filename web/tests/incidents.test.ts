@@ -80,7 +80,6 @@ test('when QR codes are not allowed, the page offers a typed code', async ({ new
   const { phone, account } = await ui.register(await newProfile());
   const companion = await ui.openTab(await newProfile(), '/');
   await ui.heading(companion, 'QR codes are turned off');
-  await companion.getByText('Figures', { exact: true }).waitFor();
   await capture(companion, 'method-not-allowed');
   await ui.button(companion, 'Type a code instead').click();
   await companion.getByLabel('Account name').fill(account);

@@ -60,7 +60,8 @@ function Outdated({ problem: { metadata, diagnosis } }: { problem: Problem }) {
   );
 }
 
-function MethodNotAllowed({ problem: { metadata, diagnosis }, link }: Props) {
+/** The refusal names its cause, so a statistical diagnosis would add nothing. */
+function MethodNotAllowed({ problem: { metadata }, link }: Props) {
   const [isAsking, setAsking] = useState(false);
   const allowsQr = /\bqr\b/i.test(metadata?.allowed_methods ?? '');
   return (
@@ -71,7 +72,6 @@ function MethodNotAllowed({ problem: { metadata, diagnosis }, link }: Props) {
       <Button kind="primary" onClick={() => (allowsQr ? link.start() : setAsking(true))}>
         {allowsQr ? 'Use a QR code instead' : 'Type a code instead'}
       </Button>
-      {diagnosis && <Diagnosis pending={diagnosis} />}
       {isAsking && <AccountDialog onStart={link.start} onClose={() => setAsking(false)} />}
     </section>
   );
