@@ -122,8 +122,11 @@ describe.concurrent('linking', () => {
     await companion.reload();
     await ui.enter(phone, beforeReload);
     await ui.heading(companion, 'Approve on your phone');
+    // Each load publishes the history key, and a page that leaves before it has done so gets no history.
+    const published = companion.waitForResponse((response) => response.request().method() === 'PUT');
     await companion.reload();
     await ui.heading(companion, 'Approve on your phone');
+    await published;
 
     // The approval arrives while the page is away.
     await companion.goto('about:blank');

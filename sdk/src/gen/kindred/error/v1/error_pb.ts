@@ -199,7 +199,8 @@ export enum Reason {
   QUARANTINED_ACTOR = 18,
 
   /**
-   * [FAILED_PRECONDITION] Session removals are frozen during an incident.
+   * [FAILED_PRECONDITION] An incident is open ("incident" and "incident_message" in the metadata). To sign out all
+   * others or replace the primary anyway, repeat the call with its id in the metadata kindred-confirm-incident.
    *
    * @generated from enum value: INCIDENT_FROZEN = 19;
    */
