@@ -45,10 +45,18 @@ impl Nodes {
     where
         F: Future<Output = Result<T, Error>>,
     {
+        self.read_best(call, |_| false).await
+    }
+
+    /// Like [`Self::read`], but a reply from a node that seems cut off is used only if no other node has a better one.
+    async fn read_best<T, F>(&self, call: impl Fn(Client) -> F, is_cut_off: fn(&T) -> bool) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
         let (first, count) = (self.preferred.load(Ordering::Relaxed), self.clients.len());
         let deadline = Instant::now() + READ_TIMEOUT;
         let (mut calls, mut started) = (FuturesUnordered::new(), 0);
-        let mut failure: Option<Error> = None;
+        let (mut failure, mut fallback): (Option<Error>, _) = (None, None);
         while started < count || !calls.is_empty() {
             if started < count {
                 let node = (first + started) % count;
@@ -69,6 +77,7 @@ impl Nodes {
                         failure = Some(error);
                     }
                 }
+                Ok(reply) if is_cut_off(&reply) => fallback = Some(reply),
                 answer => {
                     self.preferred.store(node, Ordering::Relaxed);
                     return answer;
@@ -76,7 +85,7 @@ impl Nodes {
             }
         }
         let timed_out = || Status::deadline_exceeded(format!("timed out after {} s", READ_TIMEOUT.as_secs())).into();
-        Err(failure.unwrap_or_else(timed_out))
+        fallback.ok_or_else(|| failure.unwrap_or_else(timed_out))
     }
 
     pub(crate) async fn cluster_status(&self) -> Result<GetClusterStatusReply, Error> {
@@ -84,7 +93,7 @@ impl Nodes {
     }
 
     pub(crate) async fn linking(&self) -> Result<GetLinkingReply, Error> {
-        self.read(|client| async move { client.get_linking().await }).await
+        self.read_best(|client| async move { client.get_linking().await }, |reply| reply.is_stale).await
     }
 
     pub(crate) async fn summary(&self) -> Result<GetSummaryReply, Error> {
@@ -92,7 +101,8 @@ impl Nodes {
     }
 
     pub(crate) async fn health(&self, window_seconds: u32) -> Result<Snapshot, Error> {
-        self.read(|client| async move { client.health(window_seconds).await }).await.map(Snapshot::from)
+        let health = |client: Client| async move { client.health(window_seconds).await.map(Snapshot::from) };
+        self.read_best(health, |snapshot| snapshot.nodes_missing.len() > snapshot.nodes_reporting.len()).await
     }
 }
 
@@ -147,5 +157,15 @@ mod tests {
         assert_eq!(read(&[Hangs, Fails(unknown), Answers]).await, (Err(Some(unknown)), 2));
         assert_eq!(read(&[Down, Fails(unavailable), Down, Hangs]).await, (Err(Some(unavailable)), 4));
         assert_eq!(read(&[Hangs, Hangs]).await, (Err(None), 2));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_cut_off_node_answers_only_if_no_other_does() {
+        let net: Arc<dyn Net> = Arc::new(Tcp);
+        for (replies, expected) in [(["cut off", "connected"], "connected"), (["cut off", "cut off"], "cut off")] {
+            let (nodes, calls) = (Nodes::connect(&net, &vec!["127.0.0.1:1".to_owned(); 2]).unwrap(), Cell::new(0));
+            let call = |_| std::future::ready(Ok(replies[calls.replace(calls.get() + 1)]));
+            assert_eq!(nodes.read_best(call, |reply| *reply == "cut off").await.unwrap(), expected);
+        }
     }
 }

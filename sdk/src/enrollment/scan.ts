@@ -38,7 +38,9 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
     topic,
     args: isCode ? argumentsOf.scanCode(input) : argumentsOf.scanReference(input.reference),
     message: (proof) => ({ proof, homeRegion, ...(isCode ? { code: input } : { reference: input.reference }) }),
-  }).catch(failedAt({ stage: 'scan' }));
+  })
+    // Pairings are counted under the companion's platform and version, which a failed scan does not reveal.
+    .catch(failedAt({ stage: 'scan', platform: '', appVersion: '' }));
   const device = toDescription(reply.requester?.device);
   // The cluster counts a pairing under the companion's platform and version.
   const approval: Attempt = { stage: 'approve', platform: device.platform, appVersion: device.appVersion };

@@ -100,7 +100,10 @@ function toReport(ctx: Context, symptom: Symptom | undefined, attempt: Attempt) 
   if (policyVersion !== undefined && !(Number.isSafeInteger(policyVersion) && policyVersion >= 0)) {
     throw invalid('policyVersion', 'a whole number');
   }
-  const { platform, appVersion } = describeDevice(ctx, attempt);
+  const device = describeDevice(ctx, attempt);
+  // The cluster counts an empty value as `unknown`, but takes an empty value in a report to mean any.
+  const label = (value: string) => (value === '' && stage !== 'scan' ? 'unknown' : value);
+  const [platform, appVersion] = [label(device.platform), label(device.appVersion)];
   const policy = policyVersion === undefined ? undefined : BigInt(policyVersion);
   return { stage: stage && STAGES[stage], error, region, platform, appVersion, scope, policyVersion: policy };
 }

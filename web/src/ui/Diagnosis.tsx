@@ -14,7 +14,7 @@ const VERDICTS: Record<Cause, string> = {
   ROLLOUT: 'It is a change in the service’s rules',
   ACCOUNT: 'It is this account',
   SERVER: 'It is the service, not you',
-  UNKNOWN: 'There is not enough evidence to tell',
+  UNKNOWN: 'No cause was found',
 };
 
 const ADVICE: Record<Advice, string> = {

@@ -56,6 +56,11 @@ impl Conclusion {
         Some(Self::new(cause, advice, message))
     }
 
+    /// The failure may pass, and no tombstone backs it, so the device must not start over.
+    pub fn storage_of_linked_device() -> Self {
+        Self::new(Cause::LocalState, &[], "This device cannot use its storage. Allow the app to store data.")
+    }
+
     fn account(error: &str) -> Self {
         let (advice, message): (&[Advice], _) = match error.to_ascii_uppercase().as_str() {
             "COMPANION_LIMIT_REACHED" => {

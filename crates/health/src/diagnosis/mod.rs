@@ -73,6 +73,11 @@ fn conclude(
             let region = incidents.iter().map(|incident| incident.region.as_str()).min().unwrap_or_default();
             (Some(Conclusion::outage(region, "Some actions are restricted during an incident")), None)
         }
+        ErrorKind::Storage
+            if matches!(report.stage, Stage::Scan | Stage::Approve | Stage::History | Stage::Session) =>
+        {
+            (Some(Conclusion::storage_of_linked_device()), None)
+        }
         ErrorKind::Outdated => {
             (Conclusion::from_error(kind, "").map(|outdated| outdated.about(report.app_version.trim())), None)
         }

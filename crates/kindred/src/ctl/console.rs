@@ -35,6 +35,9 @@ pub(super) async fn run(nodes: &ClusterArgs, args: &Args, output: Output) -> any
         // An outage is when the console is needed, so it starts anyway.
         Some(Err(error)) => eprintln!("warning: {}", rpc_error("console", &error)),
     }
+    if nodes.addresses().len() == 1 {
+        eprintln!("note: the console knows one node; list several in --address so that it survives the loss of one");
+    }
     let url = console.url();
     let text = format!("Open {url}\nAnyone on this machine who has this URL can read every account. Ctrl-C stops.");
     output.print(&json!({ "url": url }), text)?;
