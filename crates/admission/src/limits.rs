@@ -1,12 +1,14 @@
 //! The fixed bounds of admission control (docs/reference/limits.md).
 
+use std::num::NonZeroU32;
 use std::time::Duration;
 
 /// Keys that each rate limit tracks. A full table drops the key that has used the least of its budget.
 pub const RATE_KEYS_MAX: usize = 65_536;
 /// Paid scans that a node remembers, so that their retries are free. Also tickets, if `open_tickets_max` is 0.
 pub const PAID_ATTEMPTS_MAX: usize = 65_536;
-/// Open tickets that one address prefix may have once three quarters of `open_tickets_max` are in use.
+/// Open tickets that one address prefix may have once three quarters of `open_tickets_max` are in use. A gateway's
+/// calls without an address count as one prefix.
 pub const RESERVE_TICKETS_PER_PREFIX: u32 = 8;
 
 /// New pairings that may wait at a node, and listings. Half of a connection's default number of streams.
@@ -37,6 +39,10 @@ pub const QUEUE_VERSIONS_MAX: usize = 16;
 /// Calls that were told to sign a new nonce and may skip the queue when they return.
 pub const PASSES_MAX: usize = 4_096;
 pub const PASS_TTL: Duration = Duration::from_secs(10);
+
+/// Health snapshots that a node analyses for `Diagnose`. Each takes up to about 16 ms, and a call needs up to four.
+pub const DIAGNOSES_PER_SECOND: NonZeroU32 = NonZeroU32::new(20).unwrap();
+pub const DIAGNOSES_BURST: NonZeroU32 = NonZeroU32::new(100).unwrap();
 
 /// Refusals that a node delays at once. Further ones are sent immediately.
 pub const HOLDS_MAX: usize = 32_768;

@@ -90,6 +90,10 @@ impl RateLimit {
         Self::new(scope, Quota::per_second(rate), clock)
     }
 
+    pub fn with_burst(scope: Scope, per_second: NonZeroU32, burst: NonZeroU32, clock: &Clock) -> Self {
+        Self::new(scope, Quota::per_second(per_second).allow_burst(burst), clock)
+    }
+
     fn new(scope: Scope, quota: Quota, clock: &Clock) -> Self {
         let table = Table(Arc::new(Mutex::new(Expiring::new(RATE_KEYS_MAX))));
         let limiter = RateLimiter::new(quota, table.clone(), clock.clone());

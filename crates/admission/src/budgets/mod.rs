@@ -104,7 +104,7 @@ impl Budgets {
         self.check_open_in(&tickets, &keys)?;
         self.open_limits(&keys).try_for_each(|(limit, key)| limit.charge(key))?;
         let is_first = !tickets.contains(&keys.ticket);
-        tickets.insert(keys.ticket, keys.address, false, self.clock.now_ms().saturating_add(keys.ttl_ms));
+        tickets.insert(&keys, false, self.clock.now_ms().saturating_add(keys.ttl_ms));
         Ok(Some(OpenCharge { budgets: self, keys, is_first, is_refunded: false }))
     }
 
@@ -139,7 +139,7 @@ impl Budgets {
             return Ok(());
         }
         self.open_limits(keys).try_for_each(|(limit, key)| limit.check(key))?;
-        if tickets.contains(&keys.ticket) { Ok(()) } else { tickets.check_room(keys.address, self.clock.now_ms()) }
+        if tickets.contains(&keys.ticket) { Ok(()) } else { tickets.check_room(keys, self.clock.now_ms()) }
     }
 
     /// The rate limits that apply, from the narrowest to the widest, each with its key.
@@ -188,7 +188,7 @@ impl Drop for OpenCharge<'_> {
             // A concurrent attempt of the same request has paid.
             self.budgets.refund_open(keys);
         } else {
-            tickets.insert(keys.ticket, keys.address, true, self.budgets.clock.now_ms().saturating_add(keys.ttl_ms));
+            tickets.insert(keys, true, self.budgets.clock.now_ms().saturating_add(keys.ttl_ms));
         }
     }
 }

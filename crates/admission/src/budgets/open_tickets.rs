@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::TicketKey;
+use super::{OpenKeys, TicketKey};
+use crate::Key;
 use crate::address::AddressPrefix;
 use crate::expiring::Expiring;
 use crate::limits::{PAID_ATTEMPTS_MAX, RESERVE_TICKETS_PER_PREFIX};
@@ -12,8 +13,22 @@ use crate::refusal::{Refusal, Scope};
 /// Approvals free places before any ticket expires, so a caller should not wait for the first expiry.
 const RETRY_AFTER_MS_MAX: u64 = 10_000;
 
+/// Whose share of the reserve a ticket uses.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Holder {
+    Address(AddressPrefix),
+    /// All of a gateway's calls that have no client address.
+    Gateway(Key),
+}
+
+impl Holder {
+    fn of(keys: &OpenKeys<'_>) -> Self {
+        keys.address.map_or_else(|| Self::Gateway(keys.gateway.as_bytes().into()), Self::Address)
+    }
+}
+
 struct Entry {
-    address: Option<AddressPrefix>,
+    holder: Holder,
     /// Whether the rate limits were charged for this ticket.
     is_paid: bool,
 }
@@ -22,13 +37,13 @@ pub(super) struct OpenTickets {
     /// 0 for no bound.
     max: usize,
     entries: Expiring<TicketKey, Entry>,
-    by_address: BTreeMap<AddressPrefix, u32>,
+    by_holder: BTreeMap<Holder, u32>,
 }
 
 impl OpenTickets {
     pub(super) fn new(max: usize) -> Self {
         let entries = Expiring::new(if max == 0 { PAID_ATTEMPTS_MAX } else { max });
-        Self { max, entries, by_address: BTreeMap::new() }
+        Self { max, entries, by_holder: BTreeMap::new() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -43,10 +58,10 @@ impl OpenTickets {
         self.entries.get(ticket).is_some_and(|entry| entry.is_paid)
     }
 
-    /// Fails if there is no room for another ticket. The last quarter is reserved for address prefixes that have few
-    /// tickets, so that a few prefixes cannot lock out the rest.
-    pub(super) fn check_room(&self, address: Option<AddressPrefix>, now_ms: u64) -> Result<(), Refusal> {
-        let held = address.and_then(|address| self.by_address.get(&address)).copied().unwrap_or(0);
+    /// Fails if there is no room for another ticket. The last quarter is reserved for holders that have few tickets,
+    /// so that a few holders cannot lock out the rest.
+    pub(super) fn check_room(&self, keys: &OpenKeys<'_>, now_ms: u64) -> Result<(), Refusal> {
+        let held = self.by_holder.get(&Holder::of(keys)).copied().unwrap_or(0);
         let max = if held < RESERVE_TICKETS_PER_PREFIX { self.max } else { self.max - self.max / 4 };
         if self.max == 0 || self.len() < max {
             return Ok(());
@@ -55,11 +70,10 @@ impl OpenTickets {
         Err(Refusal { scope: Scope::Tickets, retry_after: Duration::from_millis(wait_ms.clamp(1, RETRY_AFTER_MS_MAX)) })
     }
 
-    pub(super) fn insert(&mut self, ticket: TicketKey, address: Option<AddressPrefix>, is_paid: bool, expiry_ms: u64) {
-        if let Some(address) = address {
-            *self.by_address.entry(address).or_default() += 1;
-        }
-        if let Some(displaced) = self.entries.insert(ticket, Entry { address, is_paid }, expiry_ms) {
+    pub(super) fn insert(&mut self, keys: &OpenKeys<'_>, is_paid: bool, expiry_ms: u64) {
+        let holder = Holder::of(keys);
+        *self.by_holder.entry(holder.clone()).or_default() += 1;
+        if let Some(displaced) = self.entries.insert(keys.ticket, Entry { holder, is_paid }, expiry_ms) {
             self.uncount(&displaced);
         }
     }
@@ -77,10 +91,9 @@ impl OpenTickets {
     }
 
     fn uncount(&mut self, entry: &Entry) {
-        let Some(address) = entry.address else { return };
-        match self.by_address.get_mut(&address) {
+        match self.by_holder.get_mut(&entry.holder) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.by_address.remove(&address)),
+            _ => drop(self.by_holder.remove(&entry.holder)),
         }
     }
 }

@@ -79,3 +79,11 @@ async fn scans_count_against_their_account_once() {
     assert_eq!((budgets.check_scan(&keys(3)), budgets.check_scan(&keys(2))), (Err(refusal), Ok(())));
     assert_eq!(budgets.check_scan(&ScanKeys { account: b"bob", ..keys(3) }), Ok(()));
 }
+
+#[tokio::test(start_paused = true)]
+async fn calls_without_an_address_cannot_take_the_reserve() {
+    let budgets = budgets(Config { open_tickets_max: 40, ..Config::without_rate_limits() });
+    assert_eq!((0..50).filter(|ticket| open(&budgets, keys(*ticket, "", "")).is_ok()).count(), 30);
+    assert_eq!(open(&budgets, keys(50, "", "10.0.0.1")), Ok(()));
+    assert_eq!(open(&budgets, OpenKeys { gateway: "other", ..keys(51, "", "") }), Ok(()));
+}

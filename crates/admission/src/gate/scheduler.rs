@@ -23,7 +23,8 @@ use crate::refusal::{Refusal, Scope};
 /// waiting for a lost leader, and must not block the calls to the next one.
 const LEASE_MIN: Duration = Duration::from_millis(250);
 const LEASE_MAX: Duration = Duration::from_secs(2);
-/// After a shard refuses a call of a higher priority, it starts no new pairing for this long.
+/// After a call of a higher priority overflows its queue or waits in vain for as long as any may, its shard starts no
+/// new pairing for this long.
 const NEW_PAIRING_PAUSE: Duration = Duration::from_secs(1);
 /// New pairings may always use one write in this many of the node's limit, and at least one. Otherwise a stranger could
 /// stop them with a stream of invalid calls of a higher priority.
@@ -36,6 +37,8 @@ struct Waiting {
     priority: Priority,
     flow: Flow,
     deadline: Instant,
+    /// The caller's own deadline shortened the wait, so running out of time is no sign of overload.
+    is_impatient: bool,
     decision: oneshot::Sender<Result<(), Refusal>>,
 }
 
@@ -152,15 +155,16 @@ impl Scheduler {
         queue.push(&flow, id);
         class.len += 1;
         let (decision, decided) = oneshot::channel();
+        let is_impatient = deadline < now + priority.wait_max();
         let deadline = deadline.min(now + priority.wait_max());
-        self.waiting.insert(id, Waiting { shard, priority, flow, deadline, decision });
+        self.waiting.insert(id, Waiting { shard, priority, flow, deadline, is_impatient, decision });
 
         self.dispatch(now);
         let class = &self.classes[priority as usize];
         if class.len > priority.queued_max()
             && let Some(victim) = class.shards.largest(FairQueue::len).and_then(FairQueue::victim)
         {
-            self.refuse(victim, now);
+            self.refuse(victim, true, now);
         }
         (id, Some(decided))
     }
@@ -181,7 +185,7 @@ impl Scheduler {
             }
         }
         let expired: Vec<_> = self.waiting.iter().filter(|(_, c)| c.deadline <= now).map(|(id, _)| *id).collect();
-        expired.into_iter().for_each(|id| self.refuse(id, now));
+        expired.into_iter().for_each(|id| self.refuse(id, false, now));
         self.dispatch(now);
         !self.waiting.is_empty()
     }
@@ -320,7 +324,7 @@ impl Scheduler {
         Some(call)
     }
 
-    fn refuse(&mut self, id: u64, now: Instant) {
+    fn refuse(&mut self, id: u64, is_overflow: bool, now: Instant) {
         let Some(call) = self.dequeue(id, false) else { return };
         let scope = match self.obstacle(call.shard, call.priority, now) {
             Some(scope) => scope,
@@ -328,7 +332,7 @@ impl Scheduler {
             None if call.priority == Priority::NewPairing && self.incident.is_some() => Scope::Incident,
             None => Scope::Shard,
         };
-        if call.priority < Priority::NewPairing {
+        if call.priority < Priority::NewPairing && (is_overflow || !call.is_impatient) {
             self.shard(call.shard).paused_until = Some(now + NEW_PAIRING_PAUSE);
         }
         let _ = call.decision.send(Err(Refusal { scope, retry_after: call.priority.retry_after() }));

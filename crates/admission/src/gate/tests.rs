@@ -252,6 +252,26 @@ async fn storm_sheds_listings_and_delays_no_higher_priority() {
 
 #[tokio::test(start_paused = true)]
 async fn no_ticket_is_issued_while_pairings_in_progress_are_refused() {
+    // The first load outlasts the longest wait, and the second overflows the queue.
+    for (calls, refused_after) in [(500, PROTECTED_WAIT_MAX), (PROTECTED_QUEUED_MAX + 500, Duration::ZERO)] {
+        let (gate, mut load) = (Arc::new(Gate::new(&Config::default(), Clock::tokio())), JoinSet::new());
+        for _ in 0..calls {
+            let gate = gate.clone();
+            load.spawn(async move {
+                let _permit = gate.enter(call(0, Priority::InProgress)).await;
+                sleep(30 * SECOND).await;
+            });
+        }
+        sleep(refused_after + SECOND / 10).await;
+        load.shutdown().await;
+        let soon = Call { deadline: Instant::now() + SECOND / 10, ..call(0, Priority::NewPairing) };
+        assert!(gate.enter(soon).await.is_err(), "{calls} calls");
+        assert!(gate.enter(call(0, Priority::NewPairing)).await.is_ok(), "{calls} calls");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn short_deadline_of_a_pairing_in_progress_stops_no_ticket() {
     let (gate, mut permits) = (Gate::new(&Config::default(), Clock::tokio()), Vec::new());
     for _ in 0..2 * CONCURRENCY_INITIAL.max(IN_PROGRESS_CONCURRENCY_MIN) {
         permits.push(gate.enter(call(0, Priority::InProgress)).await.unwrap());
@@ -260,8 +280,7 @@ async fn no_ticket_is_issued_while_pairings_in_progress_are_refused() {
     assert!(gate.enter(soon(Priority::NewPairing)).await.is_ok(), "new pairings keep a small share");
     assert!(gate.enter(soon(Priority::InProgress)).await.is_err());
     drop(permits);
-    assert!(gate.enter(soon(Priority::NewPairing)).await.is_err());
-    assert!(gate.enter(call(0, Priority::NewPairing)).await.is_ok());
+    assert!(gate.enter(soon(Priority::NewPairing)).await.is_ok());
 }
 
 #[tokio::test(start_paused = true)]

@@ -8,7 +8,8 @@ mod scan;
 use std::time::Duration;
 
 use http::Extensions;
-use kindred_admission::{Budgets, Call, Clock, Config, Flow, Gate, Holds, Permit, Priority, Refusal, Scope};
+use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
+use kindred_admission::{Budgets, Call, Clock, Config, Flow, Gate, Holds, Permit, Priority, RateLimit, Refusal, Scope};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::model::{Ticket, TicketState};
@@ -29,6 +30,7 @@ pub(crate) struct Admission {
     gate: Gate,
     budgets: Budgets,
     holds: Holds,
+    diagnoses: RateLimit,
 }
 
 impl Admission {
@@ -38,6 +40,7 @@ impl Admission {
         let clock = Clock::new(move || clock.monotonic_ms());
         config.enabled.then(|| Self {
             gate: Gate::new(config, clock.clone()),
+            diagnoses: RateLimit::with_burst(Scope::Node, DIAGNOSES_PER_SECOND, DIAGNOSES_BURST, &clock),
             budgets: Budgets::new(config, clock),
             holds: Holds::default(),
         })
@@ -153,6 +156,11 @@ impl ServiceContext {
             admission.budgets.check_scan(&keys).map_err(failure)?;
         }
         self.admit_read(Priority::Renew, (account, Some(session)), hint).await
+    }
+
+    /// Admits the analysis of one snapshot, which takes processor time from validations.
+    pub(crate) fn admit_diagnosis(&self) -> Result<(), Failure> {
+        self.admission().map_or(Ok(()), |admission| admission.diagnoses.charge(&[]).map_err(failure))
     }
 
     /// Operators are exempt, because they need listings most during an overload.

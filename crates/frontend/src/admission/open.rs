@@ -29,6 +29,10 @@ pub(crate) struct Origin {
 }
 
 impl Origin {
+    pub(crate) fn address(&self) -> Option<AddressPrefix> {
+        self.address
+    }
+
     pub(crate) fn of<T>(request: &Request<T>) -> Result<Self, Failure> {
         let address = request.metadata().get(CLIENT_ADDRESS_METADATA).map(|value| {
             let prefix = value.to_str().ok().and_then(AddressPrefix::parse);

@@ -9,7 +9,7 @@ mod scan_input;
 mod watch_ticket;
 
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::crypto::request_hash::METHOD_SCAN;
+use kindred_core::crypto::request_hash::{self, METHOD_CANCEL, METHOD_SCAN};
 use kindred_core::id::{RequestId, Slot, TicketId};
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
 use kindred_core::model::{Rejection, Role, Scan, Ticket, TicketState};
@@ -43,7 +43,7 @@ impl pb::pairing_server::Pairing for ServiceContext {
     ) -> Result<Response<pb::OpenTicketReply>, Status> {
         let location = location::from_gateway(request.metadata()).map_err(|failure| self.annotate(failure))?;
         let origin = Origin::of(&request).map_err(|failure| self.annotate(failure))?;
-        let call = self.track_open(request.get_ref());
+        let call = self.track_open(request.get_ref(), origin.address());
         self.pairing_reply(call.finish(self.open(request.into_inner(), location, origin).await))
     }
 
@@ -264,7 +264,14 @@ impl ServiceContext {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         let signed = SignedRequest { proof, key };
-        let (ticket, committed) = self.submit_step(&id, signed.submission(Command::Cancel { ticket: id })).await?;
+        let (ticket, nonce) = match self.read_ended_ticket(&id, &signed).await? {
+            Some(ended) => ended,
+            None => {
+                let submission = signed.submission(Command::Cancel { ticket: id });
+                let (ticket, committed) = self.submit_step(&id, submission).await?;
+                (ticket, committed.nonce)
+            }
+        };
         let refused = |failure| CancelOutcome::Refused(self.annotate_ticket(failure, &ticket).refusal());
         let outcome = match &ticket.state {
             TicketState::Cancelled => CancelOutcome::Cancelled(pb::Cancelled {}),
@@ -281,7 +288,36 @@ impl ServiceContext {
             TicketState::Locked => refused(Failure::new(Reason::TicketLocked)),
             TicketState::Open | TicketState::Scanned(_) => return Err(unexpected()),
         };
-        Ok((pb::CancelTicketReply { outcome: Some(outcome) }, committed.nonce))
+        Ok((pb::CancelTicketReply { outcome: Some(outcome) }, nonce))
+    }
+
+    /// Returns the ticket of a cancellation and the next nonce if the ticket has ended, and `None` if it has not or
+    /// cannot be read. A commit would store a reply, so one ticket could otherwise take any amount of disk space.
+    async fn read_ended_ticket(
+        &self,
+        id: &TicketId,
+        signed: &SignedRequest,
+    ) -> Result<Option<(Ticket, Vec<u8>)>, Failure> {
+        let Ok(shard) = self.ticket_shard(id) else { return Ok(None) };
+        // The local replica goes first, so that cancelling a live ticket costs no extra round trip.
+        let local = self.query_local_now(shard, Query::Ticket(*id)).map(|read| read.answer);
+        if !matches!(local, Some(Answer::Ticket(Some(answer))) if answer.ticket.state.is_terminal()) {
+            return Ok(None);
+        }
+        let ticket = match self.read_ticket(id).await {
+            Ok((answer, _)) if answer.ticket.state.is_terminal() => answer.ticket,
+            _ => return Ok(None),
+        };
+        if signed.key != ticket.device_key
+            || !self.is_valid_proof(&signed.key, METHOD_CANCEL, &signed.proof, &request_hash::cancel(id))
+        {
+            return Err(self.annotate_ticket(Failure::new(Reason::ProofInvalid), &ticket));
+        }
+        match self.check_nonce(shard, &signed.proof.nonce).await {
+            Ok(next) => Ok(Some((ticket, next))),
+            Err(failure) if failure.reason == Reason::NonceStale => Err(failure),
+            Err(_) => Ok(None),
+        }
     }
 
     /// Cancels a ticket that is already approved. The cancellation races with the link on the account's shard, and the

@@ -50,7 +50,7 @@ impl ServiceContext {
     }
 
     /// Queries the local replica. Returns `None` unless the answer is immediately available.
-    fn query_local_now(&self, shard: ShardId, query: Query) -> Option<ReadResult> {
+    pub(super) fn query_local_now(&self, shard: ShardId, query: Query) -> Option<ReadResult> {
         self.shards().query(shard, query, Consistency::Local).now_or_never()?.ok()
     }
 }

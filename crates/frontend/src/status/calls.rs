@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kindred_admission::AddressPrefix;
 use kindred_core::crypto::canonical::REF_LEN;
 use kindred_core::id::{PublicKey, RequestId, Slot, TicketId};
 use kindred_core::model::{Device, TicketState};
@@ -16,7 +17,7 @@ use kindred_wire::shards::Shards;
 use kindred_wire::status::Failure;
 
 use super::classify::{Class, classify};
-use super::endings::{Refusal, account_attempt, device_attempt, ending};
+use super::endings::{Refusal, account_attempt, device_attempt, ending, invalid_attempt};
 use super::monitor::{Monitor, origin, ticket_origin};
 use crate::context::ServiceContext;
 
@@ -26,6 +27,7 @@ pub(super) enum Call {
         key: Bytes,
         request: Option<RequestId>,
         device: Device,
+        address: Option<AddressPrefix>,
     },
     /// `ticket` is `None` until a typed code has been looked up.
     Step {
@@ -43,7 +45,7 @@ pub(crate) struct TrackedCall {
 }
 
 impl ServiceContext {
-    pub(crate) fn track_open(&self, request: &pb::OpenTicketRequest) -> TrackedCall {
+    pub(crate) fn track_open(&self, request: &pb::OpenTicketRequest, address: Option<AddressPrefix>) -> TrackedCall {
         let device = request.requester.as_ref().and_then(|requester| requester.device.as_ref());
         let device = device.map(|device| Device {
             platform: label(&device.platform),
@@ -53,7 +55,7 @@ impl ServiceContext {
         let id = request.proof.as_ref().and_then(|proof| RequestId::from_slice(&proof.request_id));
         let is_key_sized = request.device_key.len() <= PublicKey::P256_UNCOMPRESSED_LEN;
         let key = if is_key_sized { Bytes::copy_from_slice(&request.device_key) } else { Bytes::new() };
-        self.track(Call::Open { key, request: id, device: device.unwrap_or_default() })
+        self.track(Call::Open { key, request: id, device: device.unwrap_or_default(), address })
     }
 
     pub(crate) fn track_scan(&self, request: &pb::ScanTicketRequest) -> TrackedCall {
@@ -113,7 +115,9 @@ impl Monitor {
     pub(super) fn refused(self: &Arc<Self>, call: &Call, failure: &Failure) {
         let Some(shards) = self.shards.upgrade() else { return };
         let refusal = match call {
-            Call::Open { key, request, device } => self.open_refusal(shards.as_ref(), (key, *request), device, failure),
+            Call::Open { key, request, device, address } => {
+                self.open_refusal(shards.as_ref(), (key, *request, *address), device, failure)
+            }
             Call::Step { stage, account, ticket } => {
                 self.step_refusal(shards.as_ref(), *stage, (account, *ticket), failure)
             }
@@ -126,11 +130,15 @@ impl Monitor {
     fn open_refusal(
         &self,
         shards: &dyn Shards,
-        (key, request): (&Bytes, Option<RequestId>),
+        (key, request, address): (&Bytes, Option<RequestId>, Option<AddressPrefix>),
         device: &Device,
         failure: &Failure,
     ) -> Option<Refusal> {
-        let (class, attempt) = (classify(Stage::Open, failure)?, device_attempt(key));
+        let class = classify(Stage::Open, failure)?;
+        let attempt = match (failure.reason, address) {
+            (Reason::ProofInvalid | Reason::InvalidRequest, Some(address)) => invalid_attempt(address, key),
+            _ => device_attempt(key),
+        };
         // In a retry storm nearly every call stops here.
         if self.is_repeat(attempt, class, failure.reason) {
             return None;

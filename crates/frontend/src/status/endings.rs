@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_admission::AddressPrefix;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{PublicKey, ShardId, TicketId};
 use kindred_core::model::TicketState;
@@ -30,6 +31,8 @@ const READY_MAX: usize = 4_096;
 const INTERRUPTED_MAX: usize = 4_096;
 /// How long this node ignores the repeats of an ending that it has passed on.
 const SENT_KEPT_MS: u64 = 10_000;
+/// The attempts that all invalid OpenTicket calls from one address prefix count as.
+const INVALID_ATTEMPTS_PER_PREFIX: u64 = 3;
 
 pub(super) struct Refusal {
     pub(super) ending: Ending,
@@ -204,6 +207,11 @@ pub(super) fn ending(attempt: u64, origin: Origin, (stage, reason): (Stage, Reas
 /// Identifies a companion's attempts by its key as it was sent. Both encodings of a P-256 key give the same result.
 pub(super) fn device_attempt(key: &[u8]) -> u64 {
     hash(&[b"device", key.get(1..PublicKey::P256_LEN).unwrap_or(key)])
+}
+
+/// Identifies an attempt whose key proves nothing, so that inventing keys adds no failures.
+pub(super) fn invalid_attempt(address: AddressPrefix, key: &[u8]) -> u64 {
+    hash(&[b"address", address.as_bytes(), &(device_attempt(key) % INVALID_ATTEMPTS_PER_PREFIX).to_be_bytes()])
 }
 
 pub(super) fn account_attempt(account: &[u8]) -> u64 {

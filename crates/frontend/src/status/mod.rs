@@ -11,6 +11,7 @@
 mod calls;
 mod classify;
 mod cluster;
+mod diagnoses;
 mod endings;
 mod events;
 mod monitor;
@@ -76,7 +77,7 @@ impl pb::status_server::Status for ServiceContext {
         if report.region.is_empty() {
             report.region = self.region_name(self.shards().region());
         }
-        Ok(Response::new(self.diagnose_recent(&report).await.into()))
+        Ok(Response::new(self.diagnose_recent(&report).await?.into()))
     }
 
     async fn get_ticket(&self, request: Request<pb::GetTicketRequest>) -> RpcResult<pb::GetTicketReply> {
@@ -88,11 +89,11 @@ impl pb::status_server::Status for ServiceContext {
 impl ServiceContext {
     /// Diagnoses from the shortest window that shows a fault or has enough attempts like the client's. A fresh fault is
     /// then not diluted by earlier successes, and a past one is forgotten as soon as there is newer evidence.
-    async fn diagnose_recent(&self, report: &Report) -> Diagnosis {
+    async fn diagnose_recent(&self, report: &Report) -> Result<Diagnosis, Failure> {
         let [shorter @ .., longest] = PUBLIC_WINDOWS;
         for window_seconds in shorter {
             let snapshot = self.cached_snapshot(window_seconds).await;
-            let diagnosis = diagnosis::diagnose(&snapshot, report);
+            let diagnosis = self.cached_diagnosis(&snapshot, report)?;
             let total = attempts(&snapshot, |_| true);
             let alike = attempts(&snapshot, |segment| is_like(segment, report));
             // A rare or invented app version never has enough attempts, so the default window needs only the minimum.
@@ -105,10 +106,10 @@ impl ServiceContext {
                 _ => false,
             };
             if is_enough || (shows_fault && total >= diagnosis::ATTEMPTS_MIN) {
-                return diagnosis;
+                return Ok(diagnosis);
             }
         }
-        diagnosis::diagnose(&*self.cached_snapshot(longest).await, report)
+        self.cached_diagnosis(&self.cached_snapshot(longest).await, report)
     }
 }
 

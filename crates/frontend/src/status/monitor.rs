@@ -21,6 +21,7 @@ use kindred_wire::shards::{Consistency, Shards};
 use parking_lot::Mutex;
 
 use super::cluster::SnapshotCache;
+use super::diagnoses::DiagnosisCache;
 use super::endings::{Queue, repeat_key};
 use crate::metrics;
 
@@ -36,6 +37,7 @@ pub(crate) struct Monitor {
     counted: Mutex<RecentKeys>,
     pub(super) queue: Mutex<Queue>,
     pub(super) cache: SnapshotCache,
+    pub(super) diagnoses: DiagnosisCache,
 }
 
 impl Monitor {
@@ -50,6 +52,7 @@ impl Monitor {
             counted: Mutex::new(RecentKeys::new(REPEAT_MS)),
             queue: Mutex::default(),
             cache: SnapshotCache::default(),
+            diagnoses: DiagnosisCache::default(),
         });
         shards.set_observer(monitor.clone());
         monitor

@@ -10,6 +10,7 @@ use kindred_core::code::Code;
 use kindred_core::id::{Slot, TicketId};
 use kindred_core::limits::QR_TICKET_TTL_MS;
 use kindred_core::model::{Device as DeviceInfo, Requester};
+use kindred_health::snapshot::Snapshot;
 use kindred_wire::caller::CLIENT_ADDRESS_METADATA;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::admin::v1::OpenIncidentRequest;
@@ -235,4 +236,40 @@ async fn incident_throttles_its_region_fairly_and_a_nonce_round_trip_counts_once
     }
     let elsewhere = cluster.no_retry("east");
     assert!(join_all((0..30).map(|_| open_as(&cluster, &elsewhere, "loud"))).await.iter().all(Result::is_ok));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelling_an_ended_ticket_stores_nothing() {
+    let cluster = Cluster::start().await;
+    let (client, device) = (cluster.client(&["north"]), cluster.device());
+    let ticket = TicketId::from_slice(&open(&cluster, &client, &device).await.unwrap().ticket).unwrap();
+    let request = cluster.request();
+    let first = client.cancel(&device, &ticket, request).await.unwrap();
+    let records = || cluster.groups.snapshot().iter().map(|(_, memory)| memory.records.len()).sum::<usize>();
+    let before = records();
+    for request in [request, cluster.request(), cluster.request()] {
+        assert_eq!(client.cancel(&device, &ticket, request).await.unwrap(), first);
+    }
+    let by_stranger = client.cancel(&cluster.device(), &ticket, cluster.request()).await;
+    assert_eq!((refusal_reason(by_stranger), records()), (Reason::ProofInvalid, before));
+}
+
+#[tokio::test(start_paused = true)]
+async fn forged_proofs_from_one_address_prefix_count_as_few_failures() {
+    let cluster = Cluster::start().await;
+    let failures = async || {
+        sleep(Duration::from_millis(500)).await;
+        let snapshot = Snapshot::from(cluster.client(&[OPS]).health(3_600).await.unwrap());
+        snapshot.segments.iter().map(|segment| segment.failed()).sum::<u64>()
+    };
+    for (prefix, expected) in [("192.0.2", 3), ("192.0.3", 6)] {
+        for host in 0..40 {
+            // Without a nonce the refusal could be NONCE_STALE, which is never counted.
+            let device = cluster.device();
+            open(&cluster, &cluster.no_retry("north"), &device).await.unwrap();
+            let forged = send(&cluster, &device, &cluster.device(), &format!("{prefix}.{host}")).await;
+            assert_eq!(refusal_reason(forged), Reason::ProofInvalid);
+        }
+        assert_eq!(failures().await, expected);
+    }
 }

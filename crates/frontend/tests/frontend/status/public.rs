@@ -1,6 +1,8 @@
 //! GetSummary and Diagnose.
 
 use kindred_wire::pb::status::v1::{self as pb, Cause, Condition};
+use kindred_wire::reason::Reason;
+use kindred_wire::status::metadata;
 
 use super::*;
 
@@ -74,4 +76,28 @@ async fn diagnose_names_a_fresh_fault_and_forgets_a_past_one() {
     attempt_links(&cluster, 100, "1.0").await;
     assert_eq!(cause(&report).await, Cause::LocalNetwork);
     assert_eq!(client.health_summary().await.unwrap().condition(), Condition::Operational);
+}
+
+#[tokio::test(start_paused = true)]
+async fn diagnose_limits_new_reports_and_still_answers_known_ones() {
+    let cluster = Cluster::start().await;
+    attempt_links(&cluster, 40, "1.0").await;
+    let client = cluster.no_retry("north");
+    let report = |version: u32, offset_ms: i64| pb::DiagnoseRequest {
+        error: "TIMEOUT".into(),
+        app_version: format!("1.{version}"),
+        clock_offset_ms: Some(offset_ms),
+        ..Default::default()
+    };
+    let first = client.diagnose(report(0, 0)).await.unwrap();
+    for version in 1..=100 {
+        let _ = client.diagnose(report(version, 0)).await;
+    }
+    let error = client.diagnose(report(101, 0)).await.unwrap_err();
+    assert_eq!(error.reason(), Some(Reason::Overloaded));
+    assert_eq!(metadata(error.status().unwrap())["scope"], "node");
+    assert!(error.retry_after() > Some(Duration::ZERO), "{error}");
+    assert_eq!(client.diagnose(report(0, 7)).await.unwrap(), first);
+    cluster.advance(1_000);
+    client.diagnose(report(101, 0)).await.unwrap();
 }
