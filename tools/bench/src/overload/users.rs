@@ -23,8 +23,8 @@ use crate::workloads::pairing::linked_session;
 
 /// A pairing that has a ticket must finish within this time.
 const FINISH_WITHIN: Duration = Duration::from_secs(30);
-/// Connections to each node. One carries at most 1,024 calls.
-const CONNECTIONS: usize = 16;
+/// Connections to each node. One carries at most 1,024 calls, and a node holds no refusals on one that is nearly full.
+const CONNECTIONS: usize = 64;
 /// Users at once. Further arrivals are counted as not offered.
 const USERS_MAX: usize = 48_000;
 const CAPACITY_IN_FLIGHT: usize = 64;
