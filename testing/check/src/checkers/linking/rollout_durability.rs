@@ -1,4 +1,4 @@
-//! An acknowledged change of a rollout or an incident survives leader changes and crashes, and reaches every node (I31).
+//! An acknowledged change of a rollout or incident survives leader changes and crashes, and reaches every node (I31).
 //!
 //! If the history ends in a fault-free period, every running node that reported a state must by then show each change
 //! that has had [`SPREAD_US`] of that period to arrive. So must it show each rollback that another node reported.
