@@ -411,13 +411,18 @@ impl Replica {
 
     /// Upper bound on the state's staleness. `None` if there has been no leader contact since startup.
     fn age_ms(&self) -> Option<u64> {
+        self.age_ms_ignoring(0)
+    }
+
+    /// Like [`Self::age_ms`], but a leader may have this many `unapplied` committed entries.
+    fn age_ms_ignoring(&self, unapplied: u64) -> Option<u64> {
         let metrics = self.raft.metrics();
         let leads_and_applied = {
             let metrics = metrics.borrow_watched();
             // A new leader does not know all acknowledged writes until it commits an entry in its own term.
             let committed = metrics.local_committed.filter(|id| id.leader_id.term == metrics.current_term);
             metrics.current_leader == Some(self.id)
-                && committed.is_some_and(|committed| self.state.applied_index() >= committed.index)
+                && committed.is_some_and(|committed| self.state.applied_index() + unapplied >= committed.index)
         };
         match leads_and_applied {
             true => leader_age_ms(&self.raft),
@@ -427,7 +432,8 @@ impl Replica {
 
     /// Whether a leader with a quorum made contact within [`LEADER_CONTACT_MAX_MS`].
     pub fn has_recent_leader_contact(&self) -> bool {
-        self.age_ms().is_some_and(|age_ms| age_ms < LEADER_CONTACT_MAX_MS)
+        // A busy leader is often between committing an entry and applying it, which must not make its node unready.
+        self.age_ms_ignoring(2).is_some_and(|age_ms| age_ms < LEADER_CONTACT_MAX_MS)
     }
 
     /// Whether the replica is giving up leadership and refusing it, because the node is shutting down.
