@@ -298,7 +298,7 @@ async fn malformed_peer_frames_are_refused() {
 
     // Known and unknown kinds, with empty or garbage payloads, addressed to missing replicas.
     let mut frames = vec![hello_frame("b", &cluster)];
-    for kind in (-1..=30).chain([i32::MAX]) {
+    for kind in (-1..=40).chain([i32::MAX]) {
         for (payload, (shard, replica)) in [(vec![], (0, 0)), (vec![0xFF; 3], (100, 5)), (vec![0xFF; 3], (u32::MAX, 0))]
         {
             let correlation = u64::try_from(frames.len()).unwrap();
@@ -310,7 +310,10 @@ async fn malformed_peer_frames_are_refused() {
     assert_eq!(received.len(), frames.len());
     for (answer, request) in received.iter().zip(&frames) {
         assert_eq!((answer.correlation, answer.kind), (request.correlation, request.kind), "one reply per frame");
-        assert!(answer.failure != 0 || KINDS_WITHOUT_PAYLOAD.contains(&request.kind), "{request:?}: {answer:?}");
+        // KIND_HEALTH carries protobuf, in which no bytes are a valid message.
+        let is_valid =
+            KINDS_WITHOUT_PAYLOAD.contains(&request.kind) || (request.kind == 30 && request.payload.is_empty());
+        assert!(answer.failure != 0 || is_valid, "{request:?}: {answer:?}");
     }
     client.get_cluster(GetClusterRequest::default()).await.unwrap();
     assert_eq!(hello(&node, "b").await.unwrap().failure, 0);
