@@ -17,7 +17,7 @@ async fn serving_node_passes_probes_and_exports_metrics() {
         let cluster = start().await;
         let client = cluster.client(&[0]).unwrap();
         let users = TestUsers::new(&client).await.unwrap();
-        let mut phone = users.register(&client, "ann", REGIONS[0]).await.unwrap();
+        let mut phone = users.register(&client, "annika", REGIONS[0]).await.unwrap();
         users.link(&mut phone, &client, &client).await.unwrap();
         let port = &cluster.nodes[0].operations;
         for (path, probe) in [("/livez", "live"), ("/readyz", "ready"), ("/startupz", "started")] {
@@ -38,7 +38,7 @@ async fn serving_node_passes_probes_and_exports_metrics() {
         assert_eq!(metric(&text, "kindred_replica_hosted_shards", ""), Some(4.0), "{text}");
         for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
             assert!(line.starts_with("kindred_"), "{line}");
-            assert!(!line.contains("ann"), "{line}");
+            assert!(!line.contains("annika"), "{line}");
         }
     })
     .await;
