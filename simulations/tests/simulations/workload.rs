@@ -81,7 +81,8 @@ fn assert_reaches(summary: &serde_json::Value, milestones: &[&str]) {
 #[test]
 fn retry_storm_is_refused_and_pairing_recovers() {
     assert_reaches(&assert_passes("retry-storm", 1, &[]), &["storm_recovered"]);
-    let calm = assert_passes("retry-storm", 2, &["--until-ms", "1"]);
+    // In this seed the storm has few addresses, so an owner still gets the tickets to spend its budget on.
+    let calm = assert_passes("retry-storm", 3, &["--until-ms", "1"]);
     assert_reaches(&calm, &["refused_by_device_limit", "owner_code_kept", "served_without_budget"]);
     assert!(calm["operations"]["storm"]["refused"].as_u64() >= Some(1_000), "{calm:#}");
 }
