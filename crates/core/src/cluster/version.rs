@@ -21,7 +21,7 @@ impl ClusterVersion {
     pub const ACCOUNT_RECOVERY: Self = Self(2);
     /// Lets a gateway replace the location in OpenTicket.
     pub const GATEWAY_LOCATION: Self = Self(2);
-    /// Adds linking policies, rollouts, incidents the terms that a ticket carries, and the index of typed codes.
+    /// Adds linking policies, rollouts, incidents, ticket terms and the index of typed codes.
     pub const LINKING_POLICY: Self = Self(2);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::RECORDED_SETTINGS;
