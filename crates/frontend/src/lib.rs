@@ -54,11 +54,12 @@ use kindred_wire::pb::session::v1::session_server::SessionServer;
 use kindred_wire::pb::status::v1::status_server::StatusServer;
 use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::service::Routes;
+use tower::ServiceExt as _;
 
 use crate::account::account_recovery::AccountRecoveryService;
 use crate::edge::signing::{NoVault, TokenSigner};
 use crate::middleware::operator_log::Logged;
+use crate::middleware::router::Services;
 
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -86,8 +87,8 @@ impl Default for ServiceLimits {
 }
 
 /// Mounts the public services and reflection, with default limits and no signing keys. The node adds the health
-/// service, the authorization layer and the limits on connections and streams.
-pub fn services(shards: Arc<dyn Shards>, failpoints: Arc<dyn FailpointHook>, env: Env) -> Routes {
+/// service, the router with its authorization, and the limits on connections and streams.
+pub fn services(shards: Arc<dyn Shards>, failpoints: Arc<dyn FailpointHook>, env: Env) -> Services {
     let signing = TokenSigner::new(shards.clone(), env.clone(), Arc::new(NoVault), None, false);
     services_with(shards, failpoints, env, signing, ServiceLimits::default())
 }
@@ -99,7 +100,7 @@ pub fn services_with(
     env: Env,
     signing: Arc<TokenSigner>,
     limits: ServiceLimits,
-) -> Routes {
+) -> Services {
     services_and_controller(shards, failpoints, env, signing, limits).0
 }
 
@@ -110,7 +111,7 @@ pub fn services_and_controller(
     env: Env,
     signing: Arc<TokenSigner>,
     limits: ServiceLimits,
-) -> (Routes, BoxFuture<'static, ()>) {
+) -> (Services, BoxFuture<'static, ()>) {
     metrics::describe();
     let ctx = context::ServiceContext::new(shards, failpoints, env, signing, &limits);
     let (logged, bytes_max) = (Logged(ctx.clone()), limits.request_bytes_max);
@@ -118,27 +119,29 @@ pub fn services_and_controller(
     let handoff = handoff::HandoffService::new(ctx.clone());
     let controller = Box::pin(linking::controller::run(ctx.clone()));
     // tonic applies the size limit both before and after decompression.
-    let routes = REFLECTION
+    let services = REFLECTION
         .clone()
-        .add_service(
-            AdminServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(IMPORT_BYTES_MAX),
-        )
-        .add_service(AccountsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(BootstrapServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(BackupsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(LinkingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(AccountRecoveryServer::new(recovery).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(StatusServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(HandoffServer::new(handoff).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .add_service(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
-    let routes = middleware::deadline::with_deadline(routes, limits.call_timeout);
-    (middleware::error_details::with_error_details(routes), controller)
+        .with(AdminServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(IMPORT_BYTES_MAX))
+        .with(AccountsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(BootstrapServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(BackupsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(LinkingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(AccountRecoveryServer::new(recovery).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(StatusServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(HandoffServer::new(handoff).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
+    (services.public(limits.call_timeout), controller)
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.
-static REFLECTION: LazyLock<Routes> =
-    LazyLock::new(|| reflection::reflection_routes(kindred_wire::pb::FILE_DESCRIPTOR_SET));
+static REFLECTION: LazyLock<Services> = LazyLock::new(|| {
+    let routes = reflection::reflection_routes(kindred_wire::pb::FILE_DESCRIPTOR_SET).prepare();
+    reflection::SERVICE_NAMES.into_iter().fold(Services::default(), |services, name| {
+        let routes = routes.clone();
+        services.with_handler(name, move |request| Box::pin(routes.clone().oneshot(request)))
+    })
+});

@@ -5,6 +5,9 @@ use tonic::codec::CompressionEncoding::Gzip;
 use tonic::service::Routes;
 use tonic_reflection::server::{Builder, Error};
 
+pub(crate) const SERVICE_NAMES: [&str; 2] =
+    ["grpc.reflection.v1.ServerReflection", "grpc.reflection.v1alpha.ServerReflection"];
+
 /// What every server has besides its own API. Tools need `google.rpc` to print the details of an error.
 const STANDARD_DESCRIPTORS: [&[u8]; 4] = [
     tonic_health::pb::FILE_DESCRIPTOR_SET,

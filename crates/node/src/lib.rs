@@ -34,6 +34,7 @@ use kindred_core::cluster::version::Build;
 use kindred_core::env::Env;
 use kindred_core::id::ClusterId;
 use kindred_frontend::edge::signing::TokenSigner;
+use kindred_frontend::middleware::router::Services;
 use kindred_replica::{Replicas, Timings};
 use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
@@ -44,7 +45,6 @@ use kindred_wire::tasks::CriticalTasks;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 use tonic::codec::CompressionEncoding::Gzip;
-use tonic::service::Routes;
 use tonic_health::server::health_reporter;
 
 use crate::failpoints::FailpointRegistry;
@@ -246,16 +246,15 @@ impl Node {
         let health = health_reporter();
         let policies = (options.account_recovery_wait, options.admission);
         let (public, rollouts) = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits, policies);
-        let public =
-            public.add_service(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
+        let public = public.with(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let (shorten_age, shortened_age) = tokio::sync::watch::channel(None);
-        let gateways = GrpcServer { shortened_age, ..GrpcServer::new("gateway", public, role, limits, &env) };
-        let peers = Routes::new(replicas.peer_service());
+        let gateways = GrpcServer { shortened_age, ..GrpcServer::new("gateway", &public, role, limits, &env) };
+        let peers = Services::default().with(replicas.peer_service());
         let nodes = GrpcServer {
             connections_max: limits.node_connections_max,
             connection_age: limits.node_connection_age,
-            ..GrpcServer::new("node", peers, plaintext.map(|_| Role::Node), limits, &env)
+            ..GrpcServer::new("node", &peers, plaintext.map(|_| Role::Node), limits, &env)
         };
         let (open, critical) = (stop.child_token(), options.critical);
         let servers = vec![
@@ -315,7 +314,7 @@ fn public_routes(
     signer: Arc<TokenSigner>,
     limits: Limits,
     (account_recovery_wait, admission): (Option<Duration>, kindred_admission::Config),
-) -> (Routes, BoxFuture<'static, ()>) {
+) -> (Services, BoxFuture<'static, ()>) {
     let bounds = kindred_frontend::ServiceLimits {
         request_bytes_max: limits.request_bytes_max,
         call_timeout: limits.call_timeout,
@@ -327,7 +326,7 @@ fn public_routes(
     let Some(failpoints) = failpoints else { return (routes, controller) };
     let replicas = replicas.clone();
     let status: failpoints::StatusSource = Arc::new(move || shard_status(&replicas));
-    (routes.add_service(failpoints::Service::new(failpoints, status)), controller)
+    (routes.with(failpoints::Service::new(failpoints, status)), controller)
 }
 
 /// Closes the gateway listener once the cluster was recovered without this node. Clients accept the node's UNDETERMINED

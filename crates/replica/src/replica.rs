@@ -18,11 +18,10 @@ use kindred_core::state_machine::state::{Key, ReadError, Record, View as _};
 use kindred_wire::routing::bulk_throttle::BulkThrottle;
 use kindred_wire::shards::{ReadResult, ShardError};
 use kindred_wire::trace::Span;
+use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
-use openraft::errors::RaftError;
-use openraft::{Instant as _, ReadPolicy};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use crate::cluster::identity::Identity;
 use crate::cluster::membership::JoinQueue;
@@ -35,16 +34,16 @@ use crate::raft::freshness::Freshness;
 use crate::raft::log_store::LogStore;
 use crate::raft::network::{Network, leader_age_ms};
 use crate::raft::proposer::{Proposal, Proposer};
+use crate::raft::read_index::{ReadIndex, Unconfirmed};
 use crate::raft::snapshot::SnapshotReceiver;
 use crate::raft::state_machine::{Raft, StateMachine};
-use crate::raft::types::{Member, Types};
+use crate::raft::types::Member;
 use crate::state::State;
 use crate::transport::client::{CallError, PeerPool};
 use crate::transport::frames::{Frame, Kind};
 
 /// A proposal that has not committed this long after its deadline is reported as having an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
-const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
 /// Staleness at which a replica has lost contact with its leader. Spans several election timeouts.
 const LEADER_CONTACT_MAX_MS: u64 = 5_000;
 /// Timeout for asking a voter whether it would accept leadership.
@@ -69,6 +68,7 @@ pub struct Replica {
     keyring: Arc<Keyring>,
     identity: Arc<Identity>,
     disk_space: Arc<DiskSpace>,
+    read_index: ReadIndex,
     proposals: mpsc::Sender<Proposal>,
     proposer: tokio::task::JoinHandle<()>,
     verifier: BatchVerifier,
@@ -113,6 +113,7 @@ impl Replica {
         let proposer = Proposer::new(raft.clone(), parts.state.clone(), parts.env.clone());
         Ok(Self {
             id: parts.id,
+            read_index: ReadIndex::of(raft.clone()),
             raft,
             freshness: Freshness::new(parts.env.clone()),
             election_timer: ElectionTimer::default(),
@@ -226,7 +227,7 @@ impl Replica {
                 if self.lacks_ticket_key(&submission.envelope.command) {
                     self.refresh_keys().await?;
                 }
-                match self.admit(submission).await? {
+                match Box::pin(self.admit(submission)).await? {
                     Ok(envelope) => envelope,
                     Err(committed) => return Ok(committed),
                 }
@@ -263,7 +264,7 @@ impl Replica {
 
     /// Reloads the region keys. Call this before reporting a key as removed, since the local copy may be stale.
     async fn refresh_keys(&self) -> Result<(), RequestError> {
-        if self.keyring.refresh().await { Ok(()) } else { Err(NO_LEADER.into()) }
+        if Box::pin(self.keyring.refresh()).await { Ok(()) } else { Err(NO_LEADER.into()) }
     }
 
     fn admission_context<'a>(&'a self, keys: &'a TicketKeys, now_ms: u64) -> AdmissionContext<'a> {
@@ -312,8 +313,7 @@ impl Replica {
             metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
             return Err(ShardError::Overloaded { retry_after_ms: 100 }.into());
         }
-        let wait = deadline.saturating_duration_since(Instant::now()) + COMMIT_TIMEOUT;
-        match timeout(wait, decided).await {
+        match timeout_at(deadline + COMMIT_TIMEOUT, decided).await {
             Ok(Ok(result)) => result,
             // The proposer stopped or timed out, and the command may be in the log.
             Ok(Err(_)) | Err(_) => Err(ShardError::OutcomeUnknown.into()),
@@ -326,25 +326,13 @@ impl Replica {
         if self.mutant_skips_read_index() {
             return Ok(());
         }
-        let confirmed = timeout(READ_INDEX_TIMEOUT, async {
-            let linearizer = self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await?;
-            Ok(linearizer.await_ready(&self.raft).await)
-        });
-        match confirmed.await {
-            Ok(Ok(Ok(_))) => {
-                #[cfg(kindred_mutants)]
-                self.confirmed.lock().replace(Instant::now());
-                Ok(())
-            }
-            Ok(Err(error)) => {
-                let error: RaftError<Types, openraft::errors::LinearizableReadError<Types>> = error;
-                match error.forward_to_leader() {
-                    Some(_) => Err(self.not_leader()),
-                    None => Err(NO_LEADER.into()),
-                }
-            }
-            Ok(Ok(Err(_))) | Err(_) => Err(NO_LEADER.into()),
-        }
+        self.read_index.confirm().await.map_err(|error| match error {
+            Unconfirmed::NotLeader => self.not_leader(),
+            Unconfirmed::Unavailable => NO_LEADER.into(),
+        })?;
+        #[cfg(kindred_mutants)]
+        self.confirmed.lock().replace(Instant::now());
+        Ok(())
     }
 
     #[cfg(kindred_mutants)]

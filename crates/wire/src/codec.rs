@@ -10,8 +10,7 @@ use prost::Message;
 // These are prost's own parsing functions, so prost cannot decode anything that the size estimate did not cover.
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 use tonic::Status;
-use tonic::codec::{DecodeBuf, Decoder};
-use tonic_prost::ProstEncoder;
+use tonic::codec::{BufferSettings, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 use crate::convert::Invalid;
 use crate::status::Failure;
@@ -22,6 +21,10 @@ const EXPANSION_FACTOR_MAX: usize = 16;
 /// The largest request that skips the memory expansion check. A `ValidateStream` batch within the item limit is either
 /// this small or passes the check, so each item gets a verdict even if it is malformed.
 const UNCHECKED_BYTES_MAX: usize = 8 * 1024;
+/// The initial size of a call's buffers, which fits most messages. tonic's default is 8 KiB.
+const BUFFER_BYTES: usize = 1024;
+/// Bytes of a stream's ready messages that are collected before they are sent. This is tonic's default.
+const YIELD_BYTES: usize = 32 * 1024;
 
 /// The memory layout of a decoded message. build.rs implements it for every message of the public services.
 pub trait DecodedSize {
@@ -57,15 +60,35 @@ where
 {
     type Encode = T;
     type Decode = U;
-    type Encoder = ProstEncoder<T>;
+    type Encoder = Writer<T>;
     type Decoder = Reader<U>;
 
     fn encoder(&mut self) -> Self::Encoder {
-        ProstEncoder::default()
+        Writer(PhantomData)
     }
 
     fn decoder(&mut self) -> Self::Decoder {
         Reader(PhantomData)
+    }
+}
+
+/// An encoder that grows its buffer at most once per message.
+#[derive(Debug)]
+pub struct Writer<M>(PhantomData<M>);
+
+impl<M: Message> Encoder for Writer<M> {
+    type Item = M;
+    type Error = Status;
+
+    fn encode(&mut self, message: M, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.reserve(message.encoded_len());
+        // `encode` would compute the length again.
+        message.encode_raw(out);
+        Ok(())
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
     }
 }
 
@@ -79,6 +102,10 @@ impl<M: Message + Default + DecodedSize> Decoder for Reader<M> {
 
     fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<M>, Status> {
         read(message).map(Some)
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
     }
 }
 

@@ -15,6 +15,7 @@
 
 pub mod caller;
 pub mod calls;
+pub mod coalesce;
 pub mod codec;
 pub mod convert;
 pub mod expected;

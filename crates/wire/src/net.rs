@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use tower::util::BoxCloneSyncService;
 
 use crate::caller::Caller;
+use crate::coalesce::Coalesced;
 use crate::shards::BoxFuture;
 
 /// Idle time before an HTTP/2 keepalive ping. Without pings, a watch on a machine that lost power would hang.
@@ -263,7 +264,8 @@ fn connect(
         let dialled = dial();
         async move {
             let dialled = timeout(CONNECT_TIMEOUT, dialled).await;
-            dialled.unwrap_or_else(|_| Err(timed_out("connection attempt timed out"))).map(hyper_util::rt::TokioIo::new)
+            let stream = dialled.unwrap_or_else(|_| Err(timed_out("connection attempt timed out")));
+            stream.map(|stream| hyper_util::rt::TokioIo::new(Coalesced::new(stream)))
         }
     });
     Ok(endpoint.connect_with_connector_lazy(connector))

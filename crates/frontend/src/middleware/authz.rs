@@ -1,20 +1,13 @@
-//! Role-based authorization: a table of RPC methods and allowed roles, and the layer that enforces it before any
-//! handler runs.
+//! Role-based authorization: a table of RPC methods and allowed roles, and the check that the router makes
+//! before any handler runs.
 //!
 //! **Invariant:** access is denied by default. A method that is missing from the table returns UNIMPLEMENTED.
 
-use std::pin::Pin;
-use std::sync::Arc;
-use std::task::{Context, Poll};
-
-use http::{Request, Response};
 use kindred_core::env::Env;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, with_reason};
-use tonic::service::Routes;
 use tonic::{Code, Status};
-use tower::{Layer, Service};
 
 use crate::log_limiter::LogLimiter;
 use crate::metrics;
@@ -115,97 +108,40 @@ pub fn rule_for(method: &str) -> Option<&'static MethodRule> {
     METHODS.binary_search_by(|rule| rule.0.cmp(method)).ok().and_then(|at| METHODS.get(at))
 }
 
-/// Wraps `routes` in the authorization layer. Every request must carry a [`Caller`] in its extensions.
-pub fn with_authz(routes: Routes, env: Env) -> Routes {
-    let log_limiter = Arc::new(LogLimiter::new(env.clone()));
-    Routes::from(routes.into_axum_router().layer(AuthzLayer { env, log_limiter }))
-}
+pub(super) struct Authorizer(LogLimiter);
 
-#[derive(Clone)]
-pub struct AuthzLayer {
-    env: Env,
-    log_limiter: Arc<LogLimiter>,
-}
-
-impl<S> Layer<S> for AuthzLayer {
-    type Service = AuthzService<S>;
-
-    fn layer(&self, inner: S) -> Self::Service {
-        AuthzService { inner, layer: self.clone() }
-    }
-}
-
-/// Authorizes each request and records its latency.
-#[derive(Clone)]
-pub struct AuthzService<S> {
-    inner: S,
-    layer: AuthzLayer,
-}
-
-impl<S, Req, Res> Service<Request<Req>> for AuthzService<S>
-where
-    S: Service<Request<Req>, Response = Response<Res>>,
-    S::Future: Send + 'static,
-    S::Error: Send + 'static,
-    Res: Default + Send + 'static,
-{
-    type Response = Response<Res>;
-    type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.inner.poll_ready(cx)
+impl Authorizer {
+    pub(super) fn new(env: &Env) -> Self {
+        Self(LogLimiter::new(env.clone()))
     }
 
-    fn call(&mut self, request: Request<Req>) -> Self::Future {
-        let method = request.uri().path().strip_prefix('/').unwrap_or_default();
-        let (rule, caller) = match self.layer.authorize(method, request.extensions().get::<Caller>()) {
-            Ok(allowed) => allowed,
-            Err(status) => return Box::pin(std::future::ready(Ok(status.into_http()))),
-        };
-        let (clock, started_ms) = (self.layer.env.clock.clone(), self.layer.env.clock.monotonic_ms());
-        let future = self.inner.call(request);
-        Box::pin(async move {
-            let response = future.await;
-            let elapsed = metrics::seconds(clock.monotonic_ms().saturating_sub(started_ms));
-            ::metrics::histogram!(metrics::CALL_SECONDS, "method" => rule.0, "role" => caller.name()).record(elapsed);
-            response
-        })
-    }
-}
-
-impl AuthzLayer {
-    fn authorize(&self, method: &str, caller: Option<&Caller>) -> Result<(&'static MethodRule, Role), Box<Status>> {
-        let role = caller.map(|caller| caller.role);
-        let refuse = |status| {
-            let reason = Reason::of(&status).map_or("none", Reason::name);
-            ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
-            Box::new(status)
-        };
-        let forbidden = || {
-            let role = role.map_or("none", Role::name);
-            Status::from(Failure::new(Reason::CallerNotAllowed).with("role", role))
-        };
-        match (rule_for(method), role) {
-            (_, None) => Err(refuse(forbidden())),
-            // Tools that probe for methods expect UNIMPLEMENTED.
-            (None, Some(_)) => {
-                let status = Status::unimplemented("no such method");
-                Err(refuse(with_reason(&status, Code::Unimplemented, Reason::InvalidRequest)))
-            }
-            (Some(rule), Some(role)) if rule.1.contains(&role) => Ok((rule, role)),
-            (Some(rule), Some(role)) => {
-                let name = caller.map(|caller| &*caller.name).unwrap_or_default();
-                if self.log_limiter.allow() {
-                    tracing::warn!(
-                        method = rule.0,
-                        role = role.name(),
-                        name,
-                        "denied a call that the caller's role does not allow"
-                    );
-                }
-                Err(refuse(forbidden()))
-            }
+    /// Refuses a call unless its method has a `rule` that allows the caller's role.
+    pub(super) fn authorize(&self, rule: Option<&MethodRule>, caller: Option<&Caller>) -> Result<(), Box<Status>> {
+        let forbidden = |role: &str| refuse(Failure::new(Reason::CallerNotAllowed).with("role", role).into());
+        let caller = caller.ok_or_else(|| forbidden("none"))?;
+        let rule = rule.ok_or_else(unknown_method)?;
+        if rule.1.contains(&caller.role) {
+            return Ok(());
         }
+        if self.0.allow() {
+            tracing::warn!(
+                method = rule.0,
+                role = caller.role.name(),
+                name = &*caller.name,
+                "denied a call that the caller's role does not allow"
+            );
+        }
+        Err(forbidden(caller.role.name()))
     }
+}
+
+/// Tools that probe for methods expect UNIMPLEMENTED.
+pub(super) fn unknown_method() -> Box<Status> {
+    refuse(with_reason(&Status::unimplemented("no such method"), Code::Unimplemented, Reason::InvalidRequest))
+}
+
+fn refuse(status: Status) -> Box<Status> {
+    let reason = Reason::of(&status).map_or("none", Reason::name);
+    ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
+    Box::new(status)
 }

@@ -1,19 +1,16 @@
 //! Limits each call to the smaller of its `grpc-timeout` and the configured maximum. For a streaming response the limit
 //! applies only until the stream starts.
 
-use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::convert::Infallible;
 use std::time::Duration;
 
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderName, Response};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tokio::time::Instant;
 use tonic::Status;
-use tonic::service::Routes;
-use tower::{Layer, Service};
 
-const GRPC_TIMEOUT: &str = "grpc-timeout";
+static GRPC_TIMEOUT: HeaderName = HeaderName::from_static("grpc-timeout");
 /// Maximum number of digits in `grpc-timeout`, per the gRPC specification.
 const DIGITS_MAX: usize = 8;
 
@@ -26,58 +23,25 @@ pub(crate) fn remaining() -> Option<Duration> {
     DEADLINE.try_with(|deadline| deadline.saturating_duration_since(Instant::now())).ok()
 }
 
-pub(crate) fn with_deadline(routes: Routes, timeout: Duration) -> Routes {
-    Routes::from(routes.into_axum_router().layer(DeadlineLayer(timeout)))
+/// The time that a request asks for, up to `longest`.
+pub(super) fn timeout_of(headers: &HeaderMap, longest: Duration) -> Duration {
+    parse_grpc_timeout(headers).map_or(longest, |requested| requested.min(longest))
 }
 
-#[derive(Clone, Copy, Debug)]
-struct DeadlineLayer(Duration);
-
-impl<S> Layer<S> for DeadlineLayer {
-    type Service = DeadlineService<S>;
-
-    fn layer(&self, inner: S) -> Self::Service {
-        DeadlineService { inner, timeout: self.0 }
-    }
-}
-
-#[derive(Clone, Debug)]
-struct DeadlineService<S> {
-    inner: S,
+pub(super) async fn limit<B: Default>(
     timeout: Duration,
-}
-
-impl<S, Req, Res> Service<Request<Req>> for DeadlineService<S>
-where
-    S: Service<Request<Req>, Response = Response<Res>>,
-    S::Future: Send + 'static,
-    Res: Default,
-{
-    type Response = Response<Res>;
-    type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.inner.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<Req>) -> Self::Future {
-        let timeout =
-            parse_grpc_timeout(request.headers()).map_or(self.timeout, |requested| requested.min(self.timeout));
-        let response = self.inner.call(request);
-        Box::pin(async move {
-            let deadline = Instant::now() + timeout;
-            match tokio::time::timeout_at(deadline, DEADLINE.scope(deadline, response)).await {
-                Ok(result) => result,
-                // The command may have been proposed. A retry with the same request id returns the outcome.
-                Err(_) => Ok(Status::from(Failure::new(Reason::OutcomeUnknown)).into_http()),
-            }
-        })
+    response: impl Future<Output = Result<Response<B>, Infallible>>,
+) -> Response<B> {
+    let deadline = Instant::now() + timeout;
+    match tokio::time::timeout_at(deadline, DEADLINE.scope(deadline, response)).await {
+        Ok(Ok(response)) => response,
+        // The command may have been proposed. A retry with the same request id returns the outcome.
+        Err(_) => Status::from(Failure::new(Reason::OutcomeUnknown)).into_http(),
     }
 }
 
 fn parse_grpc_timeout(headers: &HeaderMap) -> Option<Duration> {
-    let text = headers.get(GRPC_TIMEOUT)?.to_str().ok()?;
+    let text = headers.get(&GRPC_TIMEOUT)?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     if digits.is_empty() || digits.len() > DIGITS_MAX || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
         return None;
@@ -100,15 +64,14 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn timeout_returns_outcome_unknown() {
-        let endless = tower::service_fn(|_: Request<()>| std::future::pending::<Result<Response<()>, ()>>());
         for (header, timeout_ms) in [(None, 30_000), (Some("250m"), 250), (Some("1H"), 30_000), (Some("soon"), 30_000)]
         {
-            let mut request = Request::new(());
+            let mut headers = HeaderMap::new();
             if let Some(header) = header {
-                request.headers_mut().insert(GRPC_TIMEOUT, http::HeaderValue::from_static(header));
+                headers.insert(&GRPC_TIMEOUT, http::HeaderValue::from_static(header));
             }
             let started = tokio::time::Instant::now();
-            let response = DeadlineLayer(Duration::from_secs(30)).layer(endless).call(request).await.unwrap();
+            let response = limit::<()>(timeout_of(&headers, Duration::from_secs(30)), std::future::pending()).await;
             let status = Status::from_header_map(response.headers()).unwrap();
             assert_eq!(Reason::of(&status), Some(Reason::OutcomeUnknown));
             // Time is paused, so the elapsed time is exact.
@@ -120,7 +83,7 @@ mod tests {
     fn parses_grpc_timeout_header() {
         let read = |text: &str| {
             let value = http::HeaderValue::from_str(text).unwrap();
-            parse_grpc_timeout(&[(http::HeaderName::from_static(GRPC_TIMEOUT), value)].into_iter().collect())
+            parse_grpc_timeout(&[(GRPC_TIMEOUT.clone(), value)].into_iter().collect())
         };
         assert_eq!(read("5S"), Some(Duration::from_secs(5)));
         assert_eq!(read("250m"), Some(Duration::from_millis(250)));

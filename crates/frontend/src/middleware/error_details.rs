@@ -1,93 +1,65 @@
-//! Ensures that every error status has details. Kindred's own statuses already do. This layer adds them to those that
+//! Ensures that every error status has details. Kindred's own statuses already do. This module adds them to those that
 //! tonic generates (unknown method, undecodable or oversized message), which an interceptor would not see.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderName, Response};
 use hyper::body::{Body, Bytes, Frame, SizeHint};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::with_reason;
-use tonic::service::Routes;
 use tonic::{Code, Status};
-use tower::{Layer, Service};
 
 use crate::metrics;
 
-const GRPC_STATUS: &str = "grpc-status";
+static GRPC_STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const GRPC_DETAILS: &str = "grpc-status-details-bin";
 
-pub fn with_error_details(routes: Routes) -> Routes {
-    Routes::from(routes.into_axum_router().layer(ErrorDetailsLayer))
-}
-
-#[derive(Clone, Copy, Debug, Default)]
-pub struct ErrorDetailsLayer;
-
-impl<S> Layer<S> for ErrorDetailsLayer {
-    type Service = ErrorDetailsService<S>;
-
-    fn layer(&self, inner: S) -> Self::Service {
-        ErrorDetailsService(inner)
-    }
-}
-
-#[derive(Clone, Debug)]
-pub struct ErrorDetailsService<S>(S);
-
-impl<S, Req, Res> Service<Request<Req>> for ErrorDetailsService<S>
-where
-    S: Service<Request<Req>, Response = Response<Res>>,
-    S::Future: Send + 'static,
-    Res: Body<Data = Bytes> + Unpin,
-{
-    type Response = Response<ErrorDetailsBody<Res>>;
-    type Error = S::Error;
-    type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
-
-    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        self.0.poll_ready(cx)
-    }
-
-    fn call(&mut self, request: Request<Req>) -> Self::Future {
-        let future = self.0.call(request);
-        Box::pin(async move {
-            let mut response = future.await?;
-            add_details(response.headers_mut());
-            Ok(response.map(ErrorDetailsBody))
-        })
-    }
-}
-
+/// The body of a response, which may add error details to its trailers.
 #[derive(Debug)]
-pub struct ErrorDetailsBody<B>(B);
+pub struct ResponseBody {
+    body: tonic::body::Body,
+    adds_details: bool,
+}
 
-impl<B: Body<Data = Bytes> + Unpin> Body for ErrorDetailsBody<B> {
+impl ResponseBody {
+    pub(super) fn with_details(mut response: Response<tonic::body::Body>) -> Response<Self> {
+        add_details(response.headers_mut());
+        response.map(|body| Self { body, adds_details: true })
+    }
+
+    /// Wraps a response without adding details.
+    pub fn unchanged(response: Response<tonic::body::Body>) -> Response<Self> {
+        response.map(|body| Self { body, adds_details: false })
+    }
+}
+
+impl Body for ResponseBody {
     type Data = Bytes;
-    type Error = B::Error;
+    type Error = Status;
 
-    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, B::Error>>> {
-        Pin::new(&mut self.0).poll_frame(cx).map_ok(|frame| match frame.into_trailers() {
-            Ok(mut trailers) => {
-                add_details(&mut trailers);
-                Frame::trailers(trailers)
-            }
-            Err(data) => data,
-        })
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
+        let mut polled = Pin::new(&mut self.body).poll_frame(cx);
+        if let Poll::Ready(Some(Ok(frame))) = &mut polled
+            && let Some(trailers) = frame.trailers_mut().filter(|_| self.adds_details)
+        {
+            add_details(trailers);
+        }
+        polled
     }
 
     fn is_end_stream(&self) -> bool {
-        self.0.is_end_stream()
+        self.body.is_end_stream()
     }
 
     fn size_hint(&self) -> SizeHint {
-        self.0.size_hint()
+        self.body.size_hint()
     }
 }
 
 /// If `headers` hold an error status, adds error details unless it has some, and counts it in the refusals metric.
 fn add_details(headers: &mut HeaderMap) {
-    let failed = headers.get(GRPC_STATUS).is_some_and(|code| code.as_bytes() != b"0");
+    let failed = headers.get(&GRPC_STATUS).is_some_and(|code| code.as_bytes() != b"0");
     if !failed {
         return;
     }

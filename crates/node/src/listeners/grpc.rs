@@ -1,32 +1,39 @@
 //! The accept loop of a gRPC listener. It limits the number of connections, their age and the handshake time.
 //!
-//! tonic's server has no connection limit, handshake timeout or age jitter, so only its routing is used.
+//! tonic's server has no connection limit, handshake timeout or age jitter, so it is not used.
 
+use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use futures::future::Either;
+use futures::{FutureExt as _, TryFutureExt as _};
+use http::{Request, Response};
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kindred_admission::ConnectionLoad;
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
+use kindred_frontend::middleware::router::{Connection, ResponseBody, Router, Services};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::calls::DirectServer;
+use kindred_wire::coalesce::Coalesced;
 use kindred_wire::net::{Listener, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
+use tonic::body::Body;
 use tonic::service::Routes;
-use tower::{Layer as _, ServiceExt as _};
+use tower::ServiceExt as _;
 
 use crate::limits::Limits;
-use crate::listeners::date_header::{DateLayer, DateService};
+use crate::listeners::date_header::DateHeader;
 use crate::metrics::{CONNECTIONS, CONNECTIONS_AGED, CONNECTIONS_REFUSED};
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
@@ -34,10 +41,17 @@ const PREFACE_BYTES: usize = 24;
 /// Delay after a failed accept, for example when file descriptors run out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
+pub(crate) enum Handler {
+    Node(Router),
+    /// The sidecar's services, which have no method table.
+    Unguarded(Routes),
+}
+
 pub(crate) struct GrpcServer {
     /// Metric label: `gateway` or `node`.
     pub(crate) name: &'static str,
-    pub(crate) routes: DateService<Routes>,
+    pub(crate) handler: Handler,
+    pub(crate) date: Arc<DateHeader>,
     pub(crate) limits: Limits,
     pub(crate) connections_max: usize,
     pub(crate) connection_age: Duration,
@@ -50,19 +64,18 @@ pub(crate) struct GrpcServer {
 }
 
 impl GrpcServer {
-    /// Creates a server for `routes`, with authorization and the gateway listener's limits.
+    /// Creates a server for `services`, with authorization and the gateway listener's limits.
     pub(crate) fn new(
         name: &'static str,
-        routes: Routes,
+        services: &Services,
         plaintext_role: Option<Role>,
         limits: Limits,
         env: &Env,
     ) -> Self {
-        let guarded = kindred_frontend::middleware::authz::with_authz(routes, env.clone());
-        let guarded = super::trace::grpc(guarded, super::trace::node_method).prepare();
         Self {
             name,
-            routes: DateLayer::new(env.clone()).layer(guarded),
+            handler: Handler::Node(Router::new(services, env)),
+            date: Arc::new(DateHeader::new(env)),
             limits,
             connections_max: limits.connections_max,
             connection_age: limits.connection_age,
@@ -111,12 +124,30 @@ impl GrpcServer {
     }
 
     /// The service for a simulated network that carries whole calls instead of bytes.
-    fn calls(&self, role: Role) -> DirectServer {
-        let caller = Caller::anonymous(role);
-        DirectServer::new(self.routes.clone().map_request(move |mut request: http::Request<tonic::body::Body>| {
-            request.extensions_mut().insert(caller.clone());
-            request
+    fn calls(self: &Arc<Self>, role: Role) -> DirectServer {
+        let (server, peer) = (self.clone(), Arc::new(Connection { caller: Caller::anonymous(role), load: None }));
+        DirectServer::new(tower::service_fn(move |request: Request<Body>| {
+            server.call(request, &peer).map_ok(|response| response.map(Body::new))
         }))
+    }
+
+    fn call(
+        &self,
+        request: Request<Body>,
+        peer: &Connection,
+    ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send + use<> {
+        let response = match &self.handler {
+            Handler::Node(router) => Either::Left(router.serve(request, Some(peer))),
+            Handler::Unguarded(routes) => {
+                let response = routes.clone().oneshot(request);
+                Either::Right(Box::pin(response.map(|Ok(response)| ResponseBody::unchanged(response))))
+            }
+        };
+        let date = self.date.clone();
+        response.map(move |mut response| {
+            date.set(response.headers_mut());
+            Ok(response)
+        })
     }
 
     fn refuse(&self, reason: &'static str) {
@@ -151,20 +182,16 @@ impl GrpcServer {
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
             .timer(TokioTimer::new())
+            .auto_date_header(false)
             .max_concurrent_streams(limits.streams_per_connection_max)
             .max_header_list_size(limits.header_bytes_max)
             .initial_stream_window_size(4 << 20)
             .initial_connection_window_size(16 << 20)
             .keep_alive_interval(limits.keepalive_interval)
             .keep_alive_timeout(limits.keepalive_timeout);
-        let (routes, load) = (self.routes.clone(), ConnectionLoad::new(limits.streams_per_connection_max));
-        let service = service_fn(move |request: http::Request<hyper::body::Incoming>| {
-            let mut request = request.map(tonic::body::Body::new);
-            request.extensions_mut().insert(caller.clone());
-            request.extensions_mut().insert(load.clone());
-            routes.clone().oneshot(request)
-        });
-        let stream = PrefaceDeadline::new(stream, limits.handshake_timeout);
+        let peer = Connection { caller, load: Some(ConnectionLoad::new(limits.streams_per_connection_max)) };
+        let service = service_fn(|request: Request<hyper::body::Incoming>| self.call(request.map(Body::new), &peer));
+        let stream = Coalesced::new(PrefaceDeadline::new(stream, limits.handshake_timeout));
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let mut is_draining = false;
         let mut timer = pin!(sleep(jittered(self.connection_age, &self.env)));
@@ -277,15 +304,5 @@ impl AsyncWrite for PrefaceDeadline {
     }
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bufs)
-    }
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
     }
 }

@@ -13,11 +13,10 @@ use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
-use tower::Layer as _;
 
 use crate::limits::Limits;
-use crate::listeners::date_header::DateLayer;
-use crate::listeners::grpc::{GrpcServer, jittered};
+use crate::listeners::date_header::DateHeader;
+use crate::listeners::grpc::{GrpcServer, Handler, jittered};
 use crate::listeners::http_connection::{self, Activity};
 
 /// Age (±10%) after which the next response closes a connection, so that clients spread over new servers.
@@ -36,7 +35,8 @@ pub async fn serve_grpc(
     let limits = Limits::default();
     let server = GrpcServer {
         name: "gateway",
-        routes: DateLayer::new(env.clone()).layer(routes.prepare()),
+        handler: Handler::Unguarded(routes.prepare()),
+        date: Arc::new(DateHeader::new(env)),
         limits,
         connections_max,
         connection_age: limits.connection_age,

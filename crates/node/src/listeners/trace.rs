@@ -10,12 +10,6 @@ use tonic::service::Routes;
 /// Maps the `package.Service/Method` of a request to the same name from a fixed list, or to `None` to skip it.
 pub type TracedMethod = fn(&str) -> Option<&'static str>;
 
-/// Kindred's own methods, without the stream between nodes. Health checks and reflection are skipped.
-pub(crate) fn node_method(method: &str) -> Option<&'static str> {
-    let name = kindred_frontend::middleware::authz::rule_for(method)?.0;
-    (name.starts_with("kindred.") && !name.starts_with("kindred.raft.")).then_some(name)
-}
-
 /// Traces gRPC calls as children of their callers' spans. The span of a stream ends when the stream starts.
 pub fn grpc(routes: Routes, traced: TracedMethod) -> Routes {
     if !trace::is_enabled() {

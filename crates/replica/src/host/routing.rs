@@ -177,8 +177,7 @@ impl Replicas {
 
     async fn submit_to_leader(&self, shard: ShardId, submission: &Submission) -> Result<CommitResult, ShardError> {
         let local = match self.replica(shard) {
-            Some(replica) if replica.is_leader() => replica.submit(submission).await,
-            Some(replica) => Err(RequestError::NotLeader(replica.leader())),
+            Some(replica) => replica.submit(submission).await,
             None => Err(RequestError::NotLeader(None)),
         };
         let leader = match local {
@@ -186,7 +185,7 @@ impl Replicas {
             Err(RequestError::Shard(error)) => return Err(error),
             Err(RequestError::NotLeader(leader)) => leader,
         };
-        let payload = self.forward(shard, leader, Kind::Submit, encode_submission(submission)).await?;
+        let payload = Box::pin(self.forward(shard, leader, Kind::Submit, encode_submission(submission))).await?;
         // The command was committed. If the response is malformed, the client retries with the same request id.
         decode_committed(&payload).map_err(|_| ShardError::OutcomeUnknown)
     }
@@ -215,7 +214,7 @@ impl Replicas {
             Err(RequestError::Shard(error)) => return Err(error),
             Err(RequestError::NotLeader(leader)) => leader,
         };
-        let forwarded = self.forward(shard, leader, Kind::Query, encode_query(query)).await;
+        let forwarded = Box::pin(self.forward(shard, leader, Kind::Query, encode_query(query))).await;
         #[cfg(kindred_mutants)]
         if let (Err(_), true, Some(replica)) =
             (&forwarded, kindred_core::mutants::is("read-falls-back-to-local"), self.replica(shard))

@@ -6,6 +6,7 @@ use kindred_wire::pb::admin::v1::{
 };
 use kindred_wire::pb::edge::v1::{self as edge, revocations_server};
 use kindred_wire::pb::session::v1::{self as session, session_server};
+use kindred_wire::shards::BoxFuture;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::actions::Action;
@@ -38,8 +39,16 @@ macro_rules! delegate {
                 log_call::<$action>(entry, $module::$service::$logged(&self.0, request)).await
             })*
 
-            $(async fn $unlogged(&self, request: Request<$request>) -> Result<Response<$reply>, Status> {
-                $module::$service::$unlogged(&self.0, request).await
+            // Written as `async_trait` expands it, so that the context's future is not boxed a second time.
+            $(fn $unlogged<'life0, 'async_trait>(
+                &'life0 self,
+                request: Request<$request>,
+            ) -> BoxFuture<'async_trait, Result<Response<$reply>, Status>>
+            where
+                'life0: 'async_trait,
+                Self: 'async_trait,
+            {
+                $module::$service::$unlogged(&self.0, request)
             })*
         }
     };

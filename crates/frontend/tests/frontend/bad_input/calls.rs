@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use http::uri::PathAndQuery;
+use kindred_frontend::middleware::router::Router;
 use kindred_wire::caller::Caller;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
-use tonic::service::Routes;
 use tonic::{Request, Status};
 
 #[derive(Default)]
@@ -47,13 +47,13 @@ impl Decoder for RawCodec {
 
 /// Calls `method` as `caller` and returns the first response message.
 pub async fn call(
-    routes: &Routes,
+    routes: &Router,
     caller: Caller,
     method: &str,
     body: Vec<u8>,
     timeout: Option<Duration>,
 ) -> Result<Bytes, Status> {
-    let service = tower::util::MapRequest::new(routes.clone(), move |mut request: http::Request<_>| {
+    let service = tower::util::MapRequest::new(routes.clone(), move |mut request: http::Request<tonic::body::Body>| {
         request.extensions_mut().insert(caller.clone());
         request
     });

@@ -16,7 +16,8 @@ use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
-use kindred_frontend::middleware::authz::{rule_for, with_authz};
+use kindred_frontend::middleware::authz::rule_for;
+use kindred_frontend::middleware::router::Router;
 use kindred_frontend::{IMPORT_BYTES_MAX, REQUEST_BYTES_MAX};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::convert::approvals::decode_answer;
@@ -29,7 +30,6 @@ use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FileDescriptorSet};
 use tonic::Status;
-use tonic::service::Routes;
 
 use super::calls::call;
 use super::table::Case;
@@ -42,8 +42,8 @@ pub type Records = BTreeMap<(ShardId, Key), Record>;
 pub struct Fixture {
     pub cluster: Cluster,
     pub client: Client,
-    pub routes: Routes,
-    unresponsive: Routes,
+    pub routes: Router,
+    unresponsive: Router,
     /// The primary of the account ann, whose home region is west.
     pub phone: LinkedDevice,
     pub companion: LinkedDevice,
@@ -99,7 +99,7 @@ impl Fixture {
         let stranger = cluster.device();
         let shards = Arc::new(MemoryShards::at(cluster.groups.clone(), RegionIndex(0)));
         let served =
-            |shards| with_authz(routes(shards, Arc::new(FailpointLog::default()), &cluster.env), cluster.env.clone());
+            |shards| Router::new(&routes(shards, Arc::new(FailpointLog::default()), &cluster.env), &cluster.env);
         let routes = served(shards.clone() as Arc<dyn Shards>);
         let unresponsive = served(Arc::new(UnresponsiveShards(shards)));
         let reference = cluster.groups.reference(&scanned.1.ticket);

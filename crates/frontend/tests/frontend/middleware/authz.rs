@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use crate::support::{Cluster, FailpointLog, Groups, MemoryShards};
 use kindred_core::id::RegionIndex;
-use kindred_frontend::middleware::authz::{METHODS, rule_for, with_authz};
+use kindred_frontend::middleware::authz::{METHODS, rule_for};
+use kindred_frontend::middleware::router::Router;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
@@ -78,7 +79,7 @@ async fn status(path: &str, caller: Option<Caller>) -> Status {
     let cluster = Cluster::start().await;
     let shards = Arc::new(MemoryShards::at(Groups::new(), RegionIndex(0)));
     let routes = kindred_frontend::services(shards, Arc::new(FailpointLog::default()), cluster.env.clone());
-    let routes = with_authz(routes, cluster.env.clone());
+    let routes = Router::new(&routes, &cluster.env);
     let mut request =
         http::Request::post(path).header("content-type", "application/grpc").body("\0\0\0\0\0".to_owned()).unwrap();
     if let Some(caller) = caller {

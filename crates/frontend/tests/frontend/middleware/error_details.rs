@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use crate::support::{Cluster, FailpointLog, Groups, MemoryShards};
 use kindred_core::id::RegionIndex;
+use kindred_frontend::middleware::router::Router;
 use kindred_wire::reason::Reason;
 use tonic::{Code, Status};
 use tower::ServiceExt as _;
@@ -13,7 +14,7 @@ async fn status_of(path: &str, body: &str) -> Status {
     let shards = Arc::new(MemoryShards::at(Groups::new(), RegionIndex(0)));
     let routes = kindred_frontend::services(shards, Arc::new(FailpointLog::default()), cluster.env.clone());
     let request = http::Request::post(path).header("content-type", "application/grpc").body(body.to_owned()).unwrap();
-    let response = routes.oneshot(request).await.unwrap();
+    let response = Router::without_authz(&routes, &cluster.env).oneshot(request).await.unwrap();
     Status::from_header_map(response.headers()).expect("trailers-only")
 }
 

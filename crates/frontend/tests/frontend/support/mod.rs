@@ -12,6 +12,7 @@ use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, RequestId};
 use kindred_core::model::{Receipt, Requester};
 use kindred_frontend::edge::signing::{NoVault, TokenSigner};
+use kindred_frontend::middleware::router::{Router, Services};
 use kindred_frontend::{ServiceLimits, services_with};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::convert::raw;
@@ -23,6 +24,7 @@ use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
 use kindred_wire::token::signing::Vault;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
+use tonic::service::Routes;
 
 use self::shards::PlaintextVault;
 pub use self::shards::{FailAt, Groups, MemoryShards};
@@ -60,7 +62,7 @@ impl Entropy for FakeEnv {
 }
 
 /// The public services, with token signing keys.
-pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> tonic::service::Routes {
+pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> Services {
     routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env, (true, Default::default()))
 }
 
@@ -70,7 +72,7 @@ fn routes_with(
     failpoints: Arc<FailpointLog>,
     env: &Env,
     (has_account_recovery, admission): (bool, kindred_admission::Config),
-) -> tonic::service::Routes {
+) -> Services {
     let account_recovery_wait = has_account_recovery.then_some(std::time::Duration::from_millis(RECOVERY_WAIT_MS));
     let issuer = Some("https://kindred.example".to_owned());
     let signing = TokenSigner::new(shards.clone(), env.clone(), vault, issuer, false);
@@ -154,7 +156,9 @@ impl Cluster {
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
             let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)).named(NODES[servers.len()]));
             let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(PlaintextVault::default()) };
-            let mut routes = routes_with(vault, shards, failpoints.clone(), &env, (!is_ops, admission));
+            let services = routes_with(vault, shards, failpoints.clone(), &env, (!is_ops, admission));
+            let router = Router::without_authz(&services, &env);
+            let mut routes = Routes::from(Routes::default().into_axum_router().fallback_service(router));
             if is_ops {
                 // Stands in for the identity from a client certificate.
                 let caller = Caller { role: Role::Operator, name: "root".into() };
@@ -162,7 +166,7 @@ impl Cluster {
                     request.extensions_mut().insert(caller.clone());
                     request
                 });
-                routes = tonic::service::Routes::from(routes.into_axum_router().layer(as_operator));
+                routes = Routes::from(routes.into_axum_router().layer(as_operator));
             }
             let counted = calls.clone();
             let counting = tower::util::MapRequestLayer::new(move |request: http::Request<_>| {
@@ -170,7 +174,7 @@ impl Cluster {
                 *counted.lock().entry(method).or_default() += 1;
                 request
             });
-            let routes = tonic::service::Routes::from(routes.into_axum_router().layer(counting));
+            let routes = Routes::from(routes.into_axum_router().layer(counting));
             let listener = net.listen(region.to_owned()).await.unwrap();
             let server = tonic::transport::Server::builder().add_routes(routes);
             servers.insert(
