@@ -1,18 +1,24 @@
 //! The [`Engine`] implementation.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use bytes::Bytes;
 use kindred_store::engine::{Batch, Column, Durability, Engine, Error, Pair, Read, Write};
-use rocksdb::{DB, WriteBatch};
+use rocksdb::{DB, WriteBatch, WriteOptions};
 
+use crate::reclaim::{self, Reclaimer};
 use crate::{Statistics, error, options, read, snapshot, statistics, wal};
+
+/// At least what a write batch adds to each key and value, and the size of its header.
+const WRITE_OVERHEAD_BYTES: usize = 12;
 
 /// A node's storage in one directory, which it locks.
 pub struct RocksEngine {
     db: Arc<DB>,
     path: PathBuf,
+    /// `None` if the store is read-only.
+    reclaimer: Option<Reclaimer>,
 }
 
 impl RocksEngine {
@@ -21,21 +27,28 @@ impl RocksEngine {
     /// Returns [`Error::Corrupt`] if the write-ahead log or MANIFEST is corrupt, because a node must not run on partial
     /// data. SST files are checked when they are read.
     pub fn open(path: &Path) -> Result<Arc<Self>, Error> {
+        check_cpu()?;
         if exists(path)? {
             wal::check(path)?;
         }
-        let db =
-            DB::open_cf_descriptors(&options::database(), path, options::columns()).map_err(error::from_rocksdb)?;
+        let db = DB::open_cf_descriptors(&options::database()?, path, options::columns()?);
+        let db = Arc::new(db.map_err(error::from_rocksdb)?);
+        let reclaimer = Some(Reclaimer::start(db.clone())?);
         tracing::info!(path = %path.display(), "store opened");
-        Ok(Arc::new(Self { db: Arc::new(db), path: path.to_owned() }))
+        Ok(Arc::new(Self { db, path: path.to_owned(), reclaimer }))
     }
 
     /// Checks and opens the store in `path` without locking or changing it. Returns `None` if there is no store.
     pub fn open_read_only(path: &Path) -> Result<Option<Arc<Self>>, Error> {
+        check_cpu()?;
         let open = || {
             wal::check(path)?;
-            let db = DB::open_cf_descriptors_read_only(&options::database(), path, options::columns(), false);
-            Ok(Arc::new(Self { db: Arc::new(db.map_err(error::from_rocksdb)?), path: path.to_owned() }))
+            let db = DB::open_cf_descriptors_read_only(&options::database()?, path, options::columns()?, false);
+            Ok(Arc::new(Self {
+                db: Arc::new(db.map_err(error::from_rocksdb)?),
+                path: path.to_owned(),
+                reclaimer: None,
+            }))
         };
         // A running node may replace files in the meantime.
         exists(path)?.then(|| open().or_else(|_: Error| open()).or_else(|_| open())).transpose()
@@ -51,10 +64,18 @@ impl RocksEngine {
 
     /// Atomically flushes all memtables, which makes the earlier write-ahead log obsolete.
     pub fn flush(&self) -> Result<(), Error> {
-        let columns = Column::ALL.map(|column| read::handle(&self.db, column));
-        let columns: Vec<_> = columns.into_iter().collect::<Result<_, _>>()?;
-        self.db.flush_cfs_opt(&columns, &rocksdb::FlushOptions::default()).map_err(error::from_rocksdb)
+        reclaim::flush(&self.db)
     }
+}
+
+/// On x86-64, RocksDB is compiled to compute checksums with SSE 4.2 and does not check for it (`.cargo/config.toml`).
+fn check_cpu() -> Result<(), Error> {
+    #[cfg(target_arch = "x86_64")]
+    if !std::arch::is_x86_feature_detected!("sse4.2") {
+        let advice = "in a virtual machine, choose a CPU model of at least x86-64-v2";
+        return Err(Error::Io(format!("this CPU lacks SSE 4.2, which the store needs for checksums; {advice}")));
+    }
+    Ok(())
 }
 
 /// Whether `path` holds a store. Fails if one lacks its CURRENT file: RocksDB would start empty, and a replica with an
@@ -89,19 +110,29 @@ impl Read for RocksEngine {
 
 impl Engine for RocksEngine {
     fn commit(&self, batch: Batch, durability: Durability) -> Result<(), Error> {
-        let mut writes = WriteBatch::default();
+        static OPTIONS: LazyLock<WriteOptions> = LazyLock::new(WriteOptions::default);
+        read::disable_perf_counters();
+        let handles = read::handles(&self.db)?;
+        let bytes: usize = batch.iter().map(|write| write.size() + WRITE_OVERHEAD_BYTES).sum();
+        let mut writes = WriteBatch::with_capacity_bytes(bytes + WRITE_OVERHEAD_BYTES);
         for write in &batch {
             match write {
-                Write::Put(column, key, value) => writes.put_cf(read::handle(&self.db, *column)?, key, value),
-                Write::Delete(column, key) => writes.delete_cf(read::handle(&self.db, *column)?, key),
+                Write::Put(column, key, value) => writes.put_cf(handles[*column as usize], key, value),
+                Write::Delete(column, key) => writes.delete_cf(handles[*column as usize], key),
                 // RocksDB rejects inverted ranges; the engine contract treats them as empty.
                 Write::DeleteRange(column, from, to) if from < to => {
-                    writes.delete_range_cf(read::handle(&self.db, *column)?, from, to);
+                    writes.delete_range_cf(handles[*column as usize], from, to);
+                    if let (Column::Log, Some(reclaimer)) = (column, &self.reclaimer) {
+                        reclaimer.on_log_deletion(&self.db, handles[*column as usize], (from, to));
+                    }
                 }
                 Write::DeleteRange(..) => {}
             }
         }
-        self.db.write(writes).map_err(error::from_rocksdb)?;
+        self.db.write_opt(writes, &OPTIONS).map_err(error::from_rocksdb)?;
+        if let Some(reclaimer) = &self.reclaimer {
+            reclaimer.on_write(bytes);
+        }
         match durability {
             Durability::Buffered => Ok(()),
             // `WriteOptions::sync` would hold the write queue during fdatasync and block every state commit.

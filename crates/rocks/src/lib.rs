@@ -3,7 +3,7 @@
 //! ```text
 //!   RocksEngine ── commit ──► one write-ahead log ──► memtables ──► SST files
 //!        │                     (fdatasync if Synced)   log, state, meta
-//!        └─ snapshot ──► a thread that holds the database and a RocksDB snapshot
+//!        └─ snapshot ──► a RocksDB snapshot that keeps the database open
 //! ```
 //!
 //! This crate owns RocksDB's options, crash recovery and error mapping. It must not know keys, records, shards or Raft.
@@ -16,12 +16,13 @@
 //! - A power loss during a sync can persist later sectors, or a later log file, without earlier ones. That looks like
 //!   corruption, so the node refuses to start and its replicas must be rebuilt from their peers.
 //!
-//! Start reading at [`RocksEngine`], then `options`, `wal`, `error` and `snapshot`.
+//! Start reading at [`RocksEngine`], then `options`, `wal`, `reclaim`, `error` and `snapshot`.
 
 mod engine;
 mod error;
 mod options;
 mod read;
+mod reclaim;
 mod snapshot;
 mod statistics;
 mod wal;

@@ -1,17 +1,28 @@
-//! RocksDB options. Under any load it uses at most 128 MiB of memtables, 128 MiB of block cache and 512 open files.
+//! RocksDB options. docs/design/storage.md gives the reasons and the memory that they need.
+//!
+//! None of them changes the file formats, so the previous release opens the same directory.
 
-use kindred_store::engine::Column;
+use kindred_store::engine::{Column, Error};
 use rocksdb::{
-    BlockBasedIndexType, BlockBasedOptions, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode, LogLevel,
-    Options,
+    BlockBasedOptions, BlockBasedTablePinningTier, Cache, ColumnFamilyDescriptor, DBCompressionType, DBRecoveryMode,
+    LogLevel, Options,
 };
+
+use crate::error;
 
 const MIB: usize = 1024 * 1024;
 /// The most files that a store keeps open.
 pub const OPEN_FILES_MAX: u16 = 512;
+/// All memtables together, including those that wait for a flush.
+const MEMTABLES_BYTES_MAX: usize = 128 * MIB;
+/// Equal for all column families, since with atomic flush one full memtable flushes all.
+const MEMTABLE_BYTES: usize = 16 * MIB;
+/// Includes the filters and indexes of open files. They are pinned, and exceed it only beyond 50 million records.
+const BLOCK_CACHE_BYTES: usize = 128 * MIB;
 
-pub(crate) fn database() -> Options {
-    let mut options = Options::default();
+pub(crate) fn database() -> Result<Options, Error> {
+    // Preallocation would reserve a whole memtable of disk space for each write-ahead log, however little is written.
+    let mut options = parse("allow_fallocate=false")?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // The default point-in-time recovery would silently drop every synced vote and entry after the first corruption.
@@ -25,8 +36,12 @@ pub(crate) fn database() -> Options {
     // Keeps batches that span column families atomic across flushes.
     options.set_atomic_flush(true);
     options.set_max_total_wal_size(256 * MIB as u64);
-    options.set_db_write_buffer_size(128 * MIB);
+    options.set_db_write_buffer_size(MEMTABLES_BYTES_MAX);
+    // Few threads write, so they rarely meet. Concurrent inserts and spinning would only cost CPU.
+    options.set_allow_concurrent_memtable_write(false);
+    options.set_enable_write_thread_adaptive_yield(false);
     options.set_max_open_files(OPEN_FILES_MAX.into());
+    // One thread flushes and one compacts.
     options.set_max_background_jobs(2);
     // Sync SST files incrementally, so that a log sync never waits behind one large burst.
     options.set_bytes_per_sync(MIB as u64);
@@ -34,43 +49,57 @@ pub(crate) fn database() -> Options {
     options.set_log_level(LogLevel::Warn);
     options.set_max_log_file_size(8 * MIB);
     options.set_keep_log_file_num(5);
-    options
+    Ok(options)
 }
 
 /// Describes the column families, which share one block cache.
-pub(crate) fn columns() -> Vec<ColumnFamilyDescriptor> {
-    let cache = Cache::new_lru_cache(128 * MIB);
-    Column::ALL.map(|column| ColumnFamilyDescriptor::new(column.name(), column_options(column, &cache))).into()
+pub(crate) fn columns() -> Result<Vec<ColumnFamilyDescriptor>, Error> {
+    let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
+    let describe = |column: Column| Ok(ColumnFamilyDescriptor::new(column.name(), column_options(column, &cache)?));
+    Column::ALL.into_iter().map(describe).collect()
 }
 
-fn column_options(column: Column, cache: &Cache) -> Options {
+fn column_options(column: Column, cache: &Cache) -> Result<Options, Error> {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
+    // One whole filter and index per file, charged to the cache but never evicted, so that a miss reads nothing.
     blocks.set_cache_index_and_filter_blocks(true);
-    blocks.set_pin_l0_filter_and_index_blocks_in_cache(true);
-    // Partitioned, so that a lookup loads only one part. With a million accounts, one file's index and filter would
-    // fill the cache and be reread on every lookup.
-    blocks.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
-    blocks.set_partition_filters(true);
-    let mut options = Options::default();
-    if column == Column::State {
-        // Most lookups of stored replies and outcomes miss. Ten bits per key answer 99% of those from memory.
-        blocks.set_bloom_filter(10.0, false);
-        // A Bloom filter for the memtable as well.
-        options.set_memtable_whole_key_filtering(true);
-        options.set_memtable_prefix_bloom_ratio(0.05);
-    }
+    blocks.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
+    let mut options = match column {
+        Column::State => state_options(&mut blocks)?,
+        Column::Log | Column::Meta => short_lived_options(&mut blocks),
+    };
     options.set_block_based_table_factory(&blocks);
-    // Upper levels are rewritten soon, and compressing them costs more than writing them.
-    let levels = [DBCompressionType::None, DBCompressionType::None, DBCompressionType::Lz4];
-    options.set_compression_per_level(&levels);
+    options.set_write_buffer_size(MEMTABLE_BYTES);
     options.set_max_write_buffer_number(8);
-    // Equal for all column families, since with atomic flush one full memtable flushes all. Small, so that skip-list
-    // inserts stay in the CPU cache.
-    options.set_write_buffer_size(8 * MIB);
-    // Scaled up for the small memtables, so that level 0 holds the usual number of bytes.
-    options.set_level_zero_file_num_compaction_trigger(16);
     options.set_level_zero_slowdown_writes_trigger(40);
     options.set_level_zero_stop_writes_trigger(60);
+    Ok(options)
+}
+
+/// For records with random keys, which are read by key and mostly kept.
+fn state_options(blocks: &mut BlockBasedOptions) -> Result<Options, Error> {
+    let mut options = parse("")?;
+    blocks.set_bloom_filter(10.0, false);
+    blocks.set_block_size(8 * 1024);
+    options.set_memtable_whole_key_filtering(true);
+    options.set_memtable_prefix_bloom_ratio(0.02);
+    options.set_compression_type(DBCompressionType::Lz4);
+    options.set_level_zero_file_num_compaction_trigger(16);
+    Ok(options)
+}
+
+/// For values that are purged or replaced within seconds. A compaction finds few of them alive, so it costs little and
+/// can come early.
+fn short_lived_options(blocks: &mut BlockBasedOptions) -> Options {
+    let mut options = Options::default();
+    blocks.set_block_size(64 * 1024);
+    options.set_compression_type(DBCompressionType::None);
+    options.set_level_zero_file_num_compaction_trigger(4);
     options
+}
+
+/// Sets options for which the `rocksdb` crate has no method.
+fn parse(text: &str) -> Result<Options, Error> {
+    Options::default().get_options_from_string(text).map_err(error::from_rocksdb)
 }

@@ -1,7 +1,10 @@
 //! Reads from the live database or a snapshot.
 
+use std::sync::LazyLock;
+
 use bytes::Bytes;
 use kindred_store::engine::{Column, Error, Pair};
+use rocksdb::perf::{PerfStatsLevel, set_perf_stats};
 use rocksdb::{ColumnFamily, DB, DBRawIterator, ReadOptions, Snapshot};
 
 use crate::error;
@@ -11,14 +14,28 @@ pub(crate) fn handle(db: &DB, column: Column) -> Result<&ColumnFamily, Error> {
     db.cf_handle(column.name()).ok_or_else(|| Error::Io(format!("no column family {}", column.name())))
 }
 
+/// All column families, indexed by `Column as usize`.
+pub(crate) fn handles(db: &DB) -> Result<[&ColumnFamily; 3], Error> {
+    let [log, state, meta] = Column::ALL.map(|column| handle(db, column));
+    Ok([log?, state?, meta?])
+}
+
+/// Stops RocksDB from counting every key comparison and block access of the calling thread, which it does by default.
+pub(crate) fn disable_perf_counters() {
+    set_perf_stats(PerfStatsLevel::Disable);
+}
+
 pub(crate) fn get(
     db: &DB,
     snapshot: Option<&Snapshot<'_>>,
     column: Column,
     key: &[u8],
 ) -> Result<Option<Bytes>, Error> {
-    let found = db.get_cf_opt(handle(db, column)?, key, &options(snapshot)).map_err(error::from_rocksdb)?;
-    Ok(found.map(Bytes::from))
+    static LATEST: LazyLock<ReadOptions> = LazyLock::new(|| options(None));
+    disable_perf_counters();
+    let frozen = snapshot.map(|snapshot| options(Some(snapshot)));
+    let found = db.get_pinned_cf_opt(handle(db, column)?, key, frozen.as_ref().unwrap_or(&*LATEST));
+    Ok(found.map_err(error::from_rocksdb)?.map(|value| Bytes::copy_from_slice(&value)))
 }
 
 pub(crate) fn scan(
@@ -68,7 +85,10 @@ fn iterator<'a>(
     column: Column,
     (from, to): (&[u8], &[u8]),
 ) -> Result<DBRawIterator<'a>, Error> {
+    disable_perf_counters();
     let mut options = options(snapshot);
+    // Checksums, backups and transfers read each block once, and would evict the blocks that requests need.
+    options.fill_cache(snapshot.is_none() && column != Column::Log);
     options.set_iterate_lower_bound(from);
     options.set_iterate_upper_bound(to);
     Ok(db.raw_iterator_cf_opt(handle(db, column)?, options))

@@ -35,6 +35,17 @@ pub enum Write {
     DeleteRange(Column, Vec<u8>, Vec<u8>),
 }
 
+impl Write {
+    /// The bytes of its keys and value.
+    pub fn size(&self) -> usize {
+        match self {
+            Self::Put(_, key, value) => key.len() + value.len(),
+            Self::Delete(_, key) => key.len(),
+            Self::DeleteRange(_, from, to) => from.len() + to.len(),
+        }
+    }
+}
+
 /// Writes that are applied atomically and in order.
 pub type Batch = Vec<Write>;
 
@@ -78,8 +89,7 @@ pub trait Engine: Read + 'static {
     /// Applies the batch atomically; all later reads see it. After [`Error::SyncFailed`] it may or may not survive a
     /// restart. After [`Error::Full`] it is not visible.
     fn commit(&self, batch: Batch, durability: Durability) -> Result<(), Error>;
-    /// A point-in-time view. Keep it short-lived, since it pins files, and do not use it for point reads, since it may
-    /// cost a thread.
+    /// A point-in-time view. It keeps what later commits replace on disk, and its scans bypass the block cache.
     fn snapshot(&self) -> Result<Box<dyn Read>, Error>;
     /// Free disk space, or `None` if it is unknown or unlimited.
     fn free_bytes(&self) -> Result<Option<u64>, Error>;

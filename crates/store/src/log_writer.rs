@@ -103,7 +103,7 @@ impl LogWriter {
 
     /// Queues `batch`. Batches become durable in order. `done` runs on the writer and must not block or panic.
     pub fn submit(&self, batch: Batch, done: Callback) {
-        let bytes = size(&batch);
+        let bytes = batch.iter().map(Write::size).sum();
         if let Err(refused) = self.queue.send(Item { batch, bytes, done, chain: self.chain.clone() }) {
             (refused.0.done)(Err(stopped()));
         }
@@ -158,7 +158,11 @@ impl Worker {
                 (item.done)(Err(Error::Full));
                 continue;
             }
-            batch.append(&mut item.batch);
+            if batch.is_empty() {
+                batch = item.batch;
+            } else {
+                batch.append(&mut item.batch);
+            }
             bytes += item.bytes;
             waiting.push((item.done, item.chain));
         }
@@ -211,17 +215,6 @@ impl Drop for Worker {
             on_failure(Error::Io("the log writer has panicked".into()));
         }
     }
-}
-
-fn size(batch: &Batch) -> usize {
-    batch
-        .iter()
-        .map(|write| match write {
-            Write::Put(_, key, value) => key.len() + value.len(),
-            Write::Delete(_, key) => key.len(),
-            Write::DeleteRange(_, from, to) => from.len() + to.len(),
-        })
-        .sum()
 }
 
 fn stopped() -> Error {

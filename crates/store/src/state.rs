@@ -36,6 +36,15 @@ impl<'a> StateView<'a> {
         pairs.iter().map(|(key, _)| Ok(keys::parse_state(key).map_err(decode_error)?.2)).collect()
     }
 
+    /// Like [`View::timers`], without the timers that are due before `from_ms`.
+    pub fn timers_between(&self, from_ms: u64, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {
+        let range = keys::timers_range(self.shard, self.generation, from_ms, until_ms);
+        self.select(range, limit, "unexpected record among the timers", |pair| match pair {
+            (Key::Timer(due_ms, timer), _) => Some((due_ms, timer)),
+            _ => None,
+        })
+    }
+
     /// Reads a range whose records must all be accepted by `pick`.
     fn select<T>(
         &self,
@@ -69,11 +78,7 @@ impl View for StateView<'_> {
     }
 
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {
-        let range = keys::timers_range(self.shard, self.generation, until_ms);
-        self.select(range, limit, "unexpected record among the timers", |pair| match pair {
-            (Key::Timer(due_ms, timer), _) => Some((due_ms, timer)),
-            _ => None,
-        })
+        self.timers_between(0, until_ms, limit)
     }
 
     fn outbox(&self, from: u64, limit: usize) -> Result<Vec<OutboxItem>, ReadError> {

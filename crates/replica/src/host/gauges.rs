@@ -3,7 +3,7 @@
 
 use kindred_core::limits::CODE_TICKET_TTL_MS;
 use kindred_core::recovery::incarnation;
-use kindred_core::state_machine::state::{Timer, View as _};
+use kindred_core::state_machine::state::Timer;
 use kindred_store::state::StateView;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
@@ -41,9 +41,10 @@ impl Replicas {
     /// Counts the tickets without an outcome. Each has one timer, which is due within the longest ticket lifetime.
     fn open_tickets(&self, replica: &Replica) -> u64 {
         // The scan runs outside the state's lock, so that it does not delay commits.
-        let (generation, now_ms) = replica.state.read(|_, live| (live.generation, live.time_ms));
+        let (generation, from_ms, now_ms) =
+            replica.state.read(|_, live| (live.generation, live.timer_floor.get(), live.time_ms));
         let view = StateView::new(self.engine.as_ref(), replica.shard(), generation);
-        let timers = view.timers(now_ms + CODE_TICKET_TTL_MS, TIMERS_SCANNED_MAX).unwrap_or_default();
+        let timers = view.timers_between(from_ms, now_ms + CODE_TICKET_TTL_MS, TIMERS_SCANNED_MAX).unwrap_or_default();
         timers.iter().filter(|(_, timer)| matches!(timer, Timer::TicketDeadline(_) | Timer::Saga(_))).count() as u64
     }
 }

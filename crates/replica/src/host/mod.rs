@@ -55,6 +55,7 @@ use crate::raft::election::{self, Timings};
 use crate::raft::log_store::LogStore;
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::network::Network;
+use crate::raft::purge::{self, Retention};
 use crate::raft::types::Member;
 use crate::replica::{Replica, ReplicaParts};
 use crate::state::cache::RecordCache;
@@ -67,8 +68,6 @@ use crate::transport::frames::MESSAGE_BYTES_MAX;
 use crate::transport::frames::proto::peer_server::PeerServer;
 use crate::transport::server::PeerService;
 
-/// Log entries kept behind a snapshot for slightly lagging followers.
-const LOG_RETAINED_ENTRIES: u64 = 1_024;
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub struct Options {
@@ -98,7 +97,7 @@ pub struct Options {
     /// The initial shard map.
     pub map: ShardMap,
     pub timings: Timings,
-    /// Log entries between snapshots.
+    /// Log entries that a purge by count keeps, and entries between such purges.
     pub snapshot_every: u64,
     pub failpoints: Arc<dyn FailpointHook>,
     /// Generates and decrypts the secret keys of the regions whose shards this node may lead.
@@ -141,6 +140,7 @@ pub struct Replicas {
     pub(crate) shard_map: SharedShardMap,
     keyring: Arc<Keyring>,
     raft_config: Arc<openraft::Config>,
+    retention: Retention,
     identity: Arc<Identity>,
     pub(crate) peer_pool: Arc<PeerPool>,
     hosted: RwLock<BTreeMap<ShardId, HostedReplica>>,
@@ -184,7 +184,7 @@ impl Replicas {
 
     async fn assemble(options: Options) -> Result<Arc<Self>, Error> {
         crate::metrics::describe();
-        let raft_config = raft_config(options.timings, options.snapshot_every)?;
+        let raft_config = raft_config(options.timings)?;
         let (engine, supports) = (options.engine.as_ref(), options.build.supports);
         shared_settings::check_data_dir(engine, &options.name, (&options.settings, &options.map), supports)?;
         let identity = Arc::new(Identity::load((engine, &options.log_writer), &options.name, &options.env).await?);
@@ -211,6 +211,7 @@ impl Replicas {
             keyring,
             shard_map,
             raft_config,
+            retention: Retention::new(options.snapshot_every),
             identity,
             peer_pool,
             hosted: RwLock::default(),
@@ -376,7 +377,7 @@ impl Replicas {
             cluster,
             keyring: self.keyring.clone(),
             env: self.env.clone(),
-            log,
+            log: log.clone(),
             state,
             identity: self.identity.clone(),
             disk_space: self.disk_space.clone(),
@@ -388,7 +389,7 @@ impl Replicas {
         let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };
         let replica = Arc::new(started.map_err(classify)?);
         self.reports.on_started(&replica);
-        let tasks = tokio::spawn(run_replica_tasks(replica.clone(), self.clone()));
+        let tasks = tokio::spawn(run_replica_tasks(replica.clone(), log, self.clone()));
         self.hosted.write().insert(shard, HostedReplica { replica: replica.clone(), tasks });
         tracing::info!(shard = shard.0, replica = id, "replica started");
         Ok(replica)
@@ -458,17 +459,18 @@ impl Replicas {
     }
 }
 
-async fn run_replica_tasks(replica: Arc<Replica>, replicas: Arc<Replicas>) {
+async fn run_replica_tasks(replica: Arc<Replica>, log: LogStore, replicas: Arc<Replicas>) {
     tokio::join!(
         leader::run(replica.clone(), replicas.clone()),
         membership::run(replica.clone(), replicas.clone()),
+        purge::run(replica.clone(), log, replicas.peer_pool.clone(), replicas.retention),
         slot_migration::run(replica.clone(), replicas),
         checksum::run(replica.state.clone()),
     );
 }
 
 /// Builds the openraft configuration. docs/design/replication.md explains each deviation from the defaults.
-fn raft_config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Config>, Error> {
+fn raft_config(timings: Timings) -> Result<Arc<openraft::Config>, Error> {
     let config = openraft::Config {
         cluster_name: "kindred".into(),
         // The node sends heartbeats itself. openraft uses this value as their timeout.
@@ -480,9 +482,9 @@ fn raft_config(timings: Timings, snapshot_every: u64) -> Result<Arc<openraft::Co
         enable_leader_restore: Some(false),
         // A leader that can send but not receive must not block elections indefinitely.
         quorum_loss_probe_interval: Some(2 * timings.election_max_ms),
-        snapshot_policy: openraft::SnapshotPolicy::LogsSinceLast(snapshot_every),
-        max_in_snapshot_log_to_keep: LOG_RETAINED_ENTRIES.min(snapshot_every),
-        purge_batch_size: 256.min(snapshot_every),
+        // openraft counts only entries, so `purge::run` starts all snapshots and purges.
+        snapshot_policy: openraft::SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: u64::MAX,
         max_payload_entries: 64,
         ..openraft::Config::default()
     };

@@ -18,11 +18,13 @@ use kindred_store::log_writer::LogWriter;
 use openraft::OptionalSend;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, MutexGuard};
+use tokio::sync::Notify;
 
 use crate::error::{Error, to_io_error};
 use crate::failpoints::{APPENDED, LinkFailpoints, SYNCED};
 use crate::raft::codec::{Compact, entry_bytes};
 use crate::raft::meta::{put_meta, read_meta};
+use crate::raft::purge::EntrySizes;
 use crate::raft::types::{LogEntry, LogId, Types, Vote};
 use crate::state::StorageContext;
 use crate::state::health::Health;
@@ -44,6 +46,8 @@ struct Inner {
     health: Arc<Health>,
     failpoints: LinkFailpoints,
     state: Mutex<State>,
+    /// Signalled when the log reaches [`State::awaited`].
+    grown: Notify,
 }
 
 #[derive(Default)]
@@ -59,6 +63,9 @@ struct State {
     purged: Option<LogId>,
     vote: Option<Vote>,
     committed: Option<LogId>,
+    sizes: EntrySizes,
+    /// The index that [`LogStore::wait_for_index`] waits for.
+    awaited: Option<u64>,
 }
 
 impl State {
@@ -68,6 +75,7 @@ impl State {
 
     fn push(&mut self, entry: LogEntry) {
         self.tail_bytes += entry_bytes(&entry);
+        self.sizes.push(entry.log_id.index, entry_bytes(&entry) as u64);
         self.last = Some(entry.log_id);
         self.tail.push_back(entry);
     }
@@ -110,7 +118,8 @@ impl LogStore {
             committed: read_meta(engine.as_ref(), shard, MetaKey::Committed)?,
             ..State::default()
         };
-        Ok(Self(Arc::new(Inner { shard, engine, writer, health, failpoints, state: Mutex::new(state) })))
+        let (state, grown) = (Mutex::new(state), Notify::new());
+        Ok(Self(Arc::new(Inner { shard, engine, writer, health, failpoints, state, grown })))
     }
 
     /// The highest index that is both committed and on this node's disk. No crash can lower it.
@@ -121,6 +130,21 @@ impl LogStore {
 
     pub(crate) fn last_index(&self) -> u64 {
         self.lock().last.map_or(0, |id| id.index)
+    }
+
+    /// The lowest index that is not purged.
+    pub(crate) fn first_index(&self) -> u64 {
+        self.lock().purged.map_or(0, |id| id.index + 1)
+    }
+
+    pub(crate) fn with_sizes<T>(&self, read: impl FnOnce(&EntrySizes) -> T) -> T {
+        read(&self.lock().sizes)
+    }
+
+    /// Waits for an append that reaches `index`. Only one task may wait, and it may be woken early.
+    pub(crate) async fn wait_for_index(&self, index: u64) {
+        self.lock().awaited = Some(index);
+        self.0.grown.notified().await;
     }
 
     fn lock(&self) -> MutexGuard<'_, State> {
@@ -302,7 +326,11 @@ impl RaftLogStorage<Types> for LogStore {
             if let Some(committed) = &state.committed {
                 batch.push(self.put_meta(MetaKey::Committed, committed));
             }
-            state.last.map_or(0, |id| id.index)
+            let last = state.last.map_or(0, |id| id.index);
+            if state.awaited.take_if(|awaited| *awaited <= last).is_some() {
+                self.0.grown.notify_one();
+            }
+            last
         };
         self.0.failpoints.reach(APPENDED, &linked_accounts, last).await;
         let log = self.clone();
@@ -331,6 +359,7 @@ impl RaftLogStorage<Types> for LogStore {
                     state.tail_bytes -= entry_bytes(&entry);
                 }
             }
+            state.sizes.truncate_from(from);
             state.last = state.last.min(last);
             state.durable = state.durable.min(from.saturating_sub(1));
             state.synced = state.synced.min(state.durable);
@@ -349,6 +378,7 @@ impl RaftLogStorage<Types> for LogStore {
                 return Ok(());
             }
             state.drop_cached_while(|entry| entry.log_id.index <= upto.index);
+            state.sizes.purge_through(upto.index);
             state.purged = Some(upto);
             state.last = state.last.max(Some(upto));
             state.durable = state.durable.max(upto.index);

@@ -7,6 +7,7 @@ pub mod log_store;
 pub(crate) mod meta;
 pub(crate) mod network;
 pub(crate) mod proposer;
+pub mod purge;
 pub mod read_index;
 pub mod runtime;
 pub(crate) mod snapshot;

@@ -19,6 +19,8 @@ use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use smallvec::SmallVec;
 
+use crate::state::timer_floor::TimerFloor;
+
 /// Memory budget for records, as estimated by [`Weight`].
 const BYTES_MAX: u64 = 256 << 20;
 /// Memory budget for session indexes: about 260,000 accounts.
@@ -141,12 +143,18 @@ pub struct CachedView<'a> {
     stored: StateView<'a>,
     records: &'a RecordCache,
     namespace: Namespace,
+    timer_floor: &'a TimerFloor,
 }
 
 impl<'a> CachedView<'a> {
-    /// Wraps `stored` with the cache. `namespace` must belong to the same replica and generation.
-    pub fn new(stored: StateView<'a>, records: &'a RecordCache, namespace: Namespace) -> Self {
-        Self { stored, records, namespace }
+    /// Wraps `stored` with the cache. `namespace` and `timer_floor` must belong to the same replica and generation.
+    pub fn new(
+        stored: StateView<'a>,
+        records: &'a RecordCache,
+        namespace: Namespace,
+        timer_floor: &'a TimerFloor,
+    ) -> Self {
+        Self { stored, records, namespace, timer_floor }
     }
 
     /// The underlying view, bypassing the cache.
@@ -197,7 +205,7 @@ impl View for CachedView<'_> {
     }
 
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {
-        self.stored.timers(until_ms, limit)
+        self.timer_floor.scan(self.stored, until_ms, limit)
     }
 
     fn outbox(&self, from: u64, limit: usize) -> Result<Vec<OutboxItem>, ReadError> {

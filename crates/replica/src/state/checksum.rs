@@ -20,8 +20,12 @@ use crate::state::{State, StateSnapshot};
 const ROUND_MS: u64 = 10_000;
 /// A shard that is larger than this skips rounds, so that on average it reads no more per round.
 const BYTES_PER_ROUND: u64 = 4 << 20;
-/// Pause between chunks, which leaves the thread to requests.
-const CHUNK_PAUSE: Duration = Duration::from_millis(10);
+/// The fastest that a checksum reads, so that its share of the CPU does not grow with the shard.
+const BYTES_PER_SECOND_MAX: u64 = 2 << 20;
+// A checksum must end well before the shard's next one is due.
+const _: () = assert!(BYTES_PER_SECOND_MAX * ROUND_MS / 1_000 >= 4 * BYTES_PER_ROUND);
+/// The shortest pause between chunks, which leaves the thread to requests.
+const CHUNK_PAUSE_MIN: Duration = Duration::from_millis(10);
 
 /// A checksum of the state after the entry at `index`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -94,11 +98,12 @@ async fn compute(state: &State, snapshot: StateSnapshot) -> Result<(Checksum, u6
     let data = SnapshotData::Frozen { read, shard: state.shard, generation, health: state.health().clone() };
     let (mut cursor, mut digest, mut bytes) = (Cursor::default(), Digest([0; 32]), 0);
     while let Some(pairs) = data.chunk(&mut cursor)? {
+        let before = bytes;
         for (key, value) in pairs {
             digest = sha256(&[&digest.0, &(key.len() as u64).to_be_bytes(), &key, &value]);
             bytes += (key.len() + value.len()) as u64;
         }
-        sleep(CHUNK_PAUSE).await;
+        sleep(CHUNK_PAUSE_MIN.max(Duration::from_millis((bytes - before) * 1_000 / BYTES_PER_SECOND_MAX))).await;
     }
     let value = digest.0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head));
     Ok((Checksum { index: applied.map_or(0, |id| id.index), value }, bytes))

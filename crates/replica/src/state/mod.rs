@@ -6,6 +6,7 @@ pub mod health;
 pub(crate) mod release_tap;
 pub(crate) mod shard_map;
 pub(crate) mod slot_scan;
+pub mod timer_floor;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -39,6 +40,7 @@ use crate::state::health::Health;
 use crate::state::release_tap::ReleaseTap;
 use crate::state::shard_map::SharedShardMap;
 use crate::state::slot_scan::WriteTap;
+use crate::state::timer_floor::TimerFloor;
 
 /// The generation in use until a snapshot is installed.
 pub const FIRST_GENERATION: u32 = 1;
@@ -91,6 +93,7 @@ pub struct LiveState {
     /// Local monotonic time at which `time_ms` was applied.
     seen_at_ms: u64,
     namespace: Namespace,
+    pub(crate) timer_floor: TimerFloor,
 }
 
 /// The persisted part of [`LiveState`].
@@ -124,11 +127,18 @@ impl State {
             Some(stored) => (stored.generation, stored.applied, stored.membership),
             None => (FIRST_GENERATION, None, StoredMembership::default()),
         };
-        engine.commit(delete_other_generations(shard, generation), Durability::Buffered)?;
+        // Even an empty range deletion slows every later lookup until it is compacted, so write none without need.
+        let mut leftovers = delete_other_generations(shard, generation);
+        leftovers.retain(|write| match write {
+            Write::DeleteRange(column, from, to) => !engine.scan(*column, from, to, 1).is_ok_and(|all| all.is_empty()),
+            _ => true,
+        });
+        engine.commit(leftovers, Durability::Buffered)?;
         let Shard { time_ms, suspended_accounts, .. } =
             load_shard(StateView::new(engine.as_ref(), shard, generation), &shard_map)?;
         let (seen_at_ms, namespace) = (env.clock.monotonic_ms(), records.new_namespace());
-        let live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace };
+        let timer_floor = TimerFloor::default();
+        let live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace, timer_floor };
         Ok(Self {
             shard,
             region,
@@ -162,7 +172,7 @@ impl State {
     pub fn read<T>(&self, read: impl FnOnce(&CachedView<'_>, &LiveState) -> T) -> T {
         let live = self.live.read();
         let stored = StateView::new(self.engine.as_ref(), self.shard, live.generation);
-        read(&CachedView::new(stored, &self.records, live.namespace), &live)
+        read(&CachedView::new(stored, &self.records, live.namespace, &live.timer_floor), &live)
     }
 
     /// The shard time that an entry proposed now would get. Capped, so that an isolated replica does not run ahead.
@@ -212,6 +222,7 @@ impl State {
         self.health.check()?;
         let membership = change.membership.unwrap_or_else(|| live.membership.clone());
         self.record_releases(&change.changes);
+        live.timer_floor.lower(&change.changes);
         let mut batch = writes(self.shard, live.generation, &change.changes);
         let record = AppliedMeta { generation: live.generation, applied: Some(change.log_id), membership };
         batch.push(put_meta(self.shard, MetaKey::Applied, &record));
@@ -296,7 +307,8 @@ impl State {
             #[cfg(kindred_mutants)]
             let namespace =
                 if kindred_core::mutants::is("cache-outlives-install") { live.namespace } else { namespace };
-            *live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace };
+            let timer_floor = TimerFloor::default();
+            *live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace, timer_floor };
             self.write_tap.invalidate();
             self.has_suspensions.store(suspended_accounts > 0, Ordering::Relaxed);
             self.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;

@@ -46,7 +46,7 @@ pub(crate) fn check(directory: &Path) -> Result<(), Error> {
 /// Returns the number of the oldest log file that is still needed, and the last sequence number in the MANIFEST.
 fn read_manifest(directory: &Path) -> Result<(u64, u64), Error> {
     // RocksDB has no call that reads only the MANIFEST. Point it at a directory that exists and has no logs to replay.
-    let mut options = options::database();
+    let mut options = options::database()?;
     options.set_wal_dir("/dev");
     options.set_track_and_verify_wals_in_manifest(false);
     // A crash during the first start can leave a store without some of its column families.

@@ -15,11 +15,11 @@ pub fn state_range(shard: ShardId, generation: u32) -> KeyRange {
     starting_with(prefix(shard, generation))
 }
 
-/// Timers due at or before `until_ms`.
-pub(crate) fn timers_range(shard: ShardId, generation: u32, until_ms: u64) -> KeyRange {
-    let from = tag_prefix(shard, generation, TIMER, None);
-    let to = successor(&[&from[..], &until_ms.to_be_bytes()].concat());
-    (from, to)
+/// Timers due from `from_ms` up to and including `until_ms`.
+pub(crate) fn timers_range(shard: ShardId, generation: u32, from_ms: u64, until_ms: u64) -> KeyRange {
+    let prefix = tag_prefix(shard, generation, TIMER, None);
+    let due_at = |due_ms: u64| [&prefix[..], &due_ms.to_be_bytes()].concat();
+    (due_at(from_ms), successor(&due_at(until_ms)))
 }
 
 /// Outbox items from `number` on.
