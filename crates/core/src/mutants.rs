@@ -122,6 +122,7 @@ pub const ALL: &[&str] = &[
     "settings-task-panics",
     "cut-off-replica-reopened",
     "saga-never-resumed",
+    "timer-floor-passes-timers",
     "follower-age-halved",
     "leader-age-is-zero",
     "age-ignores-leader",
