@@ -11,7 +11,7 @@
 //!
 //! | To find | Read |
 //! |---|---|
-//! | where leaders are elected | `raft::election` (openraft runs the protocol) |
+//! | where leaders are elected | `raft::election` (openraft runs the protocol), `raft::failover` |
 //! | submissions, reads, leadership transfer | `replica` |
 //! | batching, the log, applying entries, snapshots | `raft` |
 //! | a replica's applied state and the record cache | `state` |

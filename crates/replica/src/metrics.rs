@@ -5,6 +5,8 @@ use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 pub const SNAPSHOTS_INSTALLED: &str = "kindred_replica_snapshots_installed_total";
 pub const ENTRY_COMMANDS: &str = "kindred_replica_entry_commands";
 pub const PROPOSAL_SECONDS: &str = "kindred_replica_proposal_seconds";
+pub const APPENDS_SENT: &str = "kindred_replica_appends_sent_total";
+pub const EARLY_ELECTIONS: &str = "kindred_replica_early_elections_total";
 pub const PROPOSALS_SHED: &str = "kindred_replica_proposals_shed_total";
 pub const REPLICAS_REBUILT: &str = "kindred_replica_rebuilt_total";
 pub const CHECKSUM_COMPARISONS: &str = "kindred_replica_checksum_comparisons_total";
@@ -28,6 +30,8 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (SNAPSHOTS_INSTALLED, "counter", "", "Snapshots received and installed"),
     (ENTRY_COMMANDS, "histogram", "", "Commands per proposed entry"),
     (PROPOSAL_SECONDS, "histogram", "", "Time from proposing an entry to its result"),
+    (APPENDS_SENT, "counter", "contents", "Appends sent, with `entries` or `empty`; excludes heartbeats"),
+    (EARLY_ELECTIONS, "counter", "", "Elections started because the leader's process ended"),
     (PROPOSALS_SHED, "counter", "", "Proposals refused because the queue was full or they expired in it"),
     (REPLICAS_REBUILT, "counter", "", "Replicas rebuilt from their peers after corruption or divergence"),
     (CHECKSUM_COMPARISONS, "counter", "", "State checksums compared with a peer's"),

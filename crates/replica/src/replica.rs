@@ -105,12 +105,12 @@ impl Replica {
         let machine = StateMachine::new(parts.state.clone());
         #[cfg(kindred_mutants)]
         let peers = network.peers.clone();
-        let raft_cell = network.raft.clone();
+        let (raft_cell, is_proposing) = (network.raft.clone(), network.is_proposing.clone());
         let started = Raft::new(parts.id, config, network, parts.log, machine).await;
         let raft: Raft = started.map_err(|error| Error::Raft(error.to_string()))?;
         let _ = raft_cell.set(raft.clone());
         let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED_MAX);
-        let proposer = Proposer::new(raft.clone(), parts.state.clone(), parts.env.clone());
+        let proposer = Proposer::new(raft.clone(), parts.state.clone(), parts.env.clone(), is_proposing);
         Ok(Self {
             id: parts.id,
             read_index: ReadIndex::of(raft.clone()),
@@ -472,11 +472,16 @@ impl Replica {
         self.age_ms().is_some_and(|age_ms| age_ms < 2 * TICK_INTERVAL_MS)
     }
 
+    /// Whether this replica campaigns as soon as its shard needs a leader.
+    pub(crate) fn wants_to_lead(&self) -> bool {
+        !self.is_stepping_down() && self.may_lead() && !self.is_short_of_disk()
+    }
+
     /// Enables or disables campaigning. A replica that lacks the region keys or disk space campaigns only if the shard
     /// `is_leaderless`, since it may be the only one with an up-to-date log. It then catches the others up and
     /// transfers leadership ([`crate::cluster::membership`]).
     pub fn update_candidacy(&self, is_leaderless: bool) {
-        let campaigns = !self.is_stepping_down() && (is_leaderless || (self.may_lead() && !self.is_short_of_disk()));
+        let campaigns = self.wants_to_lead() || (is_leaderless && !self.is_stepping_down());
         self.raft.runtime_config().elect(campaigns);
     }
 

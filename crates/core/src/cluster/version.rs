@@ -25,6 +25,8 @@ impl ClusterVersion {
     pub const LINKING_POLICY: Self = Self(2);
     /// Adds the query that lists accounts.
     pub const ACCOUNT_LISTING: Self = Self(2);
+    /// Lets a leader send a new commit index with its next append instead of at once.
+    pub const DEFERRED_COMMITS: Self = Self(2);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::RECORDED_SETTINGS;
 }

@@ -52,6 +52,7 @@ use crate::host::region_keys::Keyring;
 use crate::host::supervisor::Fault;
 use crate::leader::{self, slot_migration};
 use crate::raft::election::{self, Timings};
+use crate::raft::failover::LeaderStreams;
 use crate::raft::log_store::LogStore;
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::network::Network;
@@ -143,6 +144,7 @@ pub struct Replicas {
     retention: Retention,
     identity: Arc<Identity>,
     pub(crate) peer_pool: Arc<PeerPool>,
+    pub(crate) leader_streams: LeaderStreams,
     hosted: RwLock<BTreeMap<ShardId, HostedReplica>>,
     /// Serializes opening, so that a shard never gets two replica ids on this node.
     open_lock: tokio::sync::Mutex<()>,
@@ -214,6 +216,7 @@ impl Replicas {
             retention: Retention::new(options.snapshot_every),
             identity,
             peer_pool,
+            leader_streams: LeaderStreams::new(options.timings),
             hosted: RwLock::default(),
             open_lock: tokio::sync::Mutex::default(),
             disk_space,
@@ -383,7 +386,7 @@ impl Replicas {
             disk_space: self.disk_space.clone(),
             verifier: self.verifier.clone(),
         };
-        let network = Network { peers: self.peer_pool.clone(), shard: shard.0, raft: Arc::default() };
+        let network = Network::new(self.peer_pool.clone(), shard.0);
         let started = Replica::start(parts, self.raft_config.clone(), network).await;
         // openraft reads the log at startup and reports corruption only as text.
         let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };

@@ -43,7 +43,7 @@ const SLOT_POLL_INTERVAL: Duration = Duration::from_millis(20);
 const ACK_WAIT_MAX_MS: u64 = 2_000;
 /// Allowance for the network round trip.
 const ACK_ROUND_TRIP: Duration = Duration::from_millis(500);
-/// How long a read is repeated while its shard changes leaders.
+/// How long a request is repeated while its shard changes leaders.
 const TRANSFER_WAIT: Duration = Duration::from_millis(200);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
@@ -175,7 +175,19 @@ impl Replicas {
         Ok(())
     }
 
+    /// Submits at the leader. Just after a leader's connection has closed, a command that had no effect is repeated,
+    /// because the election then takes less time than a client's backoff.
     async fn submit_to_leader(&self, shard: ShardId, submission: &Submission) -> Result<CommitResult, ShardError> {
+        loop {
+            match self.submit_to_leader_once(shard, submission).await {
+                Err(ShardError::Unavailable { .. }) if self.leader_streams.closed_within(TRANSFER_WAIT) => {}
+                result => return result,
+            }
+            Box::pin(sleep(TRANSFER_POLL_INTERVAL)).await;
+        }
+    }
+
+    async fn submit_to_leader_once(&self, shard: ShardId, submission: &Submission) -> Result<CommitResult, ShardError> {
         let local = match self.replica(shard) {
             Some(replica) => replica.submit(submission).await,
             None => Err(RequestError::NotLeader(None)),

@@ -255,9 +255,14 @@ pub fn entry_bytes(entry: &LogEntry) -> usize {
     }
 }
 
+/// Approximate encoded size, for allocating a buffer once.
+pub(crate) fn append_bytes(request: &AppendEntriesRequest<Types>) -> usize {
+    64 + request.entries.iter().map(entry_bytes).sum::<usize>()
+}
+
 impl Compact for AppendEntriesRequest<Types> {
     fn write_to(&self, out: &mut BytesMut) {
-        out.reserve(64 + self.entries.iter().map(entry_bytes).sum::<usize>());
+        out.reserve(append_bytes(self));
         self.vote.write_to(out);
         self.prev_log_id.write_to(out);
         self.leader_commit.write_to(out);

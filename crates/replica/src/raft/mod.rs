@@ -1,7 +1,9 @@
 //! The openraft integration: elections, log storage, state machine, network and snapshots.
 
+mod append_stream;
 pub mod codec;
 pub(crate) mod election;
+pub(crate) mod failover;
 pub(crate) mod freshness;
 pub mod log_store;
 pub(crate) mod meta;

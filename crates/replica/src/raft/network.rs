@@ -1,11 +1,12 @@
 //! Implements openraft's network traits over the peer connections.
 
-use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use futures::{Stream, StreamExt as _};
+use kindred_core::cluster::version::ClusterVersion;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -15,9 +16,12 @@ use openraft::raft::{
     VoteRequest, VoteResponse,
 };
 use openraft::{Instant as _, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::sleep;
 
-use crate::raft::codec::{AppendResult, Compact, Malformed, decode_append_result, decode_transfer_result};
+use crate::raft::append_stream::AppendStream;
+use crate::raft::codec::{
+    AppendResult, Compact, Malformed, append_bytes, decode_append_result, decode_transfer_result,
+};
 use crate::raft::snapshot::send_snapshot;
 use crate::raft::snapshot_data::{Snapshot, SnapshotData};
 use crate::raft::state_machine::Raft;
@@ -25,10 +29,8 @@ use crate::raft::types::{Member, Types, Vote};
 use crate::transport::client::{CallError, ERROR_DELAY, PeerConnection, PeerPool, PendingCall};
 use crate::transport::frames::{Frame, Kind};
 
-type RpcError = RPCError<Types>;
+pub(super) type RpcError = RPCError<Types>;
 
-/// Maximum unanswered AppendEntries requests per follower.
-const APPENDS_IN_FLIGHT_MAX: usize = 32;
 /// Lower bound for append timeouts, so that an idle stream does not time out (docs/design/replication.md).
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
@@ -38,6 +40,14 @@ pub struct Network {
     pub shard: u32,
     /// The Raft handle, set once the replica runs. Used to send [`leader_age_ms`] with each append.
     pub raft: Arc<OnceLock<Raft>>,
+    /// Whether the replica's proposer has commands, so that another entry may follow at once.
+    pub is_proposing: Arc<AtomicBool>,
+}
+
+impl Network {
+    pub fn new(peers: Arc<PeerPool>, shard: u32) -> Self {
+        Self { peers, shard, raft: Arc::default(), is_proposing: Arc::default() }
+    }
 }
 
 /// The value sent in place of [`leader_age_ms`] when no quorum has acknowledged the leader.
@@ -56,9 +66,9 @@ pub fn leader_age_ms(raft: &Raft) -> Option<u64> {
 }
 
 /// Encodes [`leader_age_ms`] in 4 bytes, then the request.
-fn encode_append(raft: &OnceLock<Raft>, request: &AppendEntriesRequest<Types>) -> Bytes {
-    let age_ms = raft.get().and_then(leader_age_ms).map_or(NEVER_MS, |ms| u32::try_from(ms).unwrap_or(NEVER_MS));
-    let mut out = BytesMut::new();
+fn encode_append(request: &AppendEntriesRequest<Types>, age_ms: Option<u64>) -> Bytes {
+    let age_ms = age_ms.map_or(NEVER_MS, |ms| u32::try_from(ms).unwrap_or(NEVER_MS));
+    let mut out = BytesMut::with_capacity(size_of::<u32>() + append_bytes(request));
     age_ms.write_to(&mut out);
     request.write_to(&mut out);
     out.freeze()
@@ -82,6 +92,7 @@ pub struct RaftClient {
     replica: u64,
     append_kind: Kind,
     raft: Arc<OnceLock<Raft>>,
+    is_proposing: Arc<AtomicBool>,
 }
 
 impl RaftNetworkFactory<Types> for Network {
@@ -89,7 +100,8 @@ impl RaftNetworkFactory<Types> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Member) -> RaftClient {
         let (peers, node, raft) = (self.peers.clone(), node.name.clone(), self.raft.clone());
-        RaftClient { peers, node, shard: self.shard, replica: target, append_kind: Kind::Append, raft }
+        let is_proposing = self.is_proposing.clone();
+        RaftClient { peers, node, shard: self.shard, replica: target, append_kind: Kind::Append, raft, is_proposing }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> RaftClient {
@@ -108,7 +120,31 @@ fn malformed(error: Malformed) -> RpcError {
     RPCError::Network(NetworkError::new(&error))
 }
 
+/// Decodes the response to an append. Delays errors, because openraft retries at once.
+pub(super) async fn decode_or_delay(response: Result<Bytes, CallError>) -> Result<AppendResult, RpcError> {
+    let result = match response {
+        Ok(bytes) => decode_append_result(bytes).map_err(malformed),
+        Err(error) => Err(to_rpc_error(&error)),
+    };
+    if result.is_err() {
+        sleep(ERROR_DELAY).await;
+    }
+    result
+}
+
 impl RaftClient {
+    pub(super) fn leader_age_ms(&self) -> Option<u64> {
+        self.raft.get().and_then(leader_age_ms)
+    }
+
+    pub(super) fn may_hold_commits(&self) -> bool {
+        self.peers.cluster_version() >= ClusterVersion::DEFERRED_COMMITS
+    }
+
+    pub(super) fn is_proposing(&self) -> bool {
+        self.is_proposing.load(Ordering::Relaxed)
+    }
+
     fn connection(&self) -> Option<Arc<PeerConnection>> {
         self.peers.get(&self.node)
     }
@@ -126,11 +162,23 @@ impl RaftClient {
         result
     }
 
-    async fn send(&self, request: &AppendEntriesRequest<Types>) -> Result<PendingCall, CallError> {
+    pub(super) async fn send(
+        &self,
+        request: &AppendEntriesRequest<Types>,
+        leader_age_ms: Option<u64>,
+    ) -> Result<PendingCall, CallError> {
         let connection = self.connection().ok_or(CallError::NotSent)?;
-        connection
-            .send(Frame::request(self.shard, self.replica, self.append_kind, encode_append(&self.raft, request)))
-            .await
+        let payload = encode_append(request, leader_age_ms);
+        connection.send(Frame::request(self.shard, self.replica, self.append_kind, payload)).await
+    }
+
+    /// Sends a heartbeat at once. It needs no timer, because openraft's heartbeat worker has its own.
+    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult, RpcError> {
+        let response = match self.send(&request, self.leader_age_ms()).await {
+            Ok(call) => call.await,
+            Err(error) => Err(error),
+        };
+        decode_or_delay(response.and_then(|frame| frame.result().map_err(CallError::Peer))).await
     }
 
     async fn request_vote(
@@ -144,65 +192,6 @@ impl RaftClient {
     }
 }
 
-/// A pipelined append stream. Responses are returned in request order.
-struct Pipeline<'a, S> {
-    target: &'a RaftClient,
-    input: S,
-    /// Set when the input ends or an error occurs.
-    closed: bool,
-    in_flight: VecDeque<(PendingCall, Instant)>,
-    timeout: Duration,
-}
-
-impl<S: Stream<Item = AppendEntriesRequest<Types>> + Unpin> Pipeline<'_, S> {
-    async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
-        loop {
-            let has_capacity = !self.closed && self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
-            let request = match self.in_flight.front_mut() {
-                None if self.closed => return None,
-                None => self.input.next().await,
-                Some((call, deadline)) => tokio::select! {
-                    biased;
-                    response = timeout_at(*deadline, call) => {
-                        self.in_flight.pop_front();
-                        let response = match response {
-                            Ok(Ok(frame)) => frame.result().map_err(CallError::Peer),
-                            Ok(Err(error)) => Err(error),
-                            Err(_) => Err(CallError::Timeout),
-                        };
-                        return Some(self.on_response(response).await);
-                    }
-                    request = self.input.next(), if has_capacity => request,
-                },
-            };
-            let Some(request) = request else {
-                self.closed = true;
-                continue;
-            };
-            match self.target.send(&request).await {
-                Ok(call) => self.in_flight.push_back((call, Instant::now() + self.timeout)),
-                Err(error) => return Some(self.on_response(Err(error)).await),
-            }
-        }
-    }
-
-    /// Decodes a response and ends the stream unless it is a success. Delays errors, because openraft retries at once.
-    async fn on_response(&mut self, response: Result<Bytes, CallError>) -> Result<AppendResult, RpcError> {
-        let result = match response {
-            Ok(bytes) => decode_append_result(bytes).map_err(malformed),
-            Err(error) => Err(to_rpc_error(&error)),
-        };
-        if !matches!(result, Ok(Ok(_))) {
-            self.closed = true;
-            self.in_flight.clear();
-        }
-        if result.is_err() {
-            sleep(ERROR_DELAY).await;
-        }
-        result
-    }
-}
-
 impl RaftNetworkV2<Types> for RaftClient {
     type SnapshotData = SnapshotData;
 
@@ -212,7 +201,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
         let time_limit = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
-        let payload = encode_append(&self.raft, &request);
+        let payload = encode_append(&request, self.leader_age_ms());
         let bytes = self.call(self.append_kind, payload, time_limit).await.map_err(|e| to_rpc_error(&e))?;
         decode_append_result(bytes).map(AppendEntriesResponse::from).map_err(malformed)
     }
@@ -225,12 +214,16 @@ impl RaftNetworkV2<Types> for RaftClient {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
-        let timeout = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
-        let pipeline = Pipeline { target: self, input, closed: false, in_flight: VecDeque::new(), timeout };
-        let responses = futures::stream::unfold(pipeline, |mut pipeline| async move {
-            pipeline.next().await.map(|response| (response, pipeline))
-        });
-        Box::pin(std::future::ready(Ok(Box::pin(responses) as BoxStream<'s, _>)))
+        let client: &'s Self = self;
+        let responses: BoxStream<'s, _> = if client.append_kind == Kind::Heartbeat {
+            Box::pin(input.then(move |request| client.heartbeat(request)))
+        } else {
+            let appends = AppendStream::new(client, input, option.hard_ttl().max(APPEND_TIMEOUT_MIN));
+            Box::pin(futures::stream::unfold(appends, |mut appends| async move {
+                appends.next().await.map(|response| (response, appends))
+            }))
+        };
+        Box::pin(std::future::ready(Ok(responses)))
     }
 
     async fn vote(&mut self, request: VoteRequest<Types>, option: RPCOption) -> Result<VoteResponse<Types>, RpcError> {

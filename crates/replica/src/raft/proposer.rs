@@ -2,6 +2,7 @@
 //! flight, so batches grow with load.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, HANDOFF_REFERENCE_BYTES_MAX};
@@ -11,6 +12,7 @@ use kindred_core::state_machine::command::{Command, Entry, Envelope};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_store::codec::encode_entry;
 use kindred_wire::shards::ShardError;
+use metrics::Histogram;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
@@ -21,6 +23,14 @@ use crate::raft::network::leader_age_ms;
 use crate::raft::state_machine::Raft;
 use crate::raft::types::{Data, Types};
 use crate::state::State;
+
+/// A batch of this size shares the fixed cost of an entry well enough, so it is proposed without yielding.
+const GATHER_COMMANDS: usize = 32;
+/// How often the proposer yields for one entry.
+const GATHER_YIELDS_MAX: usize = 6;
+/// The proposer stops after this many yields without a new command. One is too few, because a request that has just
+/// arrived also waits for a yield of the signature verifier.
+const GATHER_IDLE_YIELDS: usize = 2;
 
 /// A verified command in the proposal queue.
 pub struct Proposal {
@@ -34,6 +44,10 @@ pub struct Proposer {
     raft: Raft,
     state: Arc<State>,
     env: Env,
+    /// True from taking a command until the queue is found empty.
+    is_proposing: Arc<AtomicBool>,
+    entry_commands: Histogram,
+    proposal_seconds: Histogram,
     /// Term and monotonic time of this replica's latest proposal.
     previous: Option<(u64, u64)>,
     #[cfg(kindred_mutants)]
@@ -41,11 +55,14 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(raft: Raft, state: Arc<State>, env: Env) -> Self {
+    pub fn new(raft: Raft, state: Arc<State>, env: Env, is_proposing: Arc<AtomicBool>) -> Self {
         Self {
             raft,
             state,
             env,
+            is_proposing,
+            entry_commands: metrics::histogram!(crate::metrics::ENTRY_COMMANDS),
+            proposal_seconds: metrics::histogram!(crate::metrics::PROPOSAL_SECONDS),
             previous: None,
             #[cfg(kindred_mutants)]
             previous_wall_ms: None,
@@ -54,12 +71,17 @@ impl Proposer {
 
     /// Proposes queued commands in batches until the queue is closed.
     pub async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
-        let mut waiting = None;
+        let (mut waiting, mut was_shared) = (None, false);
         loop {
+            self.is_proposing.store(waiting.is_some() || !queue.is_empty(), Ordering::Relaxed);
             let first = if waiting.is_some() { waiting } else { queue.recv().await };
             let Some(first) = first else { return };
+            self.is_proposing.store(true, Ordering::Relaxed);
+            if was_shared || !queue.is_empty() {
+                gather(&queue).await;
+            }
             let (batch, left_over) = collect_batch(first, &mut queue);
-            waiting = left_over;
+            (waiting, was_shared) = (left_over, batch.len() > 1);
             self.propose(batch).await;
         }
     }
@@ -78,8 +100,7 @@ impl Proposer {
         if envelopes.is_empty() {
             return;
         }
-        metrics::histogram!(crate::metrics::ENTRY_COMMANDS)
-            .record(f64::from(u32::try_from(envelopes.len()).unwrap_or(u32::MAX)));
+        self.entry_commands.record(f64::from(u32::try_from(envelopes.len()).unwrap_or(u32::MAX)));
         let linked_accounts = self.state.failpoints().linked_accounts(&envelopes);
         self.state.failpoints().reach(PROPOSED, &linked_accounts, 0).await;
         let Some(entry) = self.stamp(envelopes) else {
@@ -91,8 +112,7 @@ impl Proposer {
         let started_ms = self.env.clock.monotonic_ms();
         let written = self.raft.client_write(Data(encode_entry(&entry))).await;
         let took_ms = self.env.clock.monotonic_ms().saturating_sub(started_ms);
-        metrics::histogram!(crate::metrics::PROPOSAL_SECONDS)
-            .record(f64::from(u32::try_from(took_ms).unwrap_or(u32::MAX)) / 1_000.0);
+        self.proposal_seconds.record(f64::from(u32::try_from(took_ms).unwrap_or(u32::MAX)) / 1_000.0);
         match written {
             Ok(response) => {
                 let shard_time_ms = response.data.time_ms;
@@ -149,10 +169,25 @@ impl Proposer {
     }
 }
 
+/// Yields while the queue grows, so that commands that are already being read or verified join the entry. It uses no
+/// timer, so an idle runtime returns at once.
+async fn gather(queue: &mpsc::Receiver<Proposal>) {
+    let mut idle_yields = 0;
+    for _ in 0..GATHER_YIELDS_MAX {
+        let queued = queue.len();
+        if queued + 1 >= GATHER_COMMANDS || idle_yields == GATHER_IDLE_YIELDS {
+            return;
+        }
+        tokio::task::yield_now().await;
+        idle_yields = if queue.len() == queued { idle_yields + 1 } else { 0 };
+    }
+}
+
 /// Collects queued proposals up to the limits of one entry. Also returns the first one that did not fit.
 fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
     let mut bytes = weight(&first.envelope);
-    let mut batch = vec![first];
+    let mut batch = Vec::with_capacity((queue.len() + 1).min(ENTRY_COMMANDS_MAX));
+    batch.push(first);
     while batch.len() < ENTRY_COMMANDS_MAX {
         let Ok(next) = queue.try_recv() else { break };
         bytes += weight(&next.envelope);

@@ -1,6 +1,6 @@
 //! Client side of the peer protocol. Each peer gets one stream, shared by all shards and maintained by one task.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kindred_core::cluster::settings::FIXED;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_wire::calls::calls_to_node;
 use kindred_wire::net::Net;
@@ -89,6 +90,8 @@ struct State {
     last_error: Option<String>,
     /// Whether the latest attempt at the peer's configured or advertised address showed that no node runs there.
     is_down: bool,
+    /// The address of the latest connection that succeeded.
+    last_address: Option<String>,
     last_received: Option<Instant>,
     /// Time of the latest successful append response, by shard.
     #[cfg(kindred_mutants)]
@@ -194,8 +197,9 @@ impl PeerConnection {
         }
     }
 
-    fn on_connected(&self, queue: mpsc::Sender<Frame>, peer: Hello) {
+    fn on_connected(&self, queue: mpsc::Sender<Frame>, peer: Hello, address: &str) {
         let mut state = self.lock();
+        state.last_address = Some(address.to_owned());
         state.queue = Some(queue);
         state.last_received = Some(Instant::now());
         state.peer = Some(peer);
@@ -319,14 +323,13 @@ impl PeerConnection {
         self.lock().last_received.is_none_or(|at| at.elapsed() >= PROBE_AFTER)
     }
 
-    /// Exchanges hellos on a separate connection. An empty peer joins our cluster on receiving ours.
-    async fn probe(&self, net: Arc<dyn Net>, address: &str) -> Option<Hello> {
+    /// Sends a hello on a separate connection and returns the response. An empty peer joins our cluster on receiving it.
+    async fn probe(&self, net: Arc<dyn Net>, address: &str) -> Option<Frame> {
         let calls = calls_to_node(net, address, &self.name).ok()?;
         let (queue, outgoing) = mpsc::channel(1);
         queue.try_send(self.hello_frame(Kind::Hello)).ok()?;
         let mut responses = PeerClient::new(calls).exchange(batch_frames(outgoing)).await.ok()?.into_inner();
-        let response = responses.message().await.ok()??.frames.into_iter().next()?;
-        Hello::decode(response.result().ok()?).ok().filter(|hello| hello.name == self.name)
+        responses.message().await.ok()??.frames.into_iter().next()
     }
 
     /// Dials and runs one connection. Returns why it ended, or as an error, why the handshake failed.
@@ -348,7 +351,7 @@ impl PeerConnection {
             let difference = difference.describe("on this node", &format!("on node {}", self.name));
             tracing::warn!(difference, "a setting that should be the same on all nodes differs");
         }
-        self.on_connected(queue.clone(), peer);
+        self.on_connected(queue.clone(), peer, address);
         self.dispatch(first);
         Ok(self.exchange(&queue, incoming).await)
     }
@@ -534,7 +537,25 @@ impl PeerPool {
         address: &str,
         time_limit: Duration,
     ) -> Option<Hello> {
-        timeout(time_limit, connection.probe(self.net.clone(), address)).await.ok()?
+        let response = timeout(time_limit, connection.probe(self.net.clone(), address)).await.ok()??;
+        Hello::decode(response.result().ok()?).ok().filter(|hello| hello.name == connection.name)
+    }
+
+    /// The shards that a peer leads, asked on a separate connection; empty if that connection is refused or closed.
+    /// `None` if the peer is silent, rejects this node, or is of the first release, which sends no report.
+    pub(crate) async fn probe_led_shards(&self, name: &str) -> Option<BTreeSet<u32>> {
+        let connection = self.get(name)?;
+        let address = connection.lock().last_address.clone()?;
+        let Some(response) = timeout(PROBE_TIMEOUT, connection.probe(self.net.clone(), &address)).await.ok()? else {
+            return Some(BTreeSet::new());
+        };
+        let has_report = response.failure() == Failure::None && !response.report.is_empty();
+        let report = PeerReport::decode(&response.report).filter(|_| has_report)?;
+        Some(report.replicas.iter().filter(|replica| replica.is_leader).map(|replica| replica.shard).collect())
+    }
+
+    pub(crate) fn cluster_version(&self) -> ClusterVersion {
+        self.reports.identity.cluster_version()
     }
 
     pub fn stop(&self) {

@@ -1,31 +1,33 @@
 //! Server side of the peer protocol: dispatches the frames of a stream and responds to each.
 //!
-//! Appends to one replica are processed in order; all other requests run concurrently. The response stream is returned
-//! before the first frame arrives, or a follower could get stuck (docs/design/replication.md).
+//! The stream's own task passes appends and heartbeats to openraft, in order; all other requests get a task each. The
+//! response stream is returned before the first frame arrives, or a follower could get stuck
+//! (docs/design/replication.md).
 
-use std::collections::{BTreeMap, VecDeque};
-use std::pin::Pin;
+use std::collections::BTreeMap;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, Stream, StreamExt as _};
 use kindred_core::cluster::registry::BanReason;
 use kindred_core::id::ShardId;
 use kindred_wire::caller::{Caller, Role};
-use kindred_wire::shards::NodeInfo;
+use kindred_wire::shards::{BoxFuture, NodeInfo};
 use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
 };
-use parking_lot::Mutex;
-use tokio::sync::mpsc::error::TrySendError;
-use tokio::sync::{Semaphore, mpsc, oneshot};
+use tokio::sync::{Semaphore, mpsc};
+use tokio::task::unconstrained;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::cluster::reports::{PeerReport, log_went_backwards};
 use crate::host::Replicas;
 use crate::raft::codec::{AppendResult, Compact, encode_append_result, encode_transfer_result};
+use crate::raft::failover;
 use crate::raft::network::decode_append;
 use crate::raft::types::{LogId, Types, log_id};
 use crate::replica::Replica;
@@ -34,12 +36,14 @@ use crate::transport::frames::{FRAMES_QUEUED_MAX, Failure, Frame, Frames, Hello,
 
 /// Concurrent requests per peer.
 const IN_FLIGHT_MAX: usize = 4_096;
-/// Maximum appends queued for one replica.
-const APPENDS_QUEUED_MAX: usize = 64;
+/// Maximum unanswered appends for one replica.
+const APPENDS_QUEUED_MAX: usize = 128;
 /// How long a node that has just been decommissioned may still forward calls, while load balancers stop sending any.
 const DECOMMISSION_GRACE: Duration = Duration::from_secs(30);
 
 type Append = AppendEntriesRequest<Types>;
+/// The responses to the appends and heartbeats that openraft is processing.
+type PendingAppends = FuturesUnordered<BoxFuture<'static, Frame>>;
 
 pub struct PeerService(Arc<Replicas>);
 
@@ -61,7 +65,8 @@ impl peer_server::Peer for PeerService {
             replicas: self.0.clone(),
             authenticated: caller,
             responses,
-            appends: BTreeMap::new(),
+            append_permits: BTreeMap::new(),
+            leader_stream: None,
             in_flight: Arc::new(Semaphore::new(IN_FLIGHT_MAX)),
             decommissioned_at: None,
         };
@@ -74,20 +79,38 @@ struct PeerStream {
     replicas: Arc<Replicas>,
     authenticated: Caller,
     responses: mpsc::Sender<Frame>,
-    appends: BTreeMap<(u32, u64), mpsc::Sender<QueuedAppend>>,
+    /// Limits each replica's appends, so that a stalled one does not block the heartbeats and votes of the others.
+    append_permits: BTreeMap<(u32, u64), Arc<Semaphore>>,
+    /// The caller's name and this stream's number, once the caller has sent an append or heartbeat on it.
+    leader_stream: Option<(String, u64)>,
     in_flight: Arc<Semaphore>,
     /// When this stream's caller was first found to be decommissioned.
     decommissioned_at: Option<Instant>,
 }
 
 impl PeerStream {
-    async fn run(mut self, mut incoming: Streaming<Frames>) {
+    async fn run(mut self, incoming: Streaming<Frames>) {
+        self.serve(incoming).await;
+        let Self { replicas, responses, leader_stream, .. } = self;
+        drop(responses);
+        if let Some((node, number)) = leader_stream {
+            failover::on_stream_closed(&replicas, &node, number).await;
+        }
+    }
+
+    async fn serve(&mut self, mut incoming: Streaming<Frames>) {
         let mut peer: Option<(Hello, NodeInfo)> = None;
+        let mut appends = PendingAppends::new();
         let mut stopping = self.replicas.stopping.subscribe();
+        let mut stopped = pin!(async move { _ = stopping.wait_for(|stopping| *stopping).await });
         loop {
             let message = tokio::select! {
                 biased;
-                _ = stopping.wait_for(|stopping| *stopping) => return,
+                () = &mut stopped => return,
+                Some(response) = appends.next() => {
+                    let _ = self.responses.send(response).await;
+                    continue;
+                }
                 message = incoming.message() => message,
             };
             let Ok(Some(frames)) = message else { return };
@@ -111,7 +134,7 @@ impl PeerStream {
                     *caller = hello;
                 }
                 if self.is_allowed(caller, &frame) {
-                    self.dispatch(caller, frame).await;
+                    self.dispatch(caller, frame, &mut appends).await;
                 } else {
                     self.refuse(&frame, Failure::Refused).await;
                 }
@@ -209,9 +232,15 @@ impl PeerStream {
         let _ = self.responses.send(frame.response(Err(failure.into()))).await;
     }
 
-    async fn dispatch(&mut self, caller: &Hello, frame: Frame) {
+    async fn dispatch(&mut self, caller: &Hello, frame: Frame, appends: &mut PendingAppends) {
         match frame.kind() {
-            Kind::Append => self.append(frame).await,
+            Kind::Append | Kind::Heartbeat => {
+                let streams = &self.replicas.leader_streams;
+                self.leader_stream.get_or_insert_with(|| (caller.name.clone(), streams.open(&caller.name)));
+                if let Some(response) = self.start_append(frame, appends) {
+                    let _ = self.responses.send(response).await;
+                }
+            }
             Kind::Ping | Kind::Hello => {
                 let response = frame.response(Ok(self.replicas.identity().hello().encode()));
                 let _ = self.responses.send(Frame { report: self.replicas.reports.encode(), ..response }).await;
@@ -230,40 +259,37 @@ impl PeerStream {
         }
     }
 
-    /// Passes an append to its replica's pipeline in arrival order.
-    async fn append(&mut self, frame: Frame) {
-        let Ok((request, leader_age_ms)) = decode_append(frame.payload.clone()) else {
-            return self.refuse(&frame, Failure::Refused).await;
+    /// Passes an append or heartbeat to its replica. Returns the response, or adds it to `appends` if it is not ready.
+    fn start_append(&mut self, mut frame: Frame, appends: &mut PendingAppends) -> Option<Frame> {
+        let Ok((request, leader_age_ms)) = decode_append(std::mem::take(&mut frame.payload)) else {
+            return Some(frame.response(Err(Failure::Refused.into())));
         };
         let Some(replica) = replica_for(&self.replicas, &frame) else {
-            return self.refuse(&frame, Failure::NoReplica).await;
+            return Some(frame.response(Err(Failure::NoReplica.into())));
         };
-        let key = (frame.shard, frame.replica);
-        let mut item = QueuedAppend {
-            frame: frame.header(),
-            contact: LeaderContact::now(&replica, &request, leader_age_ms),
-            request,
+        let is_heartbeat = frame.kind() == Kind::Heartbeat;
+        let permits = if is_heartbeat {
+            self.in_flight.clone()
+        } else {
+            let permits = self.append_permits.entry((frame.shard, frame.replica));
+            permits.or_insert_with(|| Arc::new(Semaphore::new(APPENDS_QUEUED_MAX))).clone()
         };
-        loop {
-            let queue = self.appends.entry(key).or_insert_with(|| pipeline(replica.clone(), self.responses.clone()));
-            match queue.try_send(item) {
-                Ok(()) => return,
-                // A stalled replica must not block the heartbeats and votes of the others.
-                Err(TrySendError::Full(item)) => {
-                    return self.refuse(&item.frame, Failure::Overloaded).await;
-                }
-                // The pipeline ended with an error; start a new one.
-                Err(TrySendError::Closed(returned)) => item = returned,
-            }
-            self.appends.remove(&key);
+        let Ok(permit) = permits.try_acquire_owned() else {
+            return Some(frame.response(Err(Failure::Overloaded.into())));
+        };
+        let contact = LeaderContact::now(&replica, &request, leader_age_ms);
+        let mut response: BoxFuture<'static, Frame> = Box::pin(async move {
+            let result = append(&replica, request, contact, is_heartbeat).await;
+            drop(permit);
+            frame.response(result)
+        });
+        // The first poll queues the request in openraft. It must not yield, or a later append could overtake this one.
+        let ready = unconstrained(&mut response).now_or_never();
+        if ready.is_none() {
+            appends.push(response);
         }
+        ready
     }
-}
-
-struct QueuedAppend {
-    frame: Frame,
-    contact: LeaderContact,
-    request: Append,
 }
 
 /// Freshness information captured when an append arrives.
@@ -295,41 +321,25 @@ impl LeaderContact {
     }
 }
 
-/// Streams appends into one replica until openraft ends the stream or the queue closes.
-fn pipeline(replica: Arc<Replica>, responses: mpsc::Sender<Frame>) -> mpsc::Sender<QueuedAppend> {
-    let (queue, mut requests) = mpsc::channel::<QueuedAppend>(APPENDS_QUEUED_MAX);
-    tokio::spawn(async move {
-        let waiting: Arc<Mutex<VecDeque<(Frame, LeaderContact)>>> = Arc::default();
-        let submitted = waiting.clone();
-        let input = futures::stream::poll_fn(move |cx| {
-            requests.poll_recv(cx).map(|item| {
-                let QueuedAppend { frame, contact, request } = item?;
-                submitted.lock().push_back((frame, contact));
-                Some(request)
-            })
-        });
-        // After an error, openraft keeps reading its input until it has another result. End the input explicitly, or
-        // the next append would be swallowed.
-        let (ended, end) = oneshot::channel::<()>();
-        let mut results = Box::pin(replica.raft.stream_append(input.take_until(end)));
-        while let Some(result) = results.next().await {
-            let next = waiting.lock().pop_front();
-            let Some((frame, contact)) = next else { break };
-            let is_final = !matches!(result, Ok(Ok(_)));
-            let result = match result {
-                Ok(appended) => {
-                    contact.record(&replica, &appended);
-                    Ok(encode_append_result(&appended))
-                }
-                Err(_) => Err(Failure::Unavailable.into()),
-            };
-            if responses.send(frame.response(result)).await.is_err() || is_final {
-                break;
-            }
-        }
-        drop(ended);
-    });
-    queue
+async fn append(
+    replica: &Replica,
+    request: Append,
+    contact: LeaderContact,
+    is_heartbeat: bool,
+) -> Result<Bytes, PeerError> {
+    let ends = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
+    let response = replica.raft.append_entries(request).await.map_err(|_| Failure::Unavailable)?;
+    let appended = to_append_result(response, ends);
+    // A heartbeat follows the last entry that this replica has acknowledged to the same leader.
+    if is_heartbeat
+        && let Err(StreamAppendError::Conflict(missing)) = &appended
+        && let Err(error) = log_went_backwards(missing.index)
+    {
+        replica.state.health().record_error(&error);
+        return Err(Failure::Unavailable.into());
+    }
+    contact.record(replica, &appended);
+    Ok(encode_append_result(&appended))
 }
 
 /// Converts a unary append response to a stream result. `before` and `last` are the log ids bounding the request.
@@ -376,21 +386,6 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
     let replica = replica_for(replicas, frame).ok_or(Failure::NoReplica)?;
     let stopped = |_| PeerError::from(Failure::Unavailable);
     match frame.kind() {
-        Kind::Heartbeat => {
-            let (request, leader_age_ms) = decode_append(payload)?;
-            let contact = LeaderContact::now(&replica, &request, leader_age_ms);
-            let ends = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id));
-            let appended = to_append_result(replica.raft.append_entries(request).await.map_err(stopped)?, ends);
-            // A heartbeat follows the last entry that this replica has acknowledged to the same leader.
-            if let Err(StreamAppendError::Conflict(missing)) = &appended
-                && let Err(error) = log_went_backwards(missing.index)
-            {
-                replica.state.health().record_error(&error);
-                return Err(Failure::Unavailable.into());
-            }
-            contact.record(&replica, &appended);
-            Ok(encode_append_result(&appended))
-        }
         #[cfg(kindred_mutants)]
         Kind::Vote | Kind::PreVote if kindred_core::mutants::is("vote-ignores-log") => {
             let mut request = VoteRequest::<Types>::decode(payload)?;
@@ -402,7 +397,14 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
             Ok(voted.map_err(stopped)?.encode())
         }
         Kind::Vote => Ok(replica.raft.vote(VoteRequest::decode(payload)?).await.map_err(stopped)?.encode()),
-        Kind::PreVote => Ok(replica.raft.pre_vote(VoteRequest::decode(payload)?).await.map_err(stopped)?.encode()),
+        Kind::PreVote => {
+            let request = VoteRequest::<Types>::decode(payload)?;
+            let mut response = replica.raft.pre_vote(request.clone()).await.map_err(stopped)?;
+            if request.leadership_transfer {
+                response.vote_granted = replicas.leader_streams.grants(&replica, &request, &response);
+            }
+            Ok(response.encode())
+        }
         Kind::WouldLead if !replica.may_lead() => Err(Failure::NoKeys.into()),
         Kind::WouldLead if replica.is_stepping_down() => Err(Failure::Unavailable.into()),
         Kind::WouldLead if replica.is_short_of_disk() => Err(Failure::DiskFull.into()),
