@@ -100,6 +100,7 @@ pub const ALL: &[&str] = &[
     "read-index-reused",
     "lease-read-in-transfer",
     "lease-from-reply",
+    "read-joins-round-in-flight",
     "read-falls-back-to-local",
     "forwarded-read-cached",
     "vote-rides-on-append",

@@ -53,6 +53,7 @@ built_in! {
     "hour-without-nodes",
     "idle-for-weeks",
     "ids-are-not-reused",
+    "late-acknowledgements",
     "lost-directory",
     "lost-for-good",
     "lost-key-reply",

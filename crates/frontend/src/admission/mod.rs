@@ -5,8 +5,10 @@
 mod open;
 mod scan;
 
+use std::sync::OnceLock;
 use std::time::Duration;
 
+use ::metrics::{Gauge, Histogram};
 use http::Extensions;
 use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
 use kindred_admission::{Budgets, Call, Clock, Config, Flow, Gate, Holds, Permit, Priority, RateLimit, Refusal, Scope};
@@ -31,6 +33,9 @@ pub(crate) struct Admission {
     budgets: Budgets,
     holds: Holds,
     diagnoses: RateLimit,
+    /// Metric handles, registered at first use: the wait of each priority, and the gauges for the limit and the queue.
+    waits: [OnceLock<Histogram>; Priority::ALL.len()],
+    gauges: OnceLock<(Gauge, Gauge)>,
 }
 
 impl Admission {
@@ -43,13 +48,16 @@ impl Admission {
             diagnoses: RateLimit::with_burst(Scope::Node, DIAGNOSES_PER_SECOND, DIAGNOSES_BURST, &clock),
             budgets: Budgets::new(config, clock),
             holds: Holds::default(),
+            waits: Default::default(),
+            gauges: OnceLock::new(),
         })
     }
 
     async fn enter(&self, shard: ShardId, priority: Priority, flow: Flow) -> Result<Permit<'_>, Refusal> {
         let (arrived, _gauges) = (Instant::now(), GaugeUpdate(self));
         let permit = self.gate.enter(Call { shard: shard.0, priority, flow, deadline: wait_deadline() }).await?;
-        ::metrics::histogram!(metrics::ADMISSION_WAIT_SECONDS, "priority" => priority.name()).record(arrived.elapsed());
+        let register = || ::metrics::histogram!(metrics::ADMISSION_WAIT_SECONDS, "priority" => priority.name());
+        self.waits[priority as usize].get_or_init(register).record(arrived.elapsed());
         Ok(permit)
     }
 }
@@ -60,8 +68,10 @@ struct GaugeUpdate<'a>(&'a Admission);
 impl Drop for GaugeUpdate<'_> {
     fn drop(&mut self) {
         let status = self.0.gate.status();
-        ::metrics::gauge!(metrics::ADMISSION_LIMIT).set(status.limit as f64);
-        ::metrics::gauge!(metrics::ADMISSION_QUEUED).set(status.queued as f64);
+        let register = || (::metrics::gauge!(metrics::ADMISSION_LIMIT), ::metrics::gauge!(metrics::ADMISSION_QUEUED));
+        let (limit, queued) = self.0.gauges.get_or_init(register);
+        limit.set(status.limit as f64);
+        queued.set(status.queued as f64);
     }
 }
 

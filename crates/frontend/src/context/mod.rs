@@ -5,7 +5,7 @@ mod home_cache;
 mod unreachable_shards;
 mod version_gates;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
@@ -70,6 +70,7 @@ struct Inner {
     bulk_throttle: BulkThrottle,
     admission: Option<Admission>,
     monitor: Arc<Monitor>,
+    link_seconds: OnceLock<::metrics::Histogram>,
 }
 
 /// A device's proof, and the key that it claims to be signed by.
@@ -154,6 +155,7 @@ impl ServiceContext {
             call_timeout: limits.call_timeout,
             await_permits: Semaphore::new(CONCURRENT_AWAITS_MAX),
             bulk_throttle: BulkThrottle::default(),
+            link_seconds: OnceLock::new(),
         }))
     }
 
@@ -163,6 +165,10 @@ impl ServiceContext {
 
     pub(crate) fn monitor(&self) -> &Arc<Monitor> {
         &self.0.monitor
+    }
+
+    pub(crate) fn link_seconds(&self) -> &::metrics::Histogram {
+        self.0.link_seconds.get_or_init(|| ::metrics::histogram!(crate::metrics::LINK_SECONDS))
     }
 
     /// `None` if admission control is turned off.
@@ -333,7 +339,7 @@ impl ServiceContext {
 
     /// Marks `failure` if the account was deleted. A shard rejects deleted and unknown accounts alike.
     pub(crate) async fn or_deleted(&self, failure: Failure, account: &AccountId) -> Failure {
-        match self.account(account, "").await {
+        match Box::pin(self.account(account, "")).await {
             Err(missing) if missing.metadata.contains_key(DELETED) => failure.deleted(),
             _ => failure,
         }
@@ -370,7 +376,7 @@ impl ServiceContext {
         if let Some(home) = self.likely_home(account, hint) {
             return Ok(HomeSearch::new(self.shards(), account, home, MIGRATION_WAIT));
         }
-        let entry = self.directory_entry(account).await?;
+        let entry = Box::pin(self.directory_entry(account)).await?;
         Ok(HomeSearch::new(self.shards(), account, entry.home, MIGRATION_WAIT).with_entry(&entry))
     }
 
@@ -419,7 +425,7 @@ impl ServiceContext {
             return failure;
         };
         let query = Query::Session(account.clone(), *caller);
-        let stub = match self.query_account(account, "", query, Consistency::Linearizable).await {
+        let stub = match Box::pin(self.query_account(account, "", query, Consistency::Linearizable)).await {
             Ok((_, ReadResult { answer: Answer::Session { status, .. }, .. })) => match status {
                 SessionStatus::Stub(stub) => stub,
                 // The tombstone is about to be reduced to a stub.
@@ -489,8 +495,7 @@ impl ServiceContext {
 
     /// The home region from the caller's hint or, without a hint, from the cache.
     fn likely_home(&self, account: &AccountId, hint: &str) -> Option<RegionIndex> {
-        let map = self.shards().map();
-        if hint.is_empty() { self.0.home_cache.get(account) } else { map.region(hint) }
+        if hint.is_empty() { self.0.home_cache.get(account) } else { self.shards().map().region(hint) }
     }
 }
 

@@ -22,7 +22,7 @@ impl ServiceContext {
 
     /// This node learns of a finalization with a short delay. A refusal is final, so it asks the registry first.
     async fn has_reached(&self, version: ClusterVersion) -> Result<bool, Failure> {
-        Ok(self.shards().cluster_version() >= version || self.registry().await?.cluster_version >= version)
+        Ok(self.shards().cluster_version() >= version || Box::pin(self.registry()).await?.cluster_version >= version)
     }
 
     pub(crate) async fn check_key_type(&self, key: &PublicKey) -> Result<(), Failure> {

@@ -55,7 +55,7 @@ impl ServiceContext {
         #[cfg(kindred_mutants)]
         self.mutant_end_on_rollback(ticket.policy_version(), &account, receipt.session);
         let elapsed_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
-        ::metrics::histogram!(metrics::LINK_SECONDS).record(metrics::seconds(elapsed_ms));
+        self.link_seconds().record(metrics::seconds(elapsed_ms));
         Ok((pb::ApproveTicketReply { receipt: Some(receipt_message(&ticket, &receipt)) }, committed.nonce))
     }
 
@@ -69,7 +69,7 @@ impl ServiceContext {
         match &ticket.state {
             TicketState::Approved { .. } => {
                 self.failpoint(FAILPOINT_APPROVED, account, log_index).await;
-                let (receipt, log_index) = match self.link(ticket, caller).await {
+                let (receipt, log_index) = match Box::pin(self.link(ticket, caller)).await {
                     Ok(linked) => linked,
                     Err(failure) => return Err(self.or_signed_out(failure, account, Some(caller)).await),
                 };

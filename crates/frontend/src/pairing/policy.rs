@@ -62,7 +62,7 @@ impl ServiceContext {
         match self.submit_ticket(id, submission).await {
             // Every device's first call gets this and repeats at once, so it is not worth a read.
             Err(failure) if failure.reason == Reason::NonceStale => Err(failure),
-            Err(failure) => Err(self.annotate_for(failure, self.policy_version_of(id).await, id.region())),
+            Err(failure) => Err(self.annotate_for(failure, Box::pin(self.policy_version_of(id)).await, id.region())),
             committed => committed,
         }
     }

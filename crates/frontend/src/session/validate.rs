@@ -53,21 +53,24 @@ impl ServiceContext {
     pub(crate) async fn verdict(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
         match request.token.is_empty() {
             true => self.verdict_by_ids(request).await,
-            false => self.verdict_by_token(request).await,
+            false => Box::pin(self.verdict_by_token(request)).await,
         }
     }
 
     pub(crate) async fn verdict_by_ids(&self, request: pb::ValidateRequest) -> Result<pb::ValidateReply, Failure> {
         let account = convert::account_id(&request.account, "account")?;
         let session = convert::session_id(&request.session, "session")?;
-        let home = self.home_verdict((&account, session), request);
-        self.verdict_or_suspended((&account, &session), home).await
+        if self.shards().shards_with_suspensions().is_empty() {
+            return self.home_verdict((&account, session), &request).await;
+        }
+        let home = self.home_verdict((&account, session), &request);
+        Box::pin(self.verdict_or_suspended((&account, &session), home)).await
     }
 
     async fn home_verdict(
         &self,
         (account, session): (&AccountId, SessionId),
-        request: pb::ValidateRequest,
+        request: &pb::ValidateRequest,
     ) -> Result<pb::ValidateReply, Failure> {
         let level = consistency(request.level)?;
         let query = Query::Session(account.clone(), session);

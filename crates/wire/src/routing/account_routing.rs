@@ -105,6 +105,11 @@ impl<'a> HomeSearch<'a> {
             }
             _ => {}
         }
+        // Boxed, because few calls get here and every call's future would have to hold the state.
+        Box::pin(self.search_further(lookup)).await
+    }
+
+    async fn search_further(&mut self, lookup: Lookup) -> Result<bool, ShardError> {
         // A redirect is fresher than the directory entry. After one, consult the directory shard only if the chain ends
         // at an unreachable region, which the account may also have left, or exceeds the redirect limit.
         let is_dead_end = matches!(lookup, Lookup::Unavailable | Lookup::Redirect(Redirect::Moved(_)));
