@@ -349,3 +349,45 @@ fn concurrent_batches_share_syncs() {
     drop(writer);
     assert_eq!(count(&engine), 500);
 }
+
+fn disk_bytes(directory: &Path) -> u64 {
+    use std::os::unix::fs::MetadataExt as _;
+    fs::read_dir(directory).unwrap().filter_map(|file| Some(file.ok()?.metadata().ok()?.blocks() * 512)).sum()
+}
+
+#[track_caller]
+fn wait_until(what: &str, is_done: impl Fn() -> bool) {
+    let poll = |_| {
+        std::thread::park_timeout(std::time::Duration::from_millis(100));
+        is_done()
+    };
+    assert!((0..600).any(poll), "{what}");
+}
+
+#[test]
+fn purged_log_leaves_the_disk_without_further_writes() {
+    // The purge comes with the burst, or only after it was flushed, as when a member lags.
+    for is_late in [false, true] {
+        let directory = TempDir::new().unwrap();
+        let engine = RocksEngine::open(directory.path()).unwrap();
+        let key = |n: u32| n.to_be_bytes().to_vec();
+        let mut snapshot = None;
+        for n in 0..400 {
+            let entry = Write::Put(Column::Log, key(n), Bytes::from(vec![7; 100_000]));
+            engine.commit(vec![entry, Write::Put(Column::State, key(n), key(n).into())], Durability::Buffered).unwrap();
+            // A state checksum that runs meanwhile must not keep the later entries.
+            snapshot.get_or_insert_with(|| engine.snapshot().unwrap());
+        }
+        if is_late {
+            let wal_bytes = || fs::metadata(write_ahead_log(directory.path())).map_or(1, |file| file.len());
+            wait_until("the burst is not flushed", || engine.statistics().unwrap().sst_bytes >= 40_000_000);
+            wait_until("the write-ahead log stays", || wal_bytes() == 0);
+        }
+        engine.commit(vec![Write::DeleteRange(Column::Log, key(0), key(398))], Durability::Synced).unwrap();
+        wait_until("the purged entries stay on disk", || disk_bytes(directory.path()) < 1_000_000);
+        drop(snapshot);
+        let engine = reopen(engine);
+        assert_eq!(count(&engine), 2);
+        assert_eq!(engine.scan(Column::State, &[0], &[1], 1_000).unwrap().len(), 400);
+    }
+}

@@ -3,6 +3,7 @@
 
 mod cross_region;
 mod determinism;
+mod log_purge;
 mod mutants;
 mod recovery;
 mod tool;
