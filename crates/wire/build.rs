@@ -5,9 +5,10 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 18] = [
+const FILES: [&str; 19] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
+    "kindred/session/v1/nonces.proto",
     "kindred/session/v1/session.proto",
     "kindred/account/v1/account.proto",
     "kindred/account/v1/recovery.proto",

@@ -7,6 +7,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kindred_core::code::{Code, MatchNumber};
 use kindred_core::crypto::canonical::{DeviceProof, REF_LEN, approval_bytes, proof_bytes};
 use kindred_core::crypto::device_key::SecretKey;
+use kindred_core::crypto::nonce::NONCE_LEN;
 use kindred_core::crypto::request_hash;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, Digest, KeyType, PublicKey, RequestId, SessionId, Signature, TicketId};
@@ -33,11 +34,17 @@ pub struct Device {
 
 /// The signer of a call, and the topic under which the call's nonce is read and the next one stored.
 pub(crate) struct SigningContext<'a> {
-    device: &'a Device,
-    topic: Topic,
+    pub(crate) device: &'a Device,
+    pub(crate) topic: Topic,
+    /// The home region of the topic's account; empty if unknown.
+    pub(crate) home_region: &'a str,
 }
 
 impl SigningContext<'_> {
+    pub(crate) fn has_recent_nonce(&self) -> bool {
+        self.device.nonces.is_recent(&self.topic)
+    }
+
     pub(crate) fn store_nonce(&self, nonce: &[u8]) {
         self.device.nonces.put(&self.topic, nonce);
     }
@@ -129,7 +136,7 @@ impl Device {
     }
 
     pub(crate) fn signing(&self, topic: Topic) -> SigningContext<'_> {
-        SigningContext { device: self, topic }
+        SigningContext { device: self, topic, home_region: "" }
     }
 
     fn sign(&self, method: &str, mut proof: DeviceProof, hash: &Digest) -> pb::DeviceProof {
@@ -195,7 +202,11 @@ impl LinkedDevice {
     }
 
     pub(crate) fn signing(&self) -> SigningContext<'_> {
-        self.device.signing(Topic::Account(self.account.clone()))
+        self.signing_for(Topic::Account(self.account.clone()))
+    }
+
+    pub(crate) fn signing_for(&self, topic: Topic) -> SigningContext<'_> {
+        SigningContext { device: &self.device, topic, home_region: &self.home_region }
     }
 
     /// Signs a `ScanTicket` request for a QR reference.
@@ -252,6 +263,13 @@ impl FromStr for Qr {
 
     /// Like [`Qr::parse`], but explains a failure.
     fn from_str(text: &str) -> Result<Self, Self::Err> {
+        Self::with_nonce(text).map(|(qr, _)| qr)
+    }
+}
+
+impl Qr {
+    /// Parses a payload, and also returns its nonce for the scan. A missing or damaged nonce is not an error.
+    pub(crate) fn with_nonce(text: &str) -> Result<(Self, Option<Vec<u8>>), &'static str> {
         let text = pasted::clean(text);
         let lowercase = text.to_ascii_lowercase();
         let starts: Vec<_> = lowercase.match_indices(QR_PREFIX).map(|(at, _)| at).chain([text.len()]).collect();
@@ -263,25 +281,23 @@ impl FromStr for Qr {
             kept.is_some_and(|kept| queries.iter().any(|other| *other != query && other.starts_with(kept)))
         };
         let mut copies = queries.iter().filter(|query| !is_shortened(query)).map(|query| Self::from_query(query));
-        let first = copies.next().ok_or("not a Kindred QR code; its text starts with kindred://link/1?")??;
+        let (first, nonce) = copies.next().ok_or("not a Kindred QR code; its text starts with kindred://link/1?")??;
         for copy in copies {
-            let copy = copy?;
+            let (copy, _) = copy?;
             if (&copy.reference, copy.device_key) != (&first.reference, first.device_key) {
                 return Err("the text holds different QR codes; copy only one");
             }
         }
-        Ok(first)
+        Ok((first, nonce))
     }
-}
 
-impl Qr {
     /// Parses `kindred://link/1?r=…&k=…&g=…`, ignoring unknown parameters, and undoing what browsers and chat programs
     /// do to pasted text ([`pasted::clean`]). Returns `None` for anything else.
     pub fn parse(payload: &str) -> Option<Self> {
         payload.parse().ok()
     }
 
-    fn from_query(query: &str) -> Result<Self, &'static str> {
+    fn from_query(query: &str) -> Result<(Self, Option<Vec<u8>>), &'static str> {
         let values = |name: &'static str| {
             let values = query.split('&').filter_map(move |pair| pair.strip_prefix(name)?.strip_prefix('='));
             values.filter_map(|value| value.split(|c: char| !c.is_ascii_alphanumeric() && !"-_.".contains(c)).next())
@@ -290,11 +306,12 @@ impl Qr {
         let decoded = |name| values(name).filter_map(|value| URL_SAFE_NO_PAD.decode(value).ok());
         let reference = only(decoded("r").filter(|bytes| bytes.len() == REF_LEN));
         let device_key = only(decoded("k").filter_map(|bytes| PublicKey::from_slice(&bytes)));
-        Ok(Self {
+        let qr = Self {
             reference: reference.ok_or("the QR code's reference (r) is missing or damaged; copy the text again")?,
             device_key: device_key.ok_or("the QR code's device key (k) is missing or damaged; copy the text again")?,
             region: values("g").next().unwrap_or_default().to_owned(),
-        })
+        };
+        Ok((qr, only(decoded("n").filter(|bytes| bytes.len() == NONCE_LEN))))
     }
 
     /// The ticket id in the reference.

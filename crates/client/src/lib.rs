@@ -184,6 +184,9 @@ pub struct Client {
     call_timeout: Option<Duration>,
     retries: Arc<RetryBudget>,
     confirmed_incident: Option<u64>,
+    requests_nonces: bool,
+    /// When a server last failed to offer `GetNonce`.
+    nonces_unsupported_at: Arc<parking_lot::Mutex<Option<tokio::time::Instant>>>,
 }
 
 impl Client {
@@ -203,6 +206,8 @@ impl Client {
             call_timeout: None,
             retries,
             confirmed_incident: None,
+            requests_nonces: true,
+            nonces_unsupported_at: Arc::default(),
         })
     }
 
@@ -258,14 +263,15 @@ impl Client {
         self.call_with_metadata(request, &call).await.map(Response::into_inner)
     }
 
-    /// Like [`Self::call`] for a signed request. If the cluster asks for a new nonce, signs again under the same
-    /// request id. Stores the nonce from the reply for the next call.
+    /// Like [`Self::call`] for a signed request. Fetches a nonce if the signers lack one. If the cluster asks for
+    /// a new nonce, signs again under the same request id. Stores the nonce from the reply for the next call.
     async fn signed<Req: Clone, Rep, F: Future<Output = RpcResult<Rep>>>(
         &self,
         signers: &[SigningContext<'_>],
         sign: impl Fn() -> Req,
         call: impl Fn(RpcChannel, Req) -> F,
     ) -> Result<Rep, Error> {
+        self.prepare_nonce(signers).await;
         signed(signers, || self.call_with_metadata(sign(), &call)).await
     }
 

@@ -1,6 +1,7 @@
 //! Ticket and account watches that resume on another node without gaps or duplicates.
 
 use kindred_core::id::{AccountId, RequestId, TicketId};
+use kindred_wire::caller::TICKET_VERSION_METADATA;
 use kindred_wire::convert::raw;
 use kindred_wire::nonce;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
@@ -11,6 +12,7 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event as AccountEvent;
 use kindred_wire::pb::{pairing::v1 as pairing, session::v1 as session};
 use tonic::{Status, Streaming};
 
+use crate::device::SigningContext;
 use crate::transport::nonces::Topic;
 use crate::{Client, Device, Error, RESIGNS_MAX, may_retry};
 
@@ -24,6 +26,8 @@ pub struct TicketWatch {
     stream: Option<Streaming<pairing::WatchTicketReply>>,
     node: usize,
     last: Option<TicketEvent>,
+    /// The latest version of the ticket that the caller has seen. Without one, the watch starts at the current state.
+    version: Option<u64>,
     failures: u32,
 }
 
@@ -43,13 +47,15 @@ impl Client {
     pub fn watch_ticket(&self, ticket: &TicketId, access: Access) -> TicketWatch {
         let request = pairing::WatchTicketRequest { ticket: raw(ticket.as_bytes()), access: Some(access) };
         let client = self.clone();
-        TicketWatch { client, request, device: None, stale: 0, stream: None, node: 0, last: None, failures: 0 }
+        let (device, stream, last, version) = (None, None, None, None);
+        TicketWatch { client, request, device, stale: 0, stream, node: 0, last, version, failures: 0 }
     }
 
     /// Watches `ticket` as the device that opened it, signing again when needed. The LINKED event includes the
     /// envelope.
     pub fn watch_ticket_as(&self, device: &Device, ticket: &TicketId, request: RequestId) -> TicketWatch {
-        let watch = self.watch_ticket(ticket, Access::Proof(device.sign_watch(request, ticket)));
+        // Each attempt signs its own proof.
+        let watch = self.watch_ticket(ticket, Access::Proof(session::DeviceProof::default()));
         TicketWatch { device: Some((device.clone(), request)), ..watch }
     }
 
@@ -73,6 +79,14 @@ impl Client {
 }
 
 impl TicketWatch {
+    /// Declares that the caller has seen only the reply to `OpenTicket`. The node may then start from its own replica
+    /// instead of asking the leader, so the first event can lag by a moment. No event ever precedes an earlier one.
+    #[must_use]
+    pub fn after_open(mut self) -> Self {
+        self.version = Some(1);
+        self
+    }
+
     /// Returns the next event, or `None` after the terminal one. Cancel-safe.
     pub async fn next(&mut self) -> Result<Option<pairing::WatchTicketReply>, Error> {
         if matches!(self.last, Some(TicketEvent::Linked(_) | TicketEvent::Refused(_))) {
@@ -82,10 +96,12 @@ impl TicketWatch {
             let step = match &mut self.stream {
                 Some(stream) => stream.message().await,
                 None => {
+                    let (client, signer) = (&self.client, self.signer());
+                    client.prepare_nonce(signer.as_slice()).await;
                     let (node, channel) = self.client.channel();
                     self.node = node;
-                    self.sign();
-                    match PairingClient::new(channel).watch_ticket(self.request.clone()).await {
+                    let request = self.next_request();
+                    match PairingClient::new(channel).watch_ticket(request).await {
                         Ok(reply) => {
                             self.stale = 0;
                             if let Some(nonce) = nonce::from_reply(reply.metadata()) {
@@ -101,6 +117,7 @@ impl TicketWatch {
             let status = match step {
                 Ok(Some(reply)) => {
                     self.failures = 0;
+                    self.version = Some(reply.ticket_version);
                     // A resumed watch starts with the current state, which may be a duplicate.
                     if is_duplicate(self.last.as_ref(), reply.event.as_ref()) {
                         continue;
@@ -123,15 +140,24 @@ impl TicketWatch {
         }
     }
 
-    fn sign(&mut self) {
-        if let (Some((device, request)), Some(ticket)) = (&self.device, TicketId::from_slice(&self.request.ticket)) {
-            self.request.access = Some(Access::Proof(device.sign_watch(*request, &ticket)));
+    fn next_request(&self) -> tonic::Request<pairing::WatchTicketRequest> {
+        let mut request = tonic::Request::new(self.request.clone());
+        if let (Some((device, id)), Some(ticket)) = (&self.device, TicketId::from_slice(&self.request.ticket)) {
+            request.get_mut().access = Some(Access::Proof(device.sign_watch(*id, &ticket)));
         }
+        if let Some(version) = self.version {
+            request.metadata_mut().insert(TICKET_VERSION_METADATA, version.into());
+        }
+        request
+    }
+
+    fn signer(&self) -> Option<SigningContext<'_>> {
+        Some(self.device.as_ref()?.0.signing(Topic::Ticket(TicketId::from_slice(&self.request.ticket)?)))
     }
 
     fn store_nonce(&self, nonce: &[u8]) {
-        if let (Some((device, _)), Some(ticket)) = (&self.device, TicketId::from_slice(&self.request.ticket)) {
-            device.signing(Topic::Ticket(ticket)).store_nonce(nonce);
+        if let Some(signer) = self.signer() {
+            signer.store_nonce(nonce);
         }
     }
 }

@@ -50,6 +50,7 @@ use kindred_wire::pb::edge::v1::keys_server::KeysServer;
 use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
 use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
+use kindred_wire::pb::session::v1::nonces_server::NoncesServer;
 use kindred_wire::pb::session::v1::session_server::SessionServer;
 use kindred_wire::pb::status::v1::status_server::StatusServer;
 use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
@@ -131,6 +132,7 @@ pub fn services_and_controller(
         .with(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(NoncesServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(StatusServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(HandoffServer::new(handoff).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));

@@ -391,6 +391,11 @@ impl Replica {
         self.run_query(query, age_ms)
     }
 
+    /// Reads local state if the replica has a live leader, as in [`Self::has_live_leader`].
+    pub(crate) fn query_applied(&self, query: &Query) -> Option<ReadResult> {
+        self.run_query(query, self.age_ms_ignoring(2).filter(|age_ms| *age_ms < 2 * TICK_INTERVAL_MS)?).ok()
+    }
+
     pub(crate) fn run_query(&self, query: &Query, age_ms: u64) -> Result<ReadResult, RequestError> {
         let keys = self.ticket_keys();
         let result = self.state.read(|view, live| {

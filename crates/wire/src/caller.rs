@@ -6,6 +6,8 @@ use std::sync::Arc;
 pub const LOCATION_METADATA: &str = "kindred-location-bin";
 /// Request metadata key with which a gateway passes its client's IP address, for rate limits.
 pub const CLIENT_ADDRESS_METADATA: &str = "kindred-client-address";
+/// Request metadata key for WatchTicket. Its value is the latest version of the ticket that the caller has seen.
+pub const TICKET_VERSION_METADATA: &str = "kindred-ticket-version";
 /// Request metadata key that confirms a call during an incident. Its value is the incident's id.
 pub const CONFIRM_INCIDENT_METADATA: &str = "kindred-confirm-incident";
 

@@ -91,6 +91,7 @@ fn request(field: &str) -> Option<String> {
         "stage" => variants(crate::pb::status::v1::Stage::as_str_name),
         "audience" => variants(Audience::as_str_name),
         "access" => "a device proof or a watch secret".into(),
+        "subject" => "a device key, a ticket id or an account id".into(),
         "keep_companions" => "true or false; there is no default".into(),
         "compromised" => "false, unless an operator calls without a proof".into(),
         "token" => "a Kindred token, and no account, session or proof beside it".into(),

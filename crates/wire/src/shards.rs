@@ -10,6 +10,8 @@ use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::{Build, ClusterVersion};
+use kindred_core::crypto::signatures::{SignedMessage, verify};
+use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
 use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
@@ -110,6 +112,19 @@ pub trait Shards: Send + Sync + 'static {
         query: Query,
         consistency: Consistency,
     ) -> BoxFuture<'_, Result<ReadResult, ShardError>>;
+    /// Queries this node's replica without waiting or forwarding. `None` unless that replica has a live leader. The
+    /// state is committed, but a newer one may exist.
+    fn query_applied(&self, _shard: ShardId, _query: &Query) -> Option<ReadResult> {
+        None
+    }
+    /// The region's ticket keys. Empty if this node cannot decrypt them or has not loaded them yet.
+    fn ticket_keys(&self, _region: RegionIndex) -> Arc<TicketKeys> {
+        Arc::default()
+    }
+    /// Verifies a proof that is about to be submitted. A leader on this node does not verify it again.
+    fn verify_proof(&self, proof: SignedMessage) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(verify(&proof.key, &proof.message, &proof.signature)))
+    }
     /// Completes when `aggregate` may have changed since this call, or after `timeout_ms`. Read again in either case.
     /// Call this before reading, so that no change is missed.
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()>;

@@ -25,6 +25,8 @@ pub struct DisplayedTicket {
     pub device: Device,
     pub ticket: TicketId,
     pub qr: Qr,
+    /// The text of the QR code; empty for a typed code.
+    pub payload: String,
 }
 
 /// A signed approval request, with the fields that the history records. It can be sent any number of times.
@@ -115,6 +117,22 @@ impl RecordingClient<'_> {
         self.attempt(op, call, |(_, reply)| record::scanned(reply)).await
     }
 
+    /// Like [`Self::scan`], but signs with the nonce in the QR code.
+    pub async fn scan_payload(
+        self,
+        signer: &LinkedDevice,
+        displayed: &DisplayedTicket,
+        request: RequestId,
+    ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
+        let op = Operation::Scan { account: signer.account.to_string(), ticket: displayed.ticket.to_string() };
+        let mut member = signer.clone();
+        let call = async {
+            let reply = self.client.scan_payload(&mut member, &displayed.payload, request).await?;
+            Ok((member, reply))
+        };
+        self.attempt(op, call, |(_, reply)| record::scanned(reply)).await
+    }
+
     pub async fn approve(self, approval: &PreparedApproval) -> Result<Receipt, Error> {
         let op = Operation::Approve {
             account: approval.account.to_string(),
@@ -142,6 +160,8 @@ impl RecordingClient<'_> {
             ..record::receipt(receipt)
         };
         let watch = self.client.watch_ticket_as(device, ticket, request);
+        // Half of the watches may start from the node's own replica.
+        let watch = if request.0[0].is_multiple_of(2) { watch.after_open() } else { watch };
         let watching = async {
             let outcome = tokio::time::timeout(timeout, ticket_outcome(watch)).await;
             outcome.unwrap_or_else(|_| {

@@ -14,9 +14,9 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::pb::{account::v1 as account, pairing::v1 as pairing, session::v1 as session};
 use kindred_wire::reason::Reason;
 
-use crate::device::ticket_of;
+use crate::device::{SigningContext, ticket_of};
 use crate::transport::nonces::Topic;
-use crate::{Client, Device, Error, LinkedDevice, signed};
+use crate::{Client, Device, Error, LinkedDevice, Qr, signed};
 
 /// The link that the account's owner approves.
 #[derive(Clone, Debug)]
@@ -56,7 +56,7 @@ impl Client {
             device: Some(convert::device(info)),
             home_region: home_region.to_owned(),
         };
-        let signers = [device.signing(Topic::Account(id.clone()))];
+        let signers = [SigningContext { home_region, ..device.signing(Topic::Account(id.clone())) }];
         let reply = self.signed(&signers, message, async |c, r| AccountClient::new(c).register(r).await).await?;
         Ok((device.linked(id, &reply.session, reply.auth_epoch, &reply.home_region)?, reply))
     }
@@ -88,6 +88,20 @@ impl Client {
         Ok(reply)
     }
 
+    /// Like [`Self::scan`], for the whole text of a QR code. Signs with the nonce in it, which saves a round trip.
+    pub async fn scan_payload(
+        &self,
+        linked: &mut LinkedDevice,
+        payload: &str,
+        request: RequestId,
+    ) -> Result<pairing::ScanTicketReply, Error> {
+        let (qr, nonce) = Qr::with_nonce(payload).map_err(|_| Invalid("qr_payload"))?;
+        if let Some(nonce) = nonce {
+            linked.device.signing(Topic::Ticket(ticket_of(&qr.reference))).store_nonce(&nonce);
+        }
+        self.scan(linked, &qr.reference, request).await
+    }
+
     /// Submits the ticket reference from a scanned QR code, and stores the account's current `auth_epoch` in `linked`.
     /// If the stored epoch was stale, signs again and retries once.
     pub async fn scan(
@@ -112,7 +126,7 @@ impl Client {
         message: impl Fn(&LinkedDevice) -> pairing::ScanTicketRequest,
     ) -> Result<pairing::ScanTicketReply, Error> {
         let attempt = async |linked: &LinkedDevice| {
-            let signers = [linked.device.signing(topic.clone())];
+            let signers = [linked.signing_for(topic.clone())];
             self.signed(&signers, || message(linked), async |c, r| PairingClient::new(c).scan_ticket(r).await).await
         };
         let reply = match attempt(linked).await {
@@ -160,6 +174,7 @@ impl Client {
         request: RequestId,
     ) -> Result<(Receipt, u64), Error> {
         let signers = [linked.device.signing(Topic::Ticket(link.ticket))];
+        self.prepare_nonce(&signers).await;
         let reply = signed(&signers, || self.send_batched(approval_request(linked, link, number, request))).await?;
         let policy_version = reply.receipt.as_ref().map_or(0, |receipt| receipt.policy_version);
         Ok((convert::decode_receipt(reply.receipt)?, policy_version))

@@ -213,6 +213,7 @@ impl HandoffWatch {
     }
 
     async fn open(&mut self) -> Result<Streaming<pb::WatchHandoffReply>, Status> {
+        self.client.prepare_nonce(&[self.linked.signing()]).await;
         let (node, channel) = self.client.channel();
         self.node = node;
         let hash = request_hash::of_session(&self.linked.account, &self.companion);

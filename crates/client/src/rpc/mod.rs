@@ -10,6 +10,7 @@ pub(crate) mod handoff;
 mod linking;
 mod manage;
 mod nodes;
+mod nonces;
 pub(crate) mod operator;
 mod reconcile;
 mod status;

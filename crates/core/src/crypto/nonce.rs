@@ -26,7 +26,7 @@ pub fn nonce(key: &TicketKey, shard: ShardId, time_ms: u64) -> [u8; NONCE_LEN] {
 }
 
 /// The shard time that `nonce` claims, unverified.
-pub(crate) fn issued_at_ms(nonce: &[u8]) -> Option<u64> {
+pub fn issued_at_ms(nonce: &[u8]) -> Option<u64> {
     nonce.first_chunk().copied().map(u64::from_be_bytes)
 }
 

@@ -133,7 +133,8 @@ pub fn window(ticket: &Ticket, now_ms: u64) -> (u16, u64) {
     }
 }
 
-fn ticket_answer(ticket: Ticket, keys: &TicketKeys, now_ms: u64) -> TicketAnswer {
+/// Derives what a companion needs from a ticket, at shard time `now_ms`.
+pub fn ticket_answer(ticket: Ticket, keys: &TicketKeys, now_ms: u64) -> TicketAnswer {
     let ticket_ttl_ms = ticket.deadline_ms.saturating_sub(now_ms);
     let (window, left_ms) = match ticket.method {
         Method::Qr => window(&ticket, now_ms),

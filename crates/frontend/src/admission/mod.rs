@@ -12,8 +12,10 @@ use ::metrics::{Gauge, Histogram};
 use http::Extensions;
 use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
 use kindred_admission::{Budgets, Call, Clock, Config, Flow, Gate, Holds, Permit, Priority, RateLimit, Refusal, Scope};
+use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
+use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, SessionId, ShardId};
+use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, ShardId};
 use kindred_core::model::{Ticket, TicketState};
 use kindred_core::state_machine::command::{Command, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
@@ -132,6 +134,13 @@ impl ServiceContext {
         };
         let log_index = |result: &Result<CommitResult, ShardError>| result.as_ref().map_or(0, |done| done.log_index);
         admission.gate.measure(shard.0, self.shards().submit(shard, submission), log_index).await
+    }
+
+    /// Verifies a proof before its budget is charged. A leader on this node reuses the result.
+    async fn is_chargeable(&self, key: &PublicKey, proof: &DeviceProof, (method, arguments): (&str, &Digest)) -> bool {
+        let Some(cluster) = self.shards().cluster() else { return false };
+        let message = proof_bytes(&cluster, method, proof, arguments);
+        self.shards().verify_proof(SignedMessage { key: *key, message, signature: proof.signature }).await
     }
 
     /// Admits a command for a ticket that was issued. A new ticket already has its place.

@@ -140,7 +140,8 @@ impl ServiceContext {
         }
         #[cfg(kindred_mutants)]
         self.mutant_charge_named_account(admission, &submission);
-        let is_chargeable = admission.budgets.limits_tickets() && self.could_open(&applicant.device_key, &submission);
+        let is_chargeable =
+            admission.budgets.limits_tickets() && self.could_open(&applicant.device_key, &submission).await;
         let charge = match is_chargeable.then(|| admission.budgets.charge_open(applicant.keys(ttl_ms(&submission)))) {
             Some(Ok(charge)) => charge,
             None => None,
@@ -162,10 +163,11 @@ impl ServiceContext {
     }
 
     /// False if the leader will open no ticket for this submission, because it lacks a nonce or a valid proof.
-    fn could_open(&self, device_key: &PublicKey, submission: &Submission) -> bool {
+    async fn could_open(&self, device_key: &PublicKey, submission: &Submission) -> bool {
         let Some(proof) = submission.proof.as_ref().filter(|proof| !proof.nonce.is_empty()) else { return false };
         let signed = request_hash::of_command(&submission.envelope.command, submission.reference.as_deref());
-        signed.is_some_and(|(method, arguments)| self.is_valid_proof(device_key, method, proof, &arguments))
+        let Some((method, arguments)) = signed else { return false };
+        self.is_chargeable(device_key, proof, (method, &arguments)).await
     }
 
     /// Mutant: a request for a typed code is charged to the account that it names.

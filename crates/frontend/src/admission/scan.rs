@@ -54,13 +54,15 @@ impl ScanAttempt<'_> {
         session_key: &PublicKey,
         scan: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let budgets = self.ctx.admission().map(|admission| &admission.budgets).filter(|budgets| {
-            budgets.limits_scans()
-                && self.may_count
-                && self.ctx.is_valid_proof(session_key, METHOD_SCAN, &self.signed.proof, &self.arguments)
-        });
-        let Some(budgets) = budgets else { return scan.await };
-        let charge = budgets.charge_scan(self.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?;
+        let budgets = self.ctx.admission().map(|admission| &admission.budgets);
+        let charge = match budgets.filter(|budgets| budgets.limits_scans() && self.may_count) {
+            Some(budgets)
+                if self.ctx.is_chargeable(session_key, &self.signed.proof, (METHOD_SCAN, &self.arguments)).await =>
+            {
+                budgets.charge_scan(self.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?
+            }
+            _ => None,
+        };
         let result = scan.await;
         if let Some(charge) = charge.filter(|_| result.as_ref().is_err_and(is_free)) {
             charge.refund();

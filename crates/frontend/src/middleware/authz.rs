@@ -83,6 +83,7 @@ pub const METHODS: &[MethodRule] = &[
     MethodRule("kindred.pairing.v1.Pairing/ScanTicket", DEVICES),
     MethodRule("kindred.pairing.v1.Pairing/WatchTicket", DEVICES),
     MethodRule("kindred.raft.v1.Peer/Exchange", NODES),
+    MethodRule("kindred.session.v1.Nonces/GetNonce", DEVICES),
     MethodRule("kindred.session.v1.Session/AcquireConnection", DEVICES),
     MethodRule("kindred.session.v1.Session/ListSessions", DEVICES),
     MethodRule("kindred.session.v1.Session/Pin", DEVICES),

@@ -27,8 +27,13 @@ pub use super::error_details::ResponseBody;
 use crate::metrics;
 
 /// The most frequent methods. Their handlers read no request extensions, so none are allocated.
-const WITHOUT_EXTENSIONS: [&str; 2] =
-    ["kindred.pairing.v1.Pairing/ApproveTicket", "kindred.session.v1.Session/Validate"];
+const WITHOUT_EXTENSIONS: [&str; 5] = [
+    "kindred.pairing.v1.Pairing/ApproveTicket",
+    "kindred.pairing.v1.Pairing/ScanTicket",
+    "kindred.pairing.v1.Pairing/WatchTicket",
+    "kindred.session.v1.Nonces/GetNonce",
+    "kindred.session.v1.Session/Validate",
+];
 
 type Reply = BoxFuture<'static, Result<Response<Body>, Infallible>>;
 

@@ -6,6 +6,7 @@ mod location;
 mod policy;
 mod region_outage;
 mod scan_input;
+mod ticket_read;
 mod watch_ticket;
 
 use kindred_core::cluster::version::ClusterVersion;
@@ -15,12 +16,11 @@ use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
 use kindred_core::model::{Rejection, Role, Scan, Ticket, TicketState};
 use kindred_core::state_machine::command::{Command, Decision, Envelope, Principal};
 use kindred_core::state_machine::outcome::Outcome;
-use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::cancel_ticket_reply::Outcome as CancelOutcome;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -51,7 +51,8 @@ impl pb::pairing_server::Pairing for ServiceContext {
         &self,
         request: Request<pb::WatchTicketRequest>,
     ) -> Result<Response<Self::WatchTicketStream>, Status> {
-        self.pairing_reply(watch_ticket::watch(self.clone(), request.into_inner()).await)
+        let seen = watch_ticket::seen_version(request.metadata()).map_err(|failure| self.annotate(failure))?;
+        self.pairing_reply(watch_ticket::watch(self.clone(), request.into_inner(), seen).await)
     }
 
     async fn scan_ticket(
@@ -136,15 +137,18 @@ impl ServiceContext {
         let command = Command::Open { ticket: id, device_key, method, requester, key: None, terms, code_digest: None };
         let mut submission = SignedRequest { proof, key }.submission(command);
         submission.reference = signed_location.map(String::into_bytes);
-        let (_, committed) = self.submit_open(place, submission).await.map_err(refuse)?;
+        let (ticket, committed) = self.submit_open(place, submission).await.map_err(refuse)?;
 
-        // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
-        let read = self.read_ticket(&id).await;
-        let (answer, _) = read.map_err(|_| refuse(Failure::new(Reason::OutcomeUnknown)))?;
+        let read = match self.committed_ticket(ticket, &committed) {
+            Some(read) => read,
+            // The ticket is committed, so a failed read is an unknown outcome. A retry finds the ticket.
+            None => Box::pin(self.read_ticket(&id)).await.map_err(|_| refuse(Failure::new(Reason::OutcomeUnknown)))?,
+        };
+        let answer = &read.answer;
         if answer.is_keyless {
             return Err(refuse(Failure::new(Reason::NewTicket)));
         }
-        let offered = self.ticket_offer(&answer);
+        let offered = self.ticket_offer(&read);
         let reply = pb::OpenTicketReply {
             ticket: convert::raw(id.as_bytes()),
             watch_secret: convert::raw(answer.watch_secret.as_bytes()),
@@ -156,25 +160,6 @@ impl ServiceContext {
             policy_version: answer.ticket.policy_version(),
         };
         Ok((reply, committed.nonce))
-    }
-
-    /// Reads a ticket and the applied log index. The answer includes the secrets derived from the ticket key, if that
-    /// key still exists.
-    pub(crate) async fn read_ticket(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
-        let shard = self.ticket_shard(id)?;
-        let read = self.query(shard, Query::Ticket(*id), Consistency::Linearizable).await?;
-        match read.answer {
-            // A replica without the region keys cannot derive references or secrets. A retry may reach one that can.
-            Answer::Ticket(Some(answer)) if answer.reference.is_empty() && !answer.is_keyless => {
-                Err(Failure::new(Reason::ShardUnavailable))
-            }
-            Answer::Ticket(Some(answer)) => {
-                self.note_ticket_for_admission(&answer.ticket);
-                Ok((*answer, read.applied_index))
-            }
-            Answer::Ticket(None) => Err(Failure::new(Reason::TicketNotFound)),
-            _ => Err(unexpected()),
-        }
     }
 
     async fn scan(
@@ -305,7 +290,7 @@ impl ServiceContext {
             return Ok(None);
         }
         let ticket = match self.read_ticket(id).await {
-            Ok((answer, _)) if answer.ticket.state.is_terminal() => answer.ticket,
+            Ok(read) if read.answer.ticket.state.is_terminal() => read.answer.ticket,
             _ => return Ok(None),
         };
         if signed.key != ticket.device_key

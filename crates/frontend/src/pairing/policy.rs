@@ -43,8 +43,8 @@ impl ServiceContext {
             }
             Ok(terms) => Ok(Some(terms)),
             // The request may be a retry of one that committed under an earlier policy.
-            Err(refusal) => match self.read_ticket(new.id).await {
-                Ok((answer, _)) => Ok(answer.ticket.terms),
+            Err(refusal) => match Box::pin(self.read_ticket(new.id)).await {
+                Ok(read) => Ok(read.answer.ticket.terms.clone()),
                 Err(failure) if failure.reason == Reason::TicketNotFound => {
                     Err(policy_failure(&refusal).with(POLICY_VERSION, policy.version))
                 }
@@ -60,7 +60,7 @@ impl ServiceContext {
         submission: Submission,
     ) -> Result<(Ticket, CommitResult), Failure> {
         match self.submit_ticket(id, submission).await {
-            // Every device's first call gets this and repeats at once, so it is not worth a read.
+            // A device without a nonce gets this and repeats at once, so it is not worth a read.
             Err(failure) if failure.reason == Reason::NonceStale => Err(failure),
             Err(failure) => Err(self.annotate_for(failure, Box::pin(self.policy_version_of(id)).await, id.region())),
             committed => committed,

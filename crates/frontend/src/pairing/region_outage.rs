@@ -7,12 +7,13 @@
 use futures::FutureExt as _;
 use kindred_core::id::{ShardId, TicketId};
 use kindred_core::model::{TicketOutcome, TicketState};
-use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::{Failure, LOST_REGION};
 
 use crate::context::ServiceContext;
+use crate::pairing::ticket_read::TicketRead;
 
 /// How long a shard must be without a leader to count as unreachable. A cross-region election takes up to 5 s.
 const UNREACHABLE_AFTER_MS: u64 = 8_000;
@@ -22,7 +23,7 @@ const HEALTHY_WITHIN_MS: u64 = 2_000;
 impl ServiceContext {
     /// Reads a ticket, but fails with NEW_TICKET if the ticket's shard is in another region and unreachable. It does so
     /// only while the local region's shard is healthy, which shows that this node is not the one cut off.
-    pub(crate) async fn read_ticket_unless_outage(&self, id: &TicketId) -> Result<(TicketAnswer, u64), Failure> {
+    pub(super) async fn read_ticket_unless_outage(&self, id: &TicketId) -> Result<TicketRead, Failure> {
         let age_ms = |shard: Option<ShardId>| Some(self.query_local_now(shard?, Query::Map)?.age_ms);
         let (map, here) = (self.shards().map(), self.shards().region());
         if id.region() != here
@@ -36,7 +37,7 @@ impl ServiceContext {
 
     /// Checks whether a ticket in an unreachable region has linked, and if so returns it in the LINKED state. Consults
     /// the local replica and, if that shows the ticket as approved, the account's home region.
-    pub(crate) async fn linked_despite_outage(&self, id: &TicketId) -> Option<(TicketAnswer, u64)> {
+    pub(super) async fn linked_despite_outage(&self, id: &TicketId) -> Option<TicketRead> {
         let local = self.query_local_now(self.ticket_shard(id).ok()?, Query::Ticket(*id))?;
         let Answer::Ticket(Some(mut answer)) = local.answer else { return None };
         if let TicketState::Approved { scan, envelope, .. } = answer.ticket.state {
@@ -46,7 +47,8 @@ impl ServiceContext {
             answer.ticket.state = TicketState::Linked { account: scan.account, receipt, envelope };
             answer.ticket.version += 1;
         }
-        matches!(answer.ticket.state, TicketState::Linked { .. }).then_some((*answer, local.applied_index))
+        let is_linked = matches!(answer.ticket.state, TicketState::Linked { .. });
+        is_linked.then_some(TicketRead { answer, shard: local.shard, applied_index: local.applied_index })
     }
 
     /// Queries the local replica. Returns `None` unless the answer is immediately available.

@@ -5,11 +5,13 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::code::Code;
 use kindred_core::crypto::canonical::REF_LEN;
+use kindred_core::crypto::nonce::nonce;
 use kindred_core::crypto::request_hash::{METHOD_SCAN, scan, scan_code};
 use kindred_core::id::{Digest, RegionIndex, TicketId};
+use kindred_core::limits::{NONCE_TTL_MS, QR_TICKET_TTL_MS};
 use kindred_core::model::{Account, Method, Scan};
 use kindred_core::state_machine::command::{Command, Submission};
-use kindred_core::state_machine::query::{Answer, Query, TicketAnswer};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -17,10 +19,17 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
 use crate::context::{ServiceContext, SignedRequest, invalid, unexpected};
+use crate::pairing::ticket_read::TicketRead;
 
 /// How long after an account migration the former home region is searched for a code. It covers a ticket's lifetime
 /// and differences between wall clocks.
 const FORMER_HOME_SEARCHED_MS: u64 = 15 * 60_000;
+
+/// Enough for a payload with a P-256 key and a region name of usual length.
+const QR_PAYLOAD_CAPACITY: usize = 176;
+
+// The nonce in a QR payload outlives its ticket.
+const _: () = assert!(NONCE_TTL_MS > QR_TICKET_TTL_MS);
 
 /// What the approver scanned or typed.
 pub(crate) enum ScanInput {
@@ -116,12 +125,13 @@ impl ServiceContext {
     }
 
     /// Builds the QR payload or pairing code that the companion should display now.
-    pub(crate) fn ticket_offer(&self, answer: &TicketAnswer) -> pb::Offered {
+    pub(super) fn ticket_offer(&self, read: &TicketRead) -> pb::Offered {
+        let answer = &read.answer;
         let reference_ttl_ms = answer.reference_ttl_ms;
         match answer.ticket.method {
             Method::Qr => pb::Offered {
                 reference: convert::raw(&answer.reference),
-                qr_payload: self.qr_payload(answer),
+                qr_payload: self.qr_payload(read),
                 reference_ttl_ms,
                 code: String::new(),
             },
@@ -132,10 +142,20 @@ impl ServiceContext {
         }
     }
 
-    /// Builds the QR code's text, `kindred://link/1?r=<ref>&k=<device key>&g=<region>` (`docs/reference/encoding.md`).
-    fn qr_payload(&self, answer: &TicketAnswer) -> String {
-        let reference = URL_SAFE_NO_PAD.encode(&answer.reference);
-        let key = URL_SAFE_NO_PAD.encode(answer.ticket.device_key.as_bytes());
-        format!("kindred://link/1?r={reference}&k={key}&g={}", self.region_name(answer.ticket.id.region()))
+    /// Builds the QR code's text (`docs/reference/encoding.md`). The nonce for the scan dates from the opening, so that
+    /// the text changes only with the reference. A node without the ticket's key omits it.
+    fn qr_payload(&self, read: &TicketRead) -> String {
+        let (ticket, mut text) = (&read.answer.ticket, String::with_capacity(QR_PAYLOAD_CAPACITY));
+        text.push_str("kindred://link/1?r=");
+        URL_SAFE_NO_PAD.encode_string(&read.answer.reference, &mut text);
+        text.push_str("&k=");
+        URL_SAFE_NO_PAD.encode_string(ticket.device_key.as_bytes(), &mut text);
+        if let Some(key) = self.shards().ticket_keys(ticket.id.region()).of(ticket) {
+            text.push_str("&n=");
+            URL_SAFE_NO_PAD.encode_string(nonce(key, read.shard, ticket.opened_at_ms), &mut text);
+        }
+        text.push_str("&g=");
+        text.push_str(&self.region_name(ticket.id.region()));
+        text
     }
 }

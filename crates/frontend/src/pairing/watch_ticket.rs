@@ -1,30 +1,40 @@
 //! `WatchTicket`: streams the ticket's current state and each later one. The stream is pull-based: nothing runs or is
 //! buffered while the client is not reading, and a disconnect frees everything.
+//!
+//! A watch follows the local replica, and reads linearizably once a second and whenever that replica cannot answer.
+//!
+//! **Invariant:** no event is older than an earlier one of the watch, or than the version that its caller has seen.
 
 use std::pin::Pin;
 use std::time::Duration;
 
 use futures::Stream;
 use kindred_core::crypto::request_hash::{METHOD_WATCH, watch as watch_arguments};
-use kindred_core::id::{TicketId, hex};
+use kindred_core::id::{ShardId, TicketId, hex};
+use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
 use kindred_core::model::{Rejection, TicketState};
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::query::TicketAnswer;
+use kindred_wire::caller::TICKET_VERSION_METADATA;
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::reason::Reason;
+use kindred_wire::shards::BoxFuture;
 use kindred_wire::status::Failure;
 use subtle::ConstantTimeEq as _;
+use tokio::time::Instant;
 use tonic::Status;
+use tonic::metadata::MetadataMap;
 
 use crate::context::{NonceResult, ServiceContext, invalid};
 use crate::pairing::approve::{FAILPOINT_SETTLED, linked_message};
+use crate::pairing::ticket_read::TicketRead;
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
-/// How often the ticket is read without a change notification, since one can be missed during a leader change.
+/// How often the ticket is read linearizably, since the local replica may be cut off or miss a notification.
 const POLL_INTERVAL_MS: u64 = 1_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
@@ -53,42 +63,96 @@ struct TicketWatch {
     by_device: bool,
     sent: SentState,
     sent_contested: bool,
-    first_read: Option<(TicketAnswer, u64)>,
+    first_read: Option<TicketRead>,
+    /// The shard and applied index of the latest read.
+    position: (ShardId, u64),
+    /// The subscription that preceded the latest read. `None` if the ticket must be read again at once.
+    changed: Option<BoxFuture<'static, ()>>,
+    /// When the next linearizable read is due.
+    poll_at: Instant,
     polls: u32,
 }
 
-pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) -> NonceResult<EventStream> {
-    let ticket = convert::ticket_id(&request.ticket, "ticket")?;
-    let (answer, applied_index) = ctx.read_ticket_unless_outage(&ticket).await?;
-    let (by_device, next) = match request.access.ok_or_else(|| invalid("access"))? {
+/// The latest version of the ticket that the caller has seen, if it names one.
+pub(super) fn seen_version(metadata: &MetadataMap) -> Result<Option<u64>, Failure> {
+    let version = metadata.get(TICKET_VERSION_METADATA).map(|value| {
+        let version = value.to_str().ok().and_then(|text| text.parse().ok());
+        version.ok_or_else(|| invalid(TICKET_VERSION_METADATA).expecting("a ticket's version, such as 1"))
+    });
+    version.transpose()
+}
+
+/// Starts from the local replica, if it has caught up with the caller. Every refusal is left to a linearizable read.
+fn start_locally(ctx: &ServiceContext, shard: ShardId, id: &TicketId, seen_version: u64) -> Option<TicketRead> {
+    let read = ctx.applied_ticket(shard, id)?;
+    let answer = &read.answer;
+    let is_usable = match answer.ticket.state {
+        // This replica's clock lags a little, so another node may already have shown the next reference.
+        TicketState::Open => answer.reference_ttl_ms > SHARD_TIME_STEP_MS_MAX,
+        TicketState::Scanned(_) | TicketState::Approved { .. } | TicketState::Linked { .. } => true,
+        _ => false,
+    };
+    (is_usable && !answer.reference.is_empty() && answer.ticket.version >= seen_version).then_some(read)
+}
+
+/// Checks the caller's credential. Returns the nonce of its proof, or `None` for a watch secret.
+fn authenticate(
+    ctx: &ServiceContext,
+    access: Option<&Access>,
+    answer: &TicketAnswer,
+) -> Result<Option<Vec<u8>>, Failure> {
+    let (is_valid, nonce) = match access.ok_or_else(|| invalid("access"))? {
+        // Without the ticket key the watch secret cannot be checked. The device can still use a proof.
         Access::WatchSecret(secret) => {
-            // Without the ticket key the watch secret cannot be checked. The device can still use a proof.
-            if answer.is_keyless || !bool::from(answer.watch_secret.as_bytes().ct_eq(&secret)) {
-                return Err(Failure::new(Reason::ProofInvalid));
-            }
-            (false, Vec::new())
+            (!answer.is_keyless && bool::from(answer.watch_secret.as_bytes().ct_eq(secret)), None)
         }
         Access::Proof(proof) => {
-            let (proof, _) = convert::decode_proof(Some(proof))?;
+            let (proof, _) = convert::decode_proof(Some(proof.clone()))?;
             let names_account = proof.account.is_some() || proof.session.is_some();
-            let key = &answer.ticket.device_key;
-            if names_account || !ctx.is_valid_proof(key, METHOD_WATCH, &proof, &watch_arguments(&ticket)) {
-                return Err(Failure::new(Reason::ProofInvalid));
-            }
-            // A proof unlocks the envelope and token, so check the nonce to prevent a replay.
-            (true, ctx.check_nonce(ctx.ticket_shard(&ticket)?, &proof.nonce).await?)
+            let (key, arguments) = (&answer.ticket.device_key, watch_arguments(&answer.ticket.id));
+            (!names_account && ctx.is_valid_proof(key, METHOD_WATCH, &proof, &arguments), Some(proof.nonce))
         }
     };
-    let policy_version = answer.ticket.policy_version();
-    let first_read = Some((answer, applied_index));
+    if is_valid { Ok(nonce) } else { Err(Failure::new(Reason::ProofInvalid)) }
+}
+
+pub(crate) async fn watch(
+    ctx: ServiceContext,
+    request: pb::WatchTicketRequest,
+    seen_version: Option<u64>,
+) -> NonceResult<EventStream> {
+    let ticket = convert::ticket_id(&request.ticket, "ticket")?;
+    let shard = ctx.ticket_shard(&ticket)?;
+    #[cfg(kindred_mutants)]
+    mutant_trust_local_absence(&ctx, shard, &ticket)?;
+    // Subscribe before reading, or a change in between would be missed.
+    let changed = ctx.shards().changed(shard, Aggregate::Ticket(ticket), POLL_INTERVAL_MS);
+    let local = seen_version.and_then(|version| start_locally(&ctx, shard, &ticket, version));
+    let read = match local {
+        Some(read) => read,
+        None => Box::pin(ctx.read_ticket_unless_outage(&ticket)).await?,
+    };
+    // The ticket's id determines its device key and watch secret, so no later state would judge them differently.
+    let nonce = authenticate(&ctx, request.access.as_ref(), &read.answer)?;
+    // A proof unlocks the envelope and token, so check the nonce to prevent a replay.
+    let next = match &nonce {
+        Some(nonce) => match ctx.accept_recent_nonce(read.shard, nonce) {
+            Some(next) => next,
+            None => Box::pin(ctx.check_nonce(read.shard, nonce)).await?,
+        },
+        None => Vec::new(),
+    };
     let watch = TicketWatch {
         ctx,
         ticket,
-        policy_version,
-        by_device,
+        policy_version: read.answer.ticket.policy_version(),
+        by_device: nonce.is_some(),
         sent: SentState::Nothing,
         sent_contested: false,
-        first_read,
+        position: (read.shard, read.applied_index),
+        changed: (read.shard == shard).then_some(changed),
+        first_read: Some(read),
+        poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
         polls: 0,
     };
     let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
@@ -96,6 +160,19 @@ pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchTicketRequest) 
         Some((event, watch))
     }));
     Ok((events, next))
+}
+
+/// Mutant: a ticket that the local replica lacks is reported as missing.
+#[cfg(kindred_mutants)]
+fn mutant_trust_local_absence(ctx: &ServiceContext, shard: ShardId, id: &TicketId) -> Result<(), Failure> {
+    use kindred_core::state_machine::query::{Answer, Query};
+    let read = kindred_core::mutants::is("watch-trusts-local-absence")
+        .then(|| ctx.query_local_now(shard, Query::Ticket(*id)))
+        .flatten();
+    match read.map(|read| read.answer) {
+        Some(Answer::Ticket(None)) => Err(Failure::new(Reason::TicketNotFound)),
+        _ => Ok(()),
+    }
 }
 
 impl TicketWatch {
@@ -121,35 +198,53 @@ impl TicketWatch {
 
     async fn next_reply(&mut self) -> Result<pb::WatchTicketReply, Failure> {
         loop {
-            // Subscribe before reading, or a change in between would be missed.
-            let aggregate = Aggregate::Ticket(self.ticket);
-            let changed = self.ctx.shards().changed(self.ctx.ticket_shard(&self.ticket)?, aggregate, POLL_INTERVAL_MS);
-            let (answer, applied_index) = self.read().await?;
-            if let Some(event) = self.event_for(&answer, applied_index).await {
-                return Ok(pb::WatchTicketReply {
-                    event: Some(event),
-                    ticket_ttl_ms: answer.ticket_ttl_ms,
-                    ticket_version: answer.ticket.version,
-                });
+            let read = match self.first_read.take() {
+                Some(read) => read,
+                None => self.next_read().await?,
+            };
+            let answer = &read.answer;
+            self.position = (read.shard, read.applied_index);
+            // The displayed reference rotates without a write, and the leader's clock decides when.
+            if answer.ticket.state == TicketState::Open && answer.reference_ttl_ms < POLL_INTERVAL_MS {
+                self.poll_at =
+                    self.poll_at.min(Instant::now() + Duration::from_millis(answer.reference_ttl_ms.max(50)));
             }
-            // The displayed reference rotates without a write, so wake on a timer.
-            let poll_after = Duration::from_millis(match answer.ticket.state {
-                TicketState::Open => answer.reference_ttl_ms.max(50),
-                _ => POLL_INTERVAL_MS,
+            let Some(event) = self.event_for(&read).await else { continue };
+            // The same state has a second event.
+            if answer.ticket.contested && !self.sent_contested {
+                self.changed = None;
+            }
+            return Ok(pb::WatchTicketReply {
+                event: Some(event),
+                ticket_ttl_ms: answer.ticket_ttl_ms,
+                ticket_version: answer.ticket.version,
             });
-            tokio::select! {
-                biased;
-                () = changed => {}
-                () = tokio::time::sleep(poll_after) => {}
-            }
         }
     }
 
-    /// Reads the ticket, retrying transient failures.
-    async fn read(&mut self) -> Result<(TicketAnswer, u64), Failure> {
-        if let Some(first_read) = self.first_read.take() {
-            return Ok(first_read);
+    /// Waits for a change or the next poll, and returns a state that is at least as new as the previous one.
+    async fn next_read(&mut self) -> Result<TicketRead, Failure> {
+        loop {
+            if let Some(changed) = self.changed.take() {
+                let _ = tokio::time::timeout_at(self.poll_at, changed).await;
+            }
+            let shard = self.ctx.ticket_shard(&self.ticket)?;
+            self.changed = Some(self.ctx.shards().changed(shard, Aggregate::Ticket(self.ticket), POLL_INTERVAL_MS));
+            let may_follow = Instant::now() < self.poll_at && shard == self.position.0;
+            match may_follow.then(|| self.ctx.applied_ticket(shard, &self.ticket)).flatten() {
+                // An open ticket changes only with time, and this replica's clock could bring back an old reference.
+                Some(read) if read.answer.ticket.state == TicketState::Open => {}
+                Some(read) if read.applied_index >= self.position.1 => return Ok(read),
+                _ => break,
+            }
         }
+        let read = Box::pin(self.poll()).await;
+        self.poll_at = Instant::now() + Duration::from_millis(POLL_INTERVAL_MS);
+        read
+    }
+
+    /// Reads the ticket linearizably, retrying transient failures.
+    async fn poll(&mut self) -> Result<TicketRead, Failure> {
         self.polls += 1;
         if self.polls > POLLS_MAX {
             return Err(Failure::new(Reason::OutcomeUnknown));
@@ -170,13 +265,14 @@ impl TicketWatch {
         }
     }
 
-    /// Returns the event for the ticket state in `answer`, or `None` if that event was already sent.
-    async fn event_for(&mut self, answer: &TicketAnswer, applied_index: u64) -> Option<Event> {
+    /// Returns the event for the ticket state in `read`, or `None` if that event was already sent.
+    async fn event_for(&mut self, read: &TicketRead) -> Option<Event> {
+        let (answer, applied_index) = (&read.answer, read.applied_index);
         let (state, event) = match &answer.ticket.state {
             // The ticket key is gone, so the ticket can no longer be scanned.
             TicketState::Open if answer.is_keyless => self.refused(Failure::new(Reason::NewTicket)),
             TicketState::Open => {
-                (SentState::Reference(answer.reference.clone()), Event::Offered(self.ctx.ticket_offer(answer)))
+                (SentState::Reference(answer.reference.clone()), Event::Offered(self.ctx.ticket_offer(read)))
             }
             TicketState::Scanned(_) => {
                 let number_match = answer.ticket.needs_number_match();
@@ -189,7 +285,7 @@ impl TicketWatch {
                 let token = match self.by_device {
                     // Best effort: LINKED must be delivered, and the device can get a token from `RenewToken`.
                     true => {
-                        let token = self.ctx.first_token(account, &receipt.session);
+                        let token = Box::pin(self.ctx.first_token(account, &receipt.session));
                         tokio::time::timeout(TOKEN_TIMEOUT, token).await.ok().flatten()
                     }
                     false => None,

@@ -2,6 +2,7 @@
 
 mod activity;
 mod link_requests;
+mod nonces;
 mod reconcile;
 mod renew;
 pub(crate) mod suspensions;

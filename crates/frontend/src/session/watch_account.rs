@@ -1,5 +1,8 @@
 //! `WatchAccount`: streams every membership change after a version, in order and without gaps. It also sends the
 //! current state after any other change, and requests to link by code.
+//!
+//! A watch starts with a linearizable read and repeats one every few seconds. In between it follows the local replica,
+//! but never to a state older than one that it has read.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -17,6 +20,7 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
+use tokio::time::Instant;
 use tonic::Status;
 
 use crate::account::account_recovery::pending_recovery;
@@ -26,7 +30,7 @@ use crate::session::link_requests::LinkRequests;
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
 pub(crate) const HEARTBEAT_MS: u64 = 30_000;
-/// How often the account is read without a change notification, since one can be missed during a leader change.
+/// How often the account is read linearizably, since the local replica may be cut off or miss a notification.
 const POLL_INTERVAL_MS: u64 = 5_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
@@ -42,6 +46,10 @@ struct AccountWatch {
     /// Changes read but not yet sent; at most `CHANGES_KEPT`.
     pending: VecDeque<SetChange>,
     heartbeat_due_ms: u64,
+    /// The applied index of the latest read, in `shard`.
+    applied_index: u64,
+    /// When the next linearizable read is due.
+    poll_at: Instant,
     requests: LinkRequests,
     done: bool,
 }
@@ -55,7 +63,7 @@ enum AccountRead {
 pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchAccountRequest) -> Result<EventStream, Failure> {
     let account = convert::account_id(&request.account, "account")?;
     let query = Query::Account(account.clone());
-    let (home, result) = ctx.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
+    let (_, result) = ctx.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
     let current = match result.answer {
         Answer::Account(Some(found)) => found.set_version,
         Answer::Deleted(deletion) => deletion.set_version,
@@ -66,15 +74,25 @@ pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchAccountRequest)
     if request.from_set_version > current {
         return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
     }
-    let shard = ctx.account_shard(home, &account)?;
+    let shard = result.shard;
     let heartbeat_due_ms = ctx.env().clock.monotonic_ms() + HEARTBEAT_MS;
     let (version, record_version) = (request.from_set_version, request.from_record_version);
     #[cfg(kindred_mutants)]
     let version = if kindred_core::mutants::is("watch-resumes-from-latest") { current } else { version };
     let requests = LinkRequests::new(ctx.clone(), account.clone(), shard);
-    let pending = VecDeque::new();
-    let watch =
-        AccountWatch { ctx, account, shard, version, record_version, pending, heartbeat_due_ms, requests, done: false };
+    let watch = AccountWatch {
+        ctx,
+        account,
+        shard,
+        version,
+        record_version,
+        pending: VecDeque::new(),
+        heartbeat_due_ms,
+        applied_index: result.applied_index,
+        poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
+        requests,
+        done: false,
+    };
     Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
         if watch.done {
             return None;
@@ -145,21 +163,38 @@ impl AccountWatch {
                 return Ok(Event::Heartbeat(pb::Heartbeat { set_version: account.set_version, set_digest }));
             }
             let until_heartbeat = Duration::from_millis(self.heartbeat_due_ms - now_ms);
-            tokio::select! {
-                () = changed => {}
-                () = tokio::time::sleep(until_heartbeat) => {}
+            let _ = tokio::time::timeout_at(self.poll_at.min(Instant::now() + until_heartbeat), changed).await;
+        }
+    }
+
+    /// Reads the changes from the local replica, if it has the account and is not behind the previous read. A deletion,
+    /// a migration and a heartbeat are left to a linearizable read.
+    fn read_applied(&mut self) -> Option<AccountRead> {
+        if Instant::now() >= self.poll_at || self.ctx.env().clock.monotonic_ms() >= self.heartbeat_due_ms {
+            return None;
+        }
+        let read = self.ctx.shards().query_applied(self.shard, &Query::Changes(self.account.clone(), self.version))?;
+        match read.answer {
+            Answer::Changes { account: Some(account), changes } if read.applied_index >= self.applied_index => {
+                self.applied_index = read.applied_index;
+                Some(AccountRead::Account(account, changes, read.shard_time_ms))
             }
+            _ => None,
         }
     }
 
     /// Reads the account's changes, retrying transient failures and following migrations.
     async fn read(&mut self) -> Result<AccountRead, Failure> {
+        if let Some(read) = self.read_applied() {
+            return Ok(read);
+        }
         let mut failures = 0;
         loop {
             let query = Query::Changes(self.account.clone(), self.version);
             let failure = match self.ctx.query_account(&self.account, "", query, Consistency::Linearizable).await {
                 Ok((_, result)) => {
-                    self.shard = result.shard;
+                    (self.shard, self.applied_index) = (result.shard, result.applied_index);
+                    self.poll_at = Instant::now() + Duration::from_millis(POLL_INTERVAL_MS);
                     self.requests.set_shard(self.shard);
                     match result.answer {
                         Answer::Changes { account: Some(account), changes } => {

@@ -2,7 +2,9 @@
 
 use std::net::IpAddr;
 
-use kindred_wire::caller::{CLIENT_ADDRESS_METADATA, CONFIRM_INCIDENT_METADATA, LOCATION_METADATA};
+use kindred_wire::caller::{
+    CLIENT_ADDRESS_METADATA, CONFIRM_INCIDENT_METADATA, LOCATION_METADATA, TICKET_VERSION_METADATA,
+};
 use kindred_wire::convert::Invalid;
 use kindred_wire::status::Failure;
 use tonic::Status;
@@ -33,6 +35,12 @@ impl Call {
                 Failure::from(Invalid(CONFIRM_INCIDENT_METADATA)).expecting("the id of an incident, such as 1")
             })?;
             metadata.insert(CONFIRM_INCIDENT_METADATA, id.into());
+        }
+        if let Some(value) = self.headers.get(TICKET_VERSION_METADATA).filter(|_| self.method.kind == Kind::Watch) {
+            let version = value.to_str().ok().and_then(|text| text.parse::<u64>().ok()).ok_or_else(|| {
+                Failure::from(Invalid(TICKET_VERSION_METADATA)).expecting("a ticket's version, such as 1")
+            })?;
+            metadata.insert(TICKET_VERSION_METADATA, version.into());
         }
         Ok(metadata)
     }

@@ -27,6 +27,8 @@ pub(crate) enum Access {
     Unchecked,
     /// The request must have a device proof as its first field. The node verifies it.
     Proof,
+    /// Unchecked, but an account's default home region is the one that `Register` would get.
+    GetNonce,
     OpenTicket,
     ScanTicket,
     Register,
@@ -93,6 +95,7 @@ static METHODS: &[Method] = &[
     signed_write("/kindred.pairing.v1.Pairing/ApproveTicket"),
     signed_write("/kindred.pairing.v1.Pairing/DenyTicket"),
     signed_write("/kindred.pairing.v1.Pairing/CancelTicket"),
+    method("/kindred.session.v1.Nonces/GetNonce", Kind::Read, Access::GetNonce),
     VALIDATE,
     method("/kindred.session.v1.Session/RenewToken", Kind::Read, Access::Proof),
     method("/kindred.session.v1.Session/ListSessions", Kind::Read, Access::Session(Query::ListSessions)),
@@ -173,7 +176,11 @@ mod tests {
                 let name = rpc.input_type().rsplit('.').next().unwrap();
                 let request = file.message_type.iter().find(|message| message.name() == name).unwrap();
                 let has_proof = request.field.iter().any(|field| (field.name(), field.number()) == ("proof", 1));
-                assert_eq!(has_proof, !matches!(method.access, Access::Unchecked | Access::Session(_)), "{path}");
+                assert_eq!(
+                    has_proof,
+                    !matches!(method.access, Access::Unchecked | Access::GetNonce | Access::Session(_)),
+                    "{path}"
+                );
                 assert!(manual.contains(&format!("`{}`", rpc.name())), "{path} is not documented");
                 found += 1;
             }

@@ -1,7 +1,7 @@
 //! Serves one call to an allowed method: applies the method's access rule, forwards it and relays the replies.
 //!
-//! **Invariant:** of the client's metadata, only the id of a confirmed incident reaches a node, and its
-//! trace id if the gateway samples the call.
+//! **Invariant:** of the client's metadata, only the id of a confirmed incident and the version of a watched ticket
+//! reach a node, and its trace id if the gateway samples the call.
 
 pub(crate) mod codec;
 mod metadata;
@@ -104,6 +104,7 @@ impl Call {
         let result = match self.method.access {
             Access::Unchecked => self.forward(message).await,
             Access::Proof | Access::OpenTicket | Access::ScanTicket => self.signed(message).await,
+            Access::GetNonce => self.get_nonce(message).await,
             Access::Register => self.register(message).await,
             Access::StartRecovery => self.start_recovery(message).await,
             Access::Unlink => self.unlink(message).await,

@@ -1,8 +1,8 @@
-//! Access rules for the calls that carry a device proof.
+//! Access rules for the calls that carry a device proof, and for the nonces that they sign.
 
 use bytes::Bytes;
 use kindred_wire::pb::account::v1::{RegisterRequest, StartRecoveryRequest};
-use kindred_wire::pb::session::v1::{DeviceProof, UnlinkReply, UnlinkRequest};
+use kindred_wire::pb::session::v1::{DeviceProof, GetNonceRequest, UnlinkReply, UnlinkRequest};
 use prost::Message as _;
 use tonic::Status;
 
@@ -27,6 +27,14 @@ impl Call {
     pub(super) async fn signed(&self, message: Bytes) -> CallResult {
         require_proof(&message)?;
         self.forward(message).await
+    }
+
+    pub(super) async fn get_nonce(&self, message: Bytes) -> CallResult {
+        let mut request: GetNonceRequest = decode(&message)?;
+        if request.home_region.is_empty() {
+            request.home_region.clone_from(&self.state.config.home_region);
+        }
+        self.forward(encode(&request)).await
     }
 
     pub(super) async fn register(&self, message: Bytes) -> CallResult {

@@ -148,7 +148,7 @@ impl Companion {
         let opened = unless_interrupted(open).await.ok_or_else(cancelled)?.rpc_context("open a ticket")?;
         let ticket = TicketId::from_slice(&opened.ticket)
             .ok_or_else(|| Exit::failed("open a ticket: the reply has no ticket id"))?;
-        let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env));
+        let mut watch = self.client.watch_ticket_as(&self.device, &ticket, request_id(&env)).after_open();
         let number = MatchNumber::of(&self.device.key(), &ticket);
         let mut display = PairingDisplay::new(self.output, number, account.is_some());
         let ended = unless_interrupted(follow(&mut watch, &mut display)).await.transpose()?;

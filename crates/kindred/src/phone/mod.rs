@@ -223,8 +223,9 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
             phone.pair_code(&TypedCode::parse(&code, number.as_deref())?, yes, parse_replacing(replacing)?).await
         }
         Command::Pair { qr, number, yes, replacing, .. } => {
-            let (qr, number) = (parse_qr(&qr.unwrap_or_default())?, parse_number(number.as_deref())?);
-            phone.pair(&qr, number, yes, parse_replacing(replacing)?).await
+            phone
+                .pair(&qr.unwrap_or_default(), parse_number(number.as_deref())?, yes, parse_replacing(replacing)?)
+                .await
         }
         Command::Scan { code: Some(code), .. } => phone.scan_code(&TypedCode::parse(&code, None)?).await,
         Command::Scan { qr, .. } => phone.scan_and_show(&qr.unwrap_or_default()).await,
@@ -306,12 +307,12 @@ impl Phone {
     /// `displayed` is the match number on the companion's screen, if given.
     async fn pair(
         &mut self,
-        qr: &Qr,
+        payload: &str,
         displayed: Option<MatchNumber>,
         yes: bool,
         replacing: Option<SessionId>,
     ) -> anyhow::Result<()> {
-        let reply = self.scan(qr).await?;
+        let (qr, reply) = self.scan(payload).await?;
         self.show_request(&reply, yes);
         let required = show::match_number(&reply);
         if yes && required.is_some() && displayed.is_none() {
@@ -323,11 +324,11 @@ impl Phone {
         if !yes && !confirm(&required.map_or_else(|| String::from("Link this device?"), match_prompt))? {
             return self.deny(&ticket_from_reply(&reply)?).await;
         }
-        self.approve(qr, displayed.or(required), replacing).await
+        self.approve(&qr, displayed.or(required), replacing).await
     }
 
     async fn scan_and_show(&mut self, qr: &str) -> anyhow::Result<()> {
-        let reply = self.scan(&parse_qr(qr)?).await?;
+        let (_, reply) = self.scan(qr).await?;
         show::scanned(&self.member, &reply, self.output)?;
         if self.output == Output::Table {
             // Pasted text may hold quotes and line breaks.
@@ -350,16 +351,17 @@ impl Phone {
         }
     }
 
-    async fn scan(&mut self, qr: &Qr) -> anyhow::Result<ScanTicketReply> {
+    async fn scan(&mut self, payload: &str) -> anyhow::Result<(Qr, ScanTicketReply)> {
+        let qr = parse_qr(payload)?;
         let request = self.file.begin(&format!("scan {}", kindred_core::id::hex(&qr.reference)))?;
-        let result = self.client.scan(&mut self.member, &qr.reference, request).await;
+        let result = self.client.scan_payload(&mut self.member, payload, request).await;
         let reply = finish_request(&mut self.file, "scan", result)?;
         if PublicKey::from_slice(&reply.device_key) != Some(qr.device_key) {
             return Err(Exit::refused(
                 "scan: the ticket's device key does not match the one in the QR code; do not approve it",
             ));
         }
-        Ok(reply)
+        Ok((qr, reply))
     }
 
     async fn approve(

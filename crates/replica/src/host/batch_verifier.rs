@@ -1,9 +1,13 @@
 //! Verifies the signatures of a node's concurrent callers in batches, at a third of the cost of single verification.
 
+use std::sync::Arc;
+
 use kindred_core::crypto::signatures::{SignedMessage, verify_all};
 use kindred_wire::tasks::CriticalTasks;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
+
+use super::verified::VerifiedSignatures;
 
 /// Signatures at which a batch is full. Larger batches save little; this size takes under a millisecond.
 const BATCH_SIGNATURES_MAX: usize = 32;
@@ -12,7 +16,7 @@ const QUEUED_MAX: usize = 1_024;
 
 /// A handle to the task that verifies signatures in batches. The task ends when the last clone is dropped.
 #[derive(Clone)]
-pub struct BatchVerifier(mpsc::Sender<PendingVerification>);
+pub struct BatchVerifier(mpsc::Sender<PendingVerification>, Arc<VerifiedSignatures>);
 
 struct PendingVerification {
     signatures: Vec<SignedMessage>,
@@ -22,12 +26,24 @@ struct PendingVerification {
 impl BatchVerifier {
     pub fn start(tasks: &CriticalTasks) -> (Self, JoinHandle<()>) {
         let (sender, queue) = mpsc::channel(QUEUED_MAX);
-        (Self(sender), tasks.spawn("signature verifier", run(queue)))
+        (Self(sender, Arc::default()), tasks.spawn("signature verifier", run(queue)))
+    }
+
+    /// Verifies a signature that [`Self::verify`] is about to get too, and spares that call the work.
+    pub async fn verify_ahead(&self, signed: SignedMessage) -> bool {
+        let is_valid = self.verify(std::slice::from_ref(&signed)).await == [true];
+        if is_valid {
+            self.1.insert(signed);
+        }
+        is_valid
     }
 
     pub async fn verify(&self, signatures: &[SignedMessage]) -> Vec<bool> {
         if signatures.is_empty() {
             return Vec::new();
+        }
+        if matches!(signatures, [only] if self.1.take(only)) {
+            return vec![true];
         }
         let (reply, verified) = oneshot::channel();
         let pending = PendingVerification { signatures: signatures.to_vec(), reply };

@@ -12,6 +12,7 @@ pub(crate) mod region_keys;
 mod routing;
 pub(crate) mod shard_sync;
 mod supervisor;
+mod verified;
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;

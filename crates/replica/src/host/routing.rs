@@ -10,6 +10,8 @@ use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::crypto::signatures::SignedMessage;
+use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId, Slot};
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::command::Submission;
@@ -341,6 +343,18 @@ impl Shards for Replicas {
         consistency: Consistency,
     ) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
         Box::pin(self.query_at_owner(shard, query, consistency))
+    }
+
+    fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
+        self.replica(shard).filter(|_| !self.is_leaving())?.query_applied(query)
+    }
+
+    fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys> {
+        self.keyring.tickets(Some(region))
+    }
+
+    fn verify_proof(&self, proof: SignedMessage) -> BoxFuture<'_, bool> {
+        Box::pin(self.verifier.verify_ahead(proof))
     }
 
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {

@@ -101,7 +101,11 @@ impl SimAccount {
         let approval =
             PreparedApproval { account: self.account.clone(), ticket, device_key, request, replaces, message };
         let qr = Qr { reference: Vec::new(), device_key, region: String::new() };
-        SignedApproval { displayed: DisplayedTicket { name, device, ticket, qr }, approval, approver: signer }
+        SignedApproval {
+            displayed: DisplayedTicket { name, device, ticket, qr, payload: String::new() },
+            approval,
+            approver: signer,
+        }
     }
 }
 

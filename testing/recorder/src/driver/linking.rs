@@ -74,7 +74,7 @@ impl TestAccount {
             .retry(&actor, Route::write(node), async |client| client.open(&device, &requester, request).await);
         let reply = reply.await.ok()?;
         let (ticket, qr) = (TicketId::from_slice(&reply.ticket)?, Qr::parse(&reply.qr_payload)?);
-        let displayed = DisplayedTicket { name, device, ticket, qr };
+        let displayed = DisplayedTicket { name, device, ticket, qr, payload: reply.qr_payload };
         push_bounded(&mut self.state().tickets, displayed.clone());
         Some(displayed)
     }
@@ -88,7 +88,11 @@ impl TestAccount {
     ) -> Option<LinkedDevice> {
         let request = request_id(&self.driver.env);
         let scan = async |client: RecordingClient<'_>| {
-            client.scan(approver, (&displayed.ticket, &displayed.qr.reference), request).await
+            // Half of the scans ignore the nonce in the QR code, as older apps do.
+            match request.0[0].is_multiple_of(2) && !displayed.payload.is_empty() {
+                true => client.scan_payload(approver, displayed, request).await,
+                false => client.scan(approver, (&displayed.ticket, &displayed.qr.reference), request).await,
+            }
         };
         let (approver, _) = self.write(actor, Route::write(first), Some(displayed.ticket), scan).await.ok()?;
         self.observe_epoch(approver.auth_epoch);

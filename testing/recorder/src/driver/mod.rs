@@ -198,7 +198,12 @@ impl Driver {
     ) -> Arc<Self> {
         let once = RetryPolicy { attempts: 1, attempt: timing.attempt, ..RetryPolicy::default() };
         let node_names = (0..nodes.len()).map(|node| selector.name(node)).collect();
-        let nodes = nodes.into_iter().map(|client| client.with_retry_policy(once)).collect();
+        // Calls through every third node get their nonces from NONCE_STALE, as those of older apps do.
+        let nodes = nodes.into_iter().enumerate().map(|(node, client)| match node % 3 {
+            2 => client.without_nonce_requests(),
+            _ => client,
+        });
+        let nodes = nodes.map(|client| client.with_retry_policy(once)).collect();
         let (sessions, suspended, in_flight) = Default::default();
         Arc::new(Self {
             recorder,

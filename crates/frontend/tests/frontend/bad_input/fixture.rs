@@ -143,6 +143,7 @@ impl Fixture {
             "kindred.edge.v1.Revocations" => revocations::request(name, case),
             "kindred.handoff.v1.Handoff" => handoff::request(self, name, case),
             "kindred.pairing.v1.Pairing" => pairing_calls::request(self, name, case),
+            "kindred.session.v1.Nonces" => super::nonces::request(case),
             "kindred.session.v1.Session" => session_calls::request(self, name, case),
             "kindred.status.v1.Status" => super::status::request(self, name, case),
             _ => panic!("no request builder for {method}"),

@@ -11,6 +11,7 @@ mod fuzzing;
 mod handoff;
 mod linking;
 mod memory;
+mod nonces;
 mod pairing;
 mod revocations;
 mod session;

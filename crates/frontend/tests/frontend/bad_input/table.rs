@@ -595,6 +595,19 @@ pub const TABLE: &[Row] = &[
         ],
     },
     Row {
+        method: "kindred.session.v1.Nonces/GetNonce",
+        shared: &[GATEWAY],
+        own: &[
+            (C::Empty, Field("subject")),
+            (C::Oversized, Field("account")),
+            (C::WrongLength, Field("ticket")),
+            (C::Deadline, NotApplicable("it waits for no shard")),
+            (C::ForeignAccount, Accepted("the reply does not reveal whether the account exists")),
+            (C::WrongRegion, HINT_READ),
+            (C::UnknownRegion, HINT_READ),
+        ],
+    },
+    Row {
         method: "kindred.session.v1.Session/AcquireConnection",
         shared: &[CLUSTER_WIDE],
         own: &[

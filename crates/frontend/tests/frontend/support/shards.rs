@@ -51,14 +51,16 @@ struct Group {
     query_error: Option<ShardError>,
     /// If set, the shard has no leader and local reads report this age.
     leaderless_for_ms: Option<u64>,
-    /// If set, local reads see this stale state.
-    stale: Option<Memory>,
+    /// If set, local reads see this stale state and its applied index.
+    stale: Option<(Memory, u64)>,
 }
 
 pub struct Groups {
     map: Arc<ShardMap>,
     groups: Mutex<BTreeMap<ShardId, Group>>,
     changed: watch::Sender<u64>,
+    /// The linearizable queries and the submissions so far, in order.
+    leader_calls: Mutex<Vec<String>>,
     /// Whether outbox effects are delivered immediately.
     auto_deliver: Mutex<bool>,
     /// Remaining budget of account migration steps.
@@ -79,6 +81,7 @@ impl Groups {
             map,
             groups,
             changed: watch::Sender::new(0),
+            leader_calls: Mutex::default(),
             auto_deliver: Mutex::new(true),
             migration_steps: Mutex::new(usize::MAX),
             cluster_version: Mutex::new(ClusterVersion::LATEST),
@@ -215,6 +218,16 @@ impl Groups {
         self.changed.send_modify(|n| *n += 1);
     }
 
+    /// The requests that needed a leader since the previous call, such as `submit Open` and `read Account`.
+    pub fn take_leader_calls(&self) -> Vec<String> {
+        std::mem::take(&mut *self.leader_calls.lock())
+    }
+
+    fn note_leader_call(&self, kind: &str, request: &impl std::fmt::Debug) {
+        let name: String = format!("{request:?}").chars().take_while(char::is_ascii_alphabetic).collect();
+        self.leader_calls.lock().push(format!("{kind} {name}"));
+    }
+
     pub fn set_submit_time(&self, time: Duration) {
         *self.submit_time.try_lock().unwrap() = time;
     }
@@ -236,7 +249,7 @@ impl Groups {
     pub fn freeze_local_reads(&self, shard: ShardId) {
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
-        group.stale = Some(group.memory.clone());
+        group.stale = Some((group.memory.clone(), group.index));
     }
 
     pub fn propose_as_leader(&self, shard: ShardId, command: Command) -> CommitResult {
@@ -487,6 +500,7 @@ impl Shards for MemoryShards {
     }
 
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
+        self.groups.note_leader_call("submit", &submission.envelope.command);
         Box::pin(async move {
             if self.groups.groups.lock()[&shard].leaderless_for_ms.is_some() {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });
@@ -524,6 +538,9 @@ impl Shards for MemoryShards {
     }
 
     fn query(&self, shard: ShardId, query: Query, level: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
+        if level == Consistency::Linearizable {
+            self.groups.note_leader_call("read", &query);
+        }
         Box::pin(async move {
             let keys = self.groups.ticket_keys(shard);
             let groups = self.groups.groups.lock();
@@ -540,13 +557,27 @@ impl Shards for MemoryShards {
                     Answer::Signed(secret.map(|secret| secret.signer().sign(message)))
                 }
                 _ => {
-                    let stale = group.stale.as_ref().filter(|_| level == Consistency::Local);
+                    let stale = group.stale.as_ref().filter(|_| level == Consistency::Local).map(|(memory, _)| memory);
                     answer(stale.unwrap_or(&group.memory), &keys, group.time_ms, &query).unwrap()
                 }
             };
             let age_ms = group.leaderless_for_ms.unwrap_or_default();
             Ok(ReadResult { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
         })
+    }
+
+    fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
+        let keys = self.groups.ticket_keys(shard);
+        let groups = self.groups.groups.lock();
+        let group = groups.get(&shard).filter(|it| it.query_error.is_none() && it.leaderless_for_ms.is_none())?;
+        let (memory, applied_index) = group.stale.as_ref().map_or((&group.memory, group.index), |(it, at)| (it, *at));
+        let answer = answer(memory, &keys, group.time_ms, query).unwrap();
+        Some(ReadResult { shard, answer, age_ms: 0, shard_time_ms: group.time_ms, applied_index })
+    }
+
+    fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys> {
+        let shard = self.groups.map.slot(region, kindred_core::id::Slot::of(b""));
+        Arc::new(shard.map(|shard| self.groups.ticket_keys(shard)).unwrap_or_default())
     }
 
     fn changed(&self, _: ShardId, _: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {

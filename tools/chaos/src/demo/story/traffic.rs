@@ -130,7 +130,7 @@ impl<'a> Traffic<'a> {
             return Reply::Unknown;
         };
         let (phone, options) = (account.actor(&format!("phone for {name}")), LinkOptions::via(region, region));
-        let displayed = DisplayedTicket { name, device, ticket, qr };
+        let displayed = DisplayedTicket { name, device, ticket, qr, payload: opened.qr_payload };
         let Some(signed) = account.sign(&phone, displayed, &options).await else { return Reply::Unknown };
         if account.finish(&phone, &signed, &options).await.is_none() {
             return Reply::Unknown;
