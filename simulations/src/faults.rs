@@ -42,6 +42,8 @@ faults! {
     Partition = "partition",
     /// Some nodes can receive but not send.
     OneWayPartition = "one_way_partition",
+    /// Connections between two nodes are closed, and so is each new one.
+    ProxyDown = "proxy_down",
     /// Two nodes cannot reach each other, but both reach the rest.
     PartialPartition = "partial_partition",
     /// Connections break, and both ends notice.
@@ -52,6 +54,8 @@ faults! {
     NamesGone = "names_gone",
     /// A process is killed. Its writes survive, synced or not.
     Crash = "crash",
+    /// Like `Crash`, but the peers see its connections close at once.
+    CrashAndClose = "crash_and_close",
     /// A process is killed at a failpoint.
     CrashAtPoint = "crash_at_point",
     PowerLoss = "power_loss",
@@ -176,6 +180,8 @@ pub enum Injection {
     Partition { nodes: Vec<usize>, clients: bool, for_ms: u64 },
     /// Drops outbound traffic of `nodes`. They still receive.
     OneWayPartition { nodes: Vec<usize>, clients: bool, for_ms: u64 },
+    /// Closes each connection between `a` and `b` when it is used, as a proxy without a backend does.
+    ProxyDown { a: usize, b: usize, for_ms: u64 },
     /// Blocks traffic between `a` and `b`.
     PartialPartition { a: usize, b: usize, for_ms: u64 },
     /// Resets all connections of the node.
@@ -186,6 +192,8 @@ pub enum Injection {
     NamesGone { node: usize, for_ms: u64 },
     /// Kills the process and restarts it after `down_ms`. With 0 it stays down until started explicitly.
     Crash { node: usize, down_ms: u64 },
+    /// Like `Crash`, but the machine closes the process's connections at once, as after SIGKILL.
+    CrashAndClose { node: usize, down_ms: u64 },
     /// Kills the process at a failpoint, after letting it pass `skip` times.
     CrashAtPoint { node: usize, point: String, skip: u32, down_ms: u64 },
     /// Cuts the power. Each machine loses the last `lose_per_mille` of its unsynced writes.
@@ -244,6 +252,7 @@ macro_rules! single_node {
             | Self::NamesGone { node: $node, .. }
             | Self::BadConfig { node: $node, .. }
             | Self::Crash { node: $node, .. }
+            | Self::CrashAndClose { node: $node, .. }
             | Self::CrashAtPoint { node: $node, .. }
             | Self::TornWrite { node: $node, .. }
             | Self::SyncError { node: $node, .. }
@@ -278,11 +287,13 @@ impl Injection {
             Self::FeedReorder { .. } => Fault::FeedReorder,
             Self::Partition { .. } => Fault::Partition,
             Self::OneWayPartition { .. } => Fault::OneWayPartition,
+            Self::ProxyDown { .. } => Fault::ProxyDown,
             Self::PartialPartition { .. } => Fault::PartialPartition,
             Self::ConnectionReset { .. } => Fault::ConnectionReset,
             Self::HalfOpen { .. } => Fault::HalfOpen,
             Self::NamesGone { .. } => Fault::NamesGone,
             Self::Crash { .. } => Fault::Crash,
+            Self::CrashAndClose { .. } => Fault::CrashAndClose,
             Self::CrashAtPoint { .. } => Fault::CrashAtPoint,
             Self::PowerLoss { .. } => Fault::PowerLoss,
             Self::TornWrite { .. } => Fault::TornWrite,
@@ -321,6 +332,7 @@ impl Injection {
             | Self::FeedReorder { for_ms, .. }
             | Self::Partition { for_ms, .. }
             | Self::OneWayPartition { for_ms, .. }
+            | Self::ProxyDown { for_ms, .. }
             | Self::PartialPartition { for_ms, .. }
             | Self::NamesGone { for_ms, .. }
             | Self::BadConfig { for_ms, .. }
@@ -347,7 +359,9 @@ impl Injection {
                 }
                 nodes.retain(|node| members.contains(node));
             }
-            Self::PartialPartition { a, b, .. } | Self::LeaderTransfer { node: a, to: b } => {
+            Self::ProxyDown { a, b, .. }
+            | Self::PartialPartition { a, b, .. }
+            | Self::LeaderTransfer { node: a, to: b } => {
                 [&mut *a, &mut *b].into_iter().for_each(retarget);
                 if a == b {
                     *b = members.iter().copied().find(|member| member != a).unwrap_or(*a);
@@ -365,7 +379,9 @@ impl Injection {
             | Self::OneWayPartition { nodes, .. }
             | Self::PowerLoss { nodes, .. }
             | Self::RestartStorm { nodes, .. } => nodes.clone(),
-            Self::PartialPartition { a, b, .. } | Self::LeaderTransfer { node: a, to: b } => vec![*a, *b],
+            Self::ProxyDown { a, b, .. }
+            | Self::PartialPartition { a, b, .. }
+            | Self::LeaderTransfer { node: a, to: b } => vec![*a, *b],
             single_node!(node) => vec![*node],
             _ => Vec::new(),
         }
@@ -379,7 +395,7 @@ impl Injection {
             | Self::OneWayPartition { nodes, .. }
             | Self::PowerLoss { nodes, .. }
             | Self::RestartStorm { nodes, .. } => (nodes.len() == 1).then(|| nodes[0]),
-            Self::PartialPartition { a, .. } => Some(*a),
+            Self::ProxyDown { a, .. } | Self::PartialPartition { a, .. } => Some(*a),
             _ => None,
         }
     }

@@ -105,6 +105,7 @@ pub const ALL: &[&str] = &[
     "forwarded-read-cached",
     "vote-rides-on-append",
     "vote-ignores-log",
+    "failover-without-majority",
     "applied-index-apart",
     "founds-again",
     "replica-id-reused",

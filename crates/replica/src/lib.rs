@@ -54,6 +54,7 @@ pub use host::availability::{Availability, PeerCache};
 pub use host::readiness::ShardCounts;
 pub use host::{Options, ReplicaStatus, Replicas};
 pub use raft::election::Timings;
+pub use raft::failover::EarlyElection;
 pub use replica::Replica;
 pub use state::shard_map::SharedShardMap;
 pub use transport::frames::FORMAT;

@@ -19,7 +19,7 @@ use tokio::task::AbortHandle;
 use crate::clock;
 use crate::faults::Fault;
 use crate::net::digest::TrafficDigest;
-use crate::net::rules::{Host, NetworkFaults};
+use crate::net::rules::{Host, LATENCY_US, NetworkFaults};
 
 /// Range of µs after which an endpoint notices a broken stream: soon through a reset, or late through a keepalive.
 const RESET_DELAY_US: (u64, u64) = (50_000, 2_000_000);
@@ -188,6 +188,12 @@ impl Fabric {
         !streams.is_empty()
     }
 
+    /// Closes all of the host's connections, which its peers notice after the usual latency.
+    pub fn close_streams(&self, host: Host) {
+        let mut core = self.core.lock();
+        core.streams_of(host).into_iter().for_each(|stream| core.close_stream(stream));
+    }
+
     /// Drops the host's next successful replies to client mutations.
     pub fn drop_replies(&self, host: Host, count: u32) {
         self.core.lock().machines[host].replies_to_drop += count;
@@ -254,6 +260,9 @@ impl Fabric {
             return;
         }
         record(&self.traffic, at_us, (from, to), &kind);
+        if core.rules.conditions.closing.contains(&(from, to)) {
+            return core.close_stream(stream);
+        }
         if !to_server && is_mutation && core.machines[from].replies_to_drop > 0 && is_success_head(&kind) {
             core.machines[from].replies_to_drop -= 1;
             core.rules.counts.add(Fault::ReplyLost);
@@ -374,6 +383,20 @@ impl Core {
         for (to, to_server) in [(client, false), (server, true)] {
             let (min, max) = if late { KEEPALIVE_DELAY_US } else { RESET_DELAY_US };
             let due_us = clock::now_us() + self.rng.random_range(min..=max);
+            self.schedule(due_us, Packet { to, stream, to_server, kind: Kind::Reset });
+        }
+    }
+
+    /// Like [`Self::break_stream`], but both ends notice after the usual latency, unless a partition is between them.
+    fn close_stream(&mut self, stream: u64) {
+        let Some(found) = self.streams.get_mut(&stream).filter(|found| !found.dead) else { return };
+        let (client, server) = (found.client, found.server);
+        if self.rules.is_blocked(client, server) || self.rules.is_blocked(server, client) {
+            return self.break_stream(stream, true);
+        }
+        found.dead = true;
+        for (to, to_server) in [(client, false), (server, true)] {
+            let due_us = clock::now_us() + self.rng.random_range(LATENCY_US.0..=LATENCY_US.1);
             self.schedule(due_us, Packet { to, stream, to_server, kind: Kind::Reset });
         }
     }

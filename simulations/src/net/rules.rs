@@ -26,6 +26,8 @@ pub struct NetworkConditions {
     pub feed: (u32, u32),
     /// Blocked (from, to) pairs of nodes.
     pub blocked: BTreeSet<(Host, Host)>,
+    /// (from, to) pairs of nodes whose connections close when they are used.
+    pub closing: BTreeSet<(Host, Host)>,
     /// Blocked directions between a node and all clients: (node, whether towards the node).
     pub cut_off: BTreeSet<(Host, bool)>,
 }
@@ -52,6 +54,7 @@ impl NetworkConditions {
                 Injection::OneWayPartition { nodes: isolated, clients, .. } => {
                     conditions.partition(isolated, nodes, (true, false), *clients);
                 }
+                Injection::ProxyDown { a, b, .. } => conditions.closing.extend([(*a, *b), (*b, *a)]),
                 Injection::PartialPartition { a, b, .. } => conditions.blocked.extend([(*a, *b), (*b, *a)]),
                 _ => {}
             }

@@ -1,6 +1,6 @@
 //! The full-stack network: tonic's HTTP/2 over turmoil's sockets, plus connection faults that turmoil lacks.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -38,6 +38,8 @@ pub struct Streams {
 #[derive(Default)]
 struct Process {
     muted: AtomicBool,
+    /// Hosts whose connections with this one fail when they are used.
+    closing: Mutex<BTreeSet<String>>,
     replies_to_drop: AtomicU32,
     replies_dropped: AtomicU32,
 }
@@ -67,6 +69,11 @@ impl Streams {
     /// Sets whether the host's writes are discarded and its reads hang.
     pub fn set_muted(&self, host: &str, muted: bool) {
         self.process(host).muted.store(muted, Ordering::Relaxed);
+    }
+
+    /// Sets the hosts whose connections with `host`, old and new, fail when they are used.
+    pub fn set_closing(&self, host: &str, peers: BTreeSet<String>) {
+        *self.process(host).closing.lock() = peers;
     }
 
     /// Drops the host's next `count` replies to gateways by resetting the connection instead of sending them.
@@ -101,6 +108,7 @@ impl Streams {
     fn wrap(self: &Arc<Self>, host: &str, gateway: bool, stream: turmoil::net::TcpStream) -> Stream {
         let end = |address: io::Result<std::net::SocketAddr>| address.map_or_else(|_| "?".into(), |a| a.to_string());
         let label = format!("{} -> {}", end(stream.local_addr()), end(stream.peer_addr()));
+        let peer = stream.peer_addr().ok().and_then(|address| turmoil::reverse_lookup(address.ip()));
         let endpoint = Arc::new(Endpoint { host: host.to_owned(), state: Mutex::default() });
         let mut last_id = self.last_id.lock();
         *last_id += 1;
@@ -112,6 +120,7 @@ impl Streams {
         Stream::new(FaultyStream {
             stream,
             label,
+            peer: peer.unwrap_or_default(),
             number: *last_id,
             gateway,
             endpoint,
@@ -181,6 +190,8 @@ impl Listener for SimListener {
 struct FaultyStream {
     stream: turmoil::net::TcpStream,
     label: String,
+    /// The name of the host at the other end.
+    peer: String,
     number: u64,
     gateway: bool,
     endpoint: Arc<Endpoint>,
@@ -197,6 +208,7 @@ enum StreamStatus {
 impl FaultyStream {
     fn status(&self, cx: &Context<'_>) -> StreamStatus {
         let mut state = self.endpoint.state.lock();
+        state.broken |= self.process.closing.lock().contains(&self.peer);
         if state.broken {
             return StreamStatus::Broken;
         }

@@ -37,6 +37,7 @@ built_in! {
     "bad-policy",
     "change-cut-short",
     "changes-that-race",
+    "closed-connections",
     "cut-off-leaders",
     "cut-while-approved",
     "dead-code",

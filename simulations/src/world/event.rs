@@ -132,7 +132,7 @@ impl EventKind {
 
 fn peer(injection: &Injection) -> Option<usize> {
     match injection {
-        Injection::PartialPartition { b, .. } => Some(*b),
+        Injection::ProxyDown { b, .. } | Injection::PartialPartition { b, .. } => Some(*b),
         Injection::LeaderTransfer { to, .. } => Some(*to),
         _ => None,
     }

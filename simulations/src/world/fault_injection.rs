@@ -51,6 +51,8 @@ impl World {
         }
         let at_us = self.now_us();
         self.observer.events.insert(position, Event { at_us, kind: EventKind::Injected(injection.clone()) });
+        let now = self.elapsed();
+        self.checks.early_elections.on_fault(injection, self.setup.nodes, now);
         if !is_counted_on_firing {
             self.fault_counts.add(fault);
         }
@@ -187,6 +189,7 @@ impl World {
         let needs_process = matches!(
             fault,
             Fault::Crash
+                | Fault::CrashAndClose
                 | Fault::CrashAtPoint
                 | Fault::TornWrite
                 | Fault::SyncError
@@ -233,6 +236,12 @@ impl World {
                 }
             }
             Injection::Crash { node, down_ms } => {
+                self.crash(*node)?;
+                self.restart_after(*node, *down_ms);
+            }
+            Injection::CrashAndClose { node, down_ms } => {
+                let sim_node = self.node(*node)?;
+                self.network.close_connections(&sim_node);
                 self.crash(*node)?;
                 self.restart_after(*node, *down_ms);
             }

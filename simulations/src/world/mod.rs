@@ -4,7 +4,7 @@
 //!   World ─┬─ network: turmoil ("tonic"), or lockstep runtimes that exchange whole messages ("messages")
 //!          ├─ node: disk, clock and kill switch, which outlive each process
 //!          ├─ fault_injection: inject, heal, and scheduled restarts
-//!          ├─ checks: unexplained failures, repairs, low disk space, the cluster version and handoff deadlines
+//!          ├─ checks: unexplained failures, repairs, low disk space, early elections, cluster version, handoffs
 //!          └─ observer: leaders, installed snapshots, applied entries
 //! ```
 //!
@@ -290,6 +290,8 @@ impl World {
         sim_node.clear_process();
         self.linking_views.remove(&node);
         self.checks.failures.on_exit(node);
+        let now = self.elapsed();
+        self.checks.early_elections.on_exit(node, self.setup.nodes, now);
         let disk = sim_node.disk();
         let unsynced = disk.unsynced() as u64;
         let torn = u64::from(disk.is_torn());

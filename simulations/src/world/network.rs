@@ -217,6 +217,13 @@ impl SimNetwork {
         }
     }
 
+    /// Closes the connections of a process that is about to be stopped. turmoil does that for every stopped host.
+    pub(super) fn close_connections(&mut self, sim_node: &SimNode) {
+        if let Self::Messages(messages) = self {
+            messages.fabric.close_streams(sim_node.index);
+        }
+    }
+
     pub(super) fn drop_replies(&mut self, sim_node: &SimNode, count: u32) {
         match self {
             Self::Tonic(tonic) => tonic.streams.drop_replies(&sim_node.name, count),
@@ -251,6 +258,10 @@ impl Tonic {
         self.sim.set_fail_rate(f64::from(conditions.loss) / 1_000.0);
         let extra = Duration::from_micros(if conditions.delay.0 > 0 { conditions.delay.1 } else { 0 });
         self.sim.set_max_message_latency(LATENCY.1 + extra);
+        for (node, name) in self.nodes.iter().enumerate() {
+            let peers = conditions.closing.iter().filter(|(from, _)| *from == node);
+            self.streams.set_closing(name, peers.filter_map(|(_, to)| self.nodes.get(*to).cloned()).collect());
+        }
         let mut blocked = BTreeSet::new();
         for (from, to) in &conditions.blocked {
             if let (Some(from), Some(to)) = (self.nodes.get(*from), self.nodes.get(*to)) {

@@ -6,6 +6,7 @@ mod determinism;
 mod log_purge;
 mod mutants;
 mod recovery;
+mod replication;
 mod tool;
 mod workload;
 mod world;

@@ -16,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures::future::join_all;
+use kindred_core::id::ShardId;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 use parking_lot::Mutex;
@@ -36,6 +37,24 @@ pub(crate) struct LeaderStreams {
     timings: Timings,
     /// The latest stream of each node that has led a shard.
     latest: Mutex<BTreeMap<String, LeaderStream>>,
+    elections: Mutex<BTreeMap<ShardId, EarlyElection>>,
+}
+
+/// An election that this node started before the leader's lease had expired.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct EarlyElection {
+    /// The term that the election was to end.
+    pub term: u64,
+    /// Node names of that term's leader and of the voters.
+    pub leader: String,
+    pub voters: Vec<String>,
+}
+
+impl Replicas {
+    /// The latest early election that this process has started in each shard.
+    pub fn early_elections(&self) -> BTreeMap<ShardId, EarlyElection> {
+        self.leader_streams.elections.lock().clone()
+    }
 }
 
 #[derive(Default)]
@@ -49,7 +68,7 @@ struct LeaderStream {
 
 impl LeaderStreams {
     pub(crate) fn new(timings: Timings) -> Self {
-        Self { timings, latest: Mutex::default() }
+        Self { timings, latest: Mutex::default(), elections: Mutex::default() }
     }
 
     /// Records the first append or heartbeat on a stream from `node`. Returns the number for [`on_stream_closed`].
@@ -78,6 +97,15 @@ impl LeaderStreams {
         let latest = self.latest.lock();
         let led_shards = latest.get(&leader.name).and_then(|stream| stream.led_shards.as_ref());
         led_shards.is_some_and(|shards| !shards.contains(&replica.shard().0))
+    }
+
+    fn record_election(&self, shard: ShardId, membership: &Membership, vote: &Vote) {
+        let name = |id: u64| membership.get_node(&id).map(|member| member.name.clone());
+        let (term, leader) = (vote.leader_id.term, name(vote.leader_id.voted_for).unwrap_or_default());
+        tracing::info!(shard = shard.0, term, leader, "a majority has lost its connection to the leader; electing now");
+        metrics::counter!(crate::metrics::EARLY_ELECTIONS).increment(1);
+        let voters = membership.voter_ids().filter_map(name).collect();
+        self.elections.lock().insert(shard, EarlyElection { term, leader, voters });
     }
 
     fn heartbeat(&self) -> Duration {
@@ -164,9 +192,7 @@ async fn campaign(replicas: &Replicas, replica: &Replica) {
         // With five voters, the second best candidate has a majority too. Each voter that may be better goes first.
         let is_next = majority_since.is_some_and(|since| since.elapsed() >= streams.heartbeat() * refused);
         if is_next && streams.is_gone(replica, membership, &vote) {
-            let (shard, term) = (replica.shard().0, vote.leader_id.term);
-            tracing::info!(shard, term, "a majority has lost the leader's process; starting an election");
-            metrics::counter!(crate::metrics::EARLY_ELECTIONS).increment(1);
+            streams.record_election(replica.shard(), membership, &vote);
             // openraft ignores this if the vote has changed meanwhile.
             let _ = replica.raft.handle_transfer_leader(TransferLeaderRequest::new(vote, replica.id, None)).await;
             return;

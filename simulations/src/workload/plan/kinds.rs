@@ -78,6 +78,8 @@ pub const ALL: &[FaultRate] = &[
     rate(Fault::HandoffUnlinked, 1..3),
     rate(Fault::HandoffMoved, 1..3),
     rate(Fault::StrangerCodes, 1..4),
+    rate(Fault::CrashAndClose, 1..5),
+    rate(Fault::ProxyDown, 1..5),
 ];
 
 /// Draws one event. Faults that destroy data hit only `victim`, so that a majority keeps the data.
@@ -128,6 +130,7 @@ fn network_fault(fault: Fault, bounds: PlanBounds, rng: &mut StdRng) -> Option<I
         Fault::Partition => Injection::Partition { nodes: minority, clients, for_ms },
         Fault::OneWayPartition => Injection::OneWayPartition { nodes: minority, clients, for_ms },
         Fault::PartialPartition => Injection::PartialPartition { a, b, for_ms },
+        Fault::ProxyDown => Injection::ProxyDown { a, b, for_ms },
         Fault::ConnectionReset => Injection::ConnectionReset { node: a },
         Fault::HalfOpen => Injection::HalfOpen { node: a },
         Fault::NamesGone => Injection::NamesGone { node: a, for_ms },
@@ -144,6 +147,7 @@ fn machine_fault(fault: Fault, (victim, bounds): (usize, PlanBounds), rng: &mut 
     let down_ms = if rng.random_bool(0.3) { rng.random_range(5_000..30_000) } else { rng.random_range(100..3_000) };
     Some(match fault {
         Fault::Crash => Injection::Crash { node, down_ms },
+        Fault::CrashAndClose => Injection::CrashAndClose { node, down_ms },
         Fault::CrashAtPoint => {
             // Migration and snapshot failpoints are rarely hit, so choose them more often and crash on the first hit.
             let is_rare = |point: &str| point.starts_with("move.") || point == "snapshot.mid";

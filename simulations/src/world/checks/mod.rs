@@ -3,6 +3,7 @@
 //! Deadlines count only *calm* time, in which every member runs and no fault disturbs the cluster.
 
 mod cluster_version;
+mod early_elections;
 mod handoff_deadlines;
 mod low_disk;
 mod repairs;
@@ -22,6 +23,7 @@ pub(super) struct Checks {
     pub(super) repairs: repairs::Repairs,
     pub(super) failures: unexplained::Failures,
     pub(super) versions: cluster_version::Versions,
+    pub(super) early_elections: early_elections::EarlyElections,
     handoffs: handoff_deadlines::HandoffDeadlines,
     low_disk: low_disk::LowDiskLeaders,
     calm_since: Duration,
@@ -51,6 +53,7 @@ impl World {
         self.check_repairs();
         self.check_replica_failures();
         self.check_low_disk_leaders();
+        self.check_early_elections();
         self.check_cluster_version();
         self.check_handoff_deadlines();
     }

@@ -2,5 +2,6 @@ mod compatibility;
 mod data_loss;
 mod divergence;
 mod durability;
+mod failover;
 mod online_backup;
 mod recovery;

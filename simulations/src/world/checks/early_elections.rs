@@ -1,0 +1,82 @@
+//! A replica skips the leader's lease only if a majority of the voters have lost their connection from it (I35).
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kindred_core::id::ShardId;
+use kindred_replica::EarlyElection;
+
+use crate::faults::Injection;
+use crate::world::World;
+
+/// How long after a fault a connection may still be found closed. A keepalive takes up to 30 s to notice.
+const FAULT_LINGERS: Duration = Duration::from_secs(40);
+
+#[derive(Default)]
+pub(in crate::world) struct EarlyElections {
+    /// When a fault last affected the connections between two nodes, lower index first.
+    disturbed_at: BTreeMap<(usize, usize), Duration>,
+    /// The term of the latest checked election, by candidate and shard.
+    checked: BTreeMap<(usize, ShardId), u64>,
+}
+
+impl EarlyElections {
+    /// Records that the fault may have closed connections: those of the nodes that it names, or all if it names none.
+    pub(in crate::world) fn on_fault(&mut self, injection: &Injection, nodes: usize, now: Duration) {
+        let targets = injection.targets();
+        let is_pair = matches!(injection, Injection::ProxyDown { .. } | Injection::PartialPartition { .. });
+        self.disturb(nodes, now, |a, b| match (targets.contains(&a), targets.contains(&b)) {
+            (has_a, has_b) if is_pair => has_a && has_b,
+            (has_a, has_b) => has_a || has_b || targets.is_empty(),
+        });
+    }
+
+    pub(in crate::world) fn on_exit(&mut self, node: usize, nodes: usize, now: Duration) {
+        self.disturb(nodes, now, |a, b| a == node || b == node);
+    }
+
+    fn disturb(&mut self, nodes: usize, now: Duration, is_affected: impl Fn(usize, usize) -> bool) {
+        let pairs = (0..nodes).flat_map(|b| (0..b).map(move |a| (a, b)));
+        self.disturbed_at.extend(pairs.filter(|(a, b)| is_affected(*a, *b)).map(|pair| (pair, now)));
+    }
+
+    fn is_disturbed(&self, a: usize, b: usize, now: Duration) -> bool {
+        self.disturbed_at.get(&(a.min(b), a.max(b))).is_some_and(|at| now < *at + FAULT_LINGERS)
+    }
+}
+
+impl World {
+    pub(super) fn check_early_elections(&mut self) {
+        let (nodes, now) = (self.setup.nodes, self.elapsed());
+        for injection in self.active_faults.values() {
+            self.checks.early_elections.on_fault(injection, nodes, now);
+        }
+        for node in 0..nodes {
+            if !self.is_up(node) {
+                self.checks.early_elections.on_exit(node, nodes, now);
+            }
+            let Some(replicas) = self.replicas(node) else { continue };
+            for (shard, election) in replicas.early_elections() {
+                if self.checks.early_elections.checked.insert((node, shard), election.term) != Some(election.term) {
+                    self.check_early_election(node, shard, &election);
+                }
+            }
+        }
+    }
+
+    fn check_early_election(&mut self, candidate: usize, shard: ShardId, election: &EarlyElection) {
+        let EarlyElection { term, leader, voters } = election;
+        let index = |name: &String| (0..self.setup.nodes).find(|node| self.setup.name(*node) == *name);
+        let Some(old) = index(leader) else { return };
+        let has_lost = |voter: &usize| self.checks.early_elections.is_disturbed(old, *voter, self.elapsed());
+        let lost = voters.iter().filter_map(index).filter(has_lost).count();
+        if lost <= voters.len() / 2 {
+            let (candidate, voters) = (self.setup.name(candidate), voters.len());
+            let text = format!(
+                "{candidate} ended term {term} of shard {shard} early, but only {lost} of {voters} voters can have \
+                 lost their connection from {leader}"
+            );
+            self.report("early_election", text);
+        }
+    }
+}

@@ -1,0 +1,252 @@
+//! Early elections and commit notifications, in simulated time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use kindred_client::request_id;
+use kindred_core::id::ShardId;
+use kindred_simulations::faults::Injection;
+use kindred_simulations::scenarios::owner::Owner;
+use kindred_simulations::world::{Network, Setup, World};
+use kindred_wire::pb::admin::v1::Survival;
+use tracing::field::{Field, Visit};
+use tracing_subscriber::Layer;
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::layer::{Context, SubscriberExt as _};
+
+const NETWORKS: [Network; 2] = [Network::Messages, Network::Tonic];
+/// The first shard of the second region, which node 1 leads.
+const BOSTON: ShardId = ShardId(200);
+/// Less than the lease of [`slow_elections`], so only an early election ends within it.
+const BEFORE_LEASE_ENDS: Duration = Duration::from_secs(1);
+
+fn slow_elections(seed: u64, network: Network) -> Setup {
+    let mut setup = Setup::new(seed, network);
+    (setup.raft_settings.election_min_ms, setup.raft_settings.election_max_ms) = (2_000, 3_000);
+    setup
+}
+
+fn start(setup: Setup) -> World {
+    let mut world = World::new(setup).unwrap();
+    world.start_all().unwrap();
+    settle(&mut world);
+    world
+}
+
+/// Runs until all nodes are ready, each region's shards are led there, and no leader has changed for two seconds.
+fn settle(world: &mut World) {
+    loop {
+        let before = leaders(world);
+        world.run_for(Duration::from_secs(2)).unwrap();
+        let is_home = |(shard, home): &(ShardId, Option<kindred_core::id::RegionIndex>)| {
+            let region = before.get(shard).map(|(node, _)| node % world.setup().regions);
+            region.is_some_and(|region| home.is_none_or(|home| usize::from(home.0) == region))
+        };
+        let is_ready = world.members().into_iter().all(|node| world.is_ready(node));
+        if is_ready && leaders(world) == before && world.setup().map().shards().iter().all(is_home) {
+            return;
+        }
+    }
+}
+
+/// Each shard's leader and term.
+fn leaders(world: &World) -> BTreeMap<ShardId, (usize, u64)> {
+    let shards = world.setup().map().shards().into_iter();
+    shards.filter_map(|(shard, _)| Some((shard, world.leader(shard)?))).collect()
+}
+
+fn early_elections(world: &World) -> usize {
+    world.members().into_iter().filter_map(|node| world.replicas(node)).map(|node| node.early_elections().len()).sum()
+}
+
+/// Kills the node, and asserts that each of its shards gets a new leader in the next term, so without a split vote.
+#[track_caller]
+fn assert_replaced_early(world: &mut World, node: usize, down_ms: u64) {
+    let before = leaders(world);
+    assert!(before.values().any(|(leader, _)| *leader == node));
+    world.inject(&Injection::CrashAndClose { node, down_ms }).unwrap();
+    let (until, mut first) = (world.elapsed() + BEFORE_LEASE_ENDS, BTreeMap::new());
+    while world.elapsed() < until {
+        world.step().unwrap();
+        for (shard, leader) in leaders(world).into_iter().filter(|(shard, leader)| before[shard] != *leader) {
+            first.entry(shard).or_insert(leader);
+        }
+    }
+    for (shard, (leader, term)) in before {
+        let next = first.get(&shard).map(|(next, later)| (*next != node, *later));
+        assert_eq!(next, (leader == node).then_some((true, term + 1)), "shard {shard} in {:?}", world.setup());
+    }
+    assert_eq!(world.violations(), []);
+}
+
+/// Has `accounts` clients in Boston change their device limit without a pause.
+fn write_continuously(world: &mut World, accounts: u64) {
+    for number in 0..accounts {
+        let name = format!("account-{number}");
+        let (connector, env, account) = (world.connector(&name, &[1, 0, 2]), world.env(number + 1), name.clone());
+        world.client(&name, async move {
+            let client = connector.connect()?;
+            let owner = Owner::register(&client, env.clone(), &account, "boston").await?;
+            for limit in [5, 6].into_iter().cycle() {
+                // A write may fail during a fault.
+                let _ = client.set_limit(&owner.phone, limit, request_id(&env)).await;
+            }
+            Ok(())
+        });
+    }
+    world.run_for(Duration::from_secs(2)).unwrap();
+}
+
+#[test]
+fn killed_leader_of_many_shards_is_replaced_before_its_lease_ends() {
+    for network in NETWORKS {
+        let mut world = start(Setup { shards_per_region: 4, ..slow_elections(1, network) });
+        write_continuously(&mut world, 2);
+        assert_replaced_early(&mut world, 1, 0);
+    }
+}
+
+#[test]
+fn leader_that_restarts_at_once_is_replaced_before_its_lease_ends() {
+    for network in NETWORKS {
+        assert_replaced_early(&mut start(slow_elections(2, network)), 1, 1);
+    }
+}
+
+#[test]
+fn five_voters_elect_early_without_a_split_vote() {
+    for seed in 0..3 {
+        let mut world = start(Setup { nodes: 5, shards_per_region: 2, ..slow_elections(seed, Network::Messages) });
+        let connector = world.connector("operator", &[0]);
+        world.client("operator", async move {
+            Ok(connector.connect()?.set_region_policy("boston", Survival::Region, 5).await?)
+        });
+        let voters = |world: &World| {
+            let status = world.replicas(1).unwrap().status();
+            status.iter().find(|status| status.shard == BOSTON).map_or(0, |status| status.voters.len())
+        };
+        while voters(&world) < 5 {
+            world.step().unwrap();
+        }
+        settle(&mut world);
+        let (leader, _) = world.leader(BOSTON).unwrap();
+        assert_replaced_early(&mut world, leader, 0);
+        assert_eq!(world.leader(BOSTON).map(|(next, _)| world.setup().region(next)), Some("boston"));
+    }
+}
+
+#[test]
+fn node_that_is_short_of_disk_votes_but_does_not_campaign() {
+    for (low, other) in [(0, 2), (2, 0)] {
+        let mut world = start(slow_elections(3, Network::Messages));
+        world.inject(&Injection::DiskLow { node: low, for_ms: 0 }).unwrap();
+        world.run_for(Duration::from_secs(3)).unwrap();
+        world.inject(&Injection::CrashAndClose { node: 1, down_ms: 0 }).unwrap();
+        world.run_for(BEFORE_LEASE_ENDS).unwrap();
+        assert_eq!(world.leader(BOSTON).map(|(leader, _)| leader), Some(other));
+        assert!(world.replicas(low).unwrap().early_elections().is_empty());
+    }
+}
+
+#[test]
+fn closed_connections_do_not_depose_a_running_leader() {
+    let faults = [
+        Injection::ProxyDown { a: 0, b: 1, for_ms: 2_000 },
+        Injection::ConnectionReset { node: 1 },
+        Injection::ProxyDown { a: 1, b: 2, for_ms: 100 },
+    ];
+    for (network, fault) in NETWORKS.into_iter().flat_map(|network| faults.iter().map(move |fault| (network, fault))) {
+        let mut world = start(slow_elections(4, network));
+        let before = leaders(&world);
+        world.inject(fault).unwrap();
+        world.run_for(Duration::from_millis(2_500)).unwrap();
+        assert_eq!((leaders(&world), early_elections(&world)), (before, 0), "{fault:?} over {}", network.as_str());
+    }
+}
+
+#[test]
+fn silent_leader_is_replaced_by_the_election_timeout() {
+    let mut world = start(slow_elections(5, Network::Messages));
+    world.inject(&Injection::PowerLoss { nodes: vec![1], lose_per_mille: 0, down_ms: 0 }).unwrap();
+    world.run_for(Duration::from_secs(15)).unwrap();
+    assert_ne!(world.leader(BOSTON).map(|(leader, _)| leader), Some(1));
+    assert_eq!(early_elections(&world), 0);
+}
+
+/// Counts the appends of shard [`BOSTON`], from the transport's trace events.
+struct AppendCounter(Arc<AtomicU64>);
+
+#[derive(Default)]
+struct FrameFields {
+    is_append: bool,
+    shard: u64,
+}
+
+impl Visit for FrameFields {
+    fn record_str(&mut self, field: &Field, value: &str) {
+        self.is_append |= field.name() == "kind" && value == "KIND_APPEND";
+    }
+
+    fn record_u64(&mut self, field: &Field, value: u64) {
+        if field.name() == "shard" {
+            self.shard = value;
+        }
+    }
+
+    fn record_debug(&mut self, _: &Field, _: &dyn std::fmt::Debug) {}
+}
+
+impl<S: tracing::Subscriber> Layer<S> for AppendCounter {
+    fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
+        let mut fields = FrameFields::default();
+        event.record(&mut fields);
+        self.0.fetch_add(u64::from(fields.is_append && fields.shard == u64::from(BOSTON.0)), Ordering::Relaxed);
+    }
+}
+
+fn applied_index(world: &World, node: usize) -> u64 {
+    world.replicas(node).unwrap().replica(BOSTON).unwrap().state.applied_index()
+}
+
+/// Appends per 100 entries and follower, while commands always wait for the next entry.
+fn appends_per_100_entries(has_first_release: bool) -> u64 {
+    let appends = Arc::new(AtomicU64::new(0));
+    let filter = Targets::new().with_target("kindred_replica::transport::client", LevelFilter::TRACE);
+    let subscriber = tracing_subscriber::registry().with(AppendCounter(appends.clone()).with_filter(filter));
+    let _guard = tracing::subscriber::set_default(subscriber);
+    let mut world = World::new(Setup::new(6, Network::Messages)).unwrap();
+    world.set_first_release(2, has_first_release).unwrap();
+    world.start_all().unwrap();
+    settle(&mut world);
+    write_continuously(&mut world, 8);
+    let first = applied_index(&world, 1);
+    appends.store(0, Ordering::Relaxed);
+    while applied_index(&world, 1) < first + 100 {
+        world.step().unwrap();
+    }
+    appends.load(Ordering::Relaxed) / 2
+}
+
+#[test]
+fn commit_index_travels_with_the_next_entry_from_cluster_version_2() {
+    let (version_1, version_2) = (appends_per_100_entries(true), appends_per_100_entries(false));
+    assert!(version_1 >= 190 && (99..=110).contains(&version_2), "{version_1} and {version_2} appends");
+}
+
+#[test]
+fn followers_of_an_idle_shard_learn_a_commit_before_the_next_heartbeat() {
+    let mut setup = slow_elections(7, Network::Messages);
+    setup.raft_settings.heartbeat_ms = 500;
+    let mut world = start(setup);
+    // An idle shard commits a tick every few seconds.
+    for _ in 0..5 {
+        let before = applied_index(&world, 1);
+        while applied_index(&world, 1) == before {
+            world.step().unwrap();
+        }
+        world.run_for(Duration::from_millis(70)).unwrap();
+        assert!([0, 2].iter().all(|node| applied_index(&world, *node) > before));
+    }
+}
