@@ -52,7 +52,8 @@ impl Point {
         let Measurement { stats, cpu } = &self.measurement;
         let mut rows = vec![row(&self.operation.to_string(), &self.pace(), stats)];
         let cores = format!("{:.2} + {:.2}", cpu.server_cores(), cpu.generator_cores());
-        rows[0].push(cores);
+        let us = format!("{:.1} + {:.1}", self.measurement.server_us(), self.measurement.generator_us());
+        rows[0].extend([cores, us]);
         for (kind, histogram) in &stats.kinds {
             rows.push(row(&format!("  {kind}"), "", &stats.of_kind(histogram)));
         }
@@ -72,6 +73,8 @@ impl Point {
             "wall_s": cpu.wall.as_secs_f64(),
             "servers_s": cpu.servers_s,
             "generator_s": cpu.generator_s,
+            "server_us": self.measurement.server_us(),
+            "generator_us": self.measurement.generator_us(),
         });
         let kinds =
             stats.kinds.iter().map(|(kind, histogram)| ((*kind).to_owned(), stats.of_kind(histogram).to_json()));
@@ -96,7 +99,7 @@ pub(super) fn print(args: &Args, points: &[Point], health: ClusterHealth) {
     let mut header = vec!["", "at", "per second", "answered", "errors"];
     let names: Vec<_> = QUANTILES.iter().map(|(name, _)| format!("{name} ms")).collect();
     header.extend(names.iter().map(String::as_str));
-    header.push("cores");
+    header.extend(["cores", "CPU µs each"]);
     let mut grid = table(&header);
     for row in points.iter().flat_map(Point::rows) {
         grid.add_row(row);

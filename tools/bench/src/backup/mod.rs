@@ -18,7 +18,7 @@ use tokio::time::{Instant, sleep};
 
 use self::commands::{Commands, Step};
 use crate::harness::bulk_import::SESSIONS_PER_ACCOUNT;
-use crate::harness::{ClusterArgs, Harness, print_status};
+use crate::harness::{ClusterArgs, Harness, disk_bytes, print_status};
 use crate::loadgen::cpu::resident_bytes;
 
 /// Accounts per import. The benchmark holds the device keys of only this many.
@@ -144,10 +144,4 @@ async fn replace_cluster(harness: &mut Harness<'_>, restored: &Path) -> anyhow::
         ensure!(started.elapsed() < REJOIN_TIMEOUT, "the empty nodes did not become voters of every shard");
         sleep(POLL_INTERVAL).await;
     }
-}
-
-/// The total length of the files in a data directory. Compaction may delete some meanwhile.
-fn disk_bytes(directory: &Path) -> anyhow::Result<u64> {
-    let files = std::fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))?;
-    Ok(files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len())).sum())
 }

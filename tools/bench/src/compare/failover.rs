@@ -5,60 +5,37 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use kindred_client::{Client, RetryPolicy};
 use kindred_core::id::{AccountId, RegionIndex};
+use kindred_wire::pb::pairing::v1::ApproveTicketReply;
+use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
-use super::etcd::Etcd;
-use super::results::{median, ratio};
-use super::store::{Peer, next_worker_account};
-use crate::loadgen::stats::error_label;
-
+use super::peers::etcd::MEMBERS;
+use super::peers::store::{AnyStore, Peer, Write};
+use crate::harness::Harness;
 use crate::harness::fixtures::TicketOrigin;
-use crate::harness::{Harness, spinner};
+use crate::harness::raw_rpc::unary;
+use crate::loadgen::stats::status_label;
+use crate::workloads::link::{APPROVE, encode_approval};
 
-const IN_FLIGHT: usize = 64;
+pub(super) const WRITERS: usize = 64;
 /// The leader is killed after 1/N of the writes.
 const KILL_AFTER_DIVISOR: usize = 4;
 /// Deadline for one write, including retries.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Attempt timeout of the first writer. Each further writer adds `ATTEMPT_STEP`, which staggers retries. A request lost
-/// with the leader gets no reply, so a longer timeout would dominate the measured gap.
-const ATTEMPT_MIN: Duration = Duration::from_millis(200);
-const ATTEMPT_STEP: Duration = Duration::from_millis(4);
-const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// Attempt timeout while the cluster accepts writes.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
-const READY_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The gap in writes after each leader kill, and the errors of kills that gave no valid measurement.
-#[derive(Default)]
-pub(super) struct Gaps {
-    pub(super) kindred_ms: Vec<f64>,
-    pub(super) etcd_ms: Vec<f64>,
-    pub(super) rejected: Vec<String>,
+/// Attempt timeout during the outage: 50 to 176 ms. A request that was forwarded to the dead leader may get no reply,
+/// so a longer timeout would dominate the gap. It differs by writer, so that some writer is always about to retry.
+fn outage_timeout(writer: usize) -> Duration {
+    Duration::from_millis(50 + 2 * writer as u64)
 }
 
-impl Gaps {
-    /// Kindred's median gap divided by etcd's.
-    pub(super) fn ratio(&self) -> Result<f64, String> {
-        if let Some(reason) = self.rejected.first() {
-            return Err(reason.clone());
-        }
-        let medians = median(self.kindred_ms.clone()).zip(median(self.etcd_ms.clone()));
-        let (kindred_median, etcd_median) = medians.ok_or("not measured")?;
-        ratio(kindred_median, etcd_median).ok_or_else(|| "the baseline is zero".to_owned())
-    }
-
-    pub(super) fn record(gaps: &mut Vec<f64>, rejected: &mut Vec<String>, kill: anyhow::Result<f64>) {
-        match kill {
-            Ok(gap_ms) => gaps.push(gap_ms),
-            Err(error) => rejected.push(format!("{error:#}")),
-        }
-    }
-}
-
-fn attempt_timeout(worker: usize) -> Duration {
-    ATTEMPT_MIN + ATTEMPT_STEP * u32::try_from(worker).unwrap_or(u32::MAX)
+/// The pause after a failed attempt: 10 to 26 ms.
+fn retry_pause(writer: usize) -> Duration {
+    Duration::from_micros(10_000 + 250 * writer as u64)
 }
 
 /// The longest interval between successful writes that ends after the kill, if any write succeeded after it.
@@ -68,120 +45,97 @@ fn longest_gap(mut done: Vec<Instant>, killed: Instant) -> Option<Duration> {
     pairs.map(|pair| pair[1].duration_since(pair[0])).max()
 }
 
-/// Runs `writes` writes, calls `kill` partway through, and returns the longest gap in ms.
+/// Runs `writes` writes, calls `kill` partway through, and returns the longest gap in ms. `attempt` receives the writer,
+/// the node to call, counted from the first leader, and the number of the write.
 async fn measure_gap(
     writes: usize,
-    write: impl AsyncFn(usize, usize) -> Result<(), String>,
-    kill: impl FnOnce(),
+    attempt: impl AsyncFn(usize, usize, usize) -> Result<(), String>,
+    kill: impl Fn() -> anyhow::Result<()>,
 ) -> anyhow::Result<f64> {
-    let (next, failed) = (Cell::new(0), RefCell::new(None));
+    let (next, killed, is_down) = (Cell::new(0), Cell::new(None), Cell::new(false));
     let done = RefCell::new(Vec::with_capacity(writes));
-    let kill_due = tokio::sync::Notify::new();
-    let writers = (0..IN_FLIGHT).map(async |worker| {
+    let write = async |writer: usize, node: &mut usize, number: usize| {
+        let deadline = Instant::now() + WRITE_TIMEOUT;
         loop {
-            let number = next.replace(next.get() + 1);
-            if number >= writes {
-                return;
-            }
-            match tokio::time::timeout(WRITE_TIMEOUT, write(worker, number)).await {
-                Ok(Ok(())) => done.borrow_mut().push(Instant::now()),
-                Ok(Err(error)) => drop(failed.borrow_mut().replace(error)),
-                Err(_) => drop(failed.borrow_mut().replace("timed out".to_owned())),
-            }
-            if done.borrow().len() >= writes / KILL_AFTER_DIVISOR {
-                kill_due.notify_one();
+            let is_after_kill = killed.get().is_some();
+            let timeout = if is_down.get() { outage_timeout(writer) } else { ATTEMPT_TIMEOUT };
+            let error = match tokio::time::timeout(timeout, attempt(writer, *node, number)).await {
+                Ok(Ok(())) => {
+                    is_down.set(is_down.get() && !is_after_kill);
+                    return Ok(());
+                }
+                Ok(Err(error)) => error,
+                Err(_) => "timed out".to_owned(),
+            };
+            anyhow::ensure!(Instant::now() < deadline, "a write failed: {error}");
+            *node += 1;
+            tokio::time::sleep(retry_pause(writer)).await;
+        }
+    };
+    let writers = (0..WRITERS).map(async |writer| {
+        let mut node = 0;
+        while next.get() < writes {
+            write(writer, &mut node, next.replace(next.get() + 1)).await?;
+            done.borrow_mut().push(Instant::now());
+            if done.borrow().len() == writes / KILL_AFTER_DIVISOR {
+                kill()?;
+                killed.set(Some(Instant::now()));
+                is_down.set(true);
             }
         }
+        anyhow::Ok(())
     });
-    let killer = async {
-        kill_due.notified().await;
-        kill();
-        Instant::now()
-    };
-    let (_, killed) = futures::future::join(futures::future::join_all(writers), killer).await;
-    if let Some(error) = failed.into_inner() {
-        anyhow::bail!("a write failed: {error}");
-    }
-    let gap = longest_gap(done.into_inner(), killed).context("no write succeeded after the kill")?;
-    Ok(gap.as_secs_f64() * 1000.0)
+    futures::future::try_join_all(writers).await?;
+    let gap = killed.get().and_then(|killed| longest_gap(done.take(), killed));
+    Ok(gap.context("no write succeeded after the kill")?.as_secs_f64() * 1000.0)
+}
+
+/// Sends SIGKILL without waiting for the exit. Waiting would delay replies that have already arrived, and so shorten the
+/// gap.
+fn kill(pid: Option<u32>) -> anyhow::Result<()> {
+    let pid = pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("the leader is not running")?;
+    kill_process(pid, Signal::KILL).context("kill the leader")
 }
 
 /// Kills the leader of the accounts' shard under link load, then restarts it and waits for it to catch up.
 pub(super) async fn kill_kindred(harness: &mut Harness<'_>, writes: usize) -> anyhow::Result<f64> {
-    let ready = harness.prepare_approvals(TicketOrigin::HomeRegion, writes).await?;
+    let approvals = harness.prepare_approvals(TicketOrigin::HomeRegion, writes).await?;
+    let approvals: Vec<_> = approvals.into_iter().map(encode_approval).collect();
     let any = AccountId::new(b"any").context("account id")?;
     let shard = harness.shard_map().account(RegionIndex(0), &any).context("find the accounts' shard")?;
     let leader = harness.failpoints.leader(shard, LEADER_TIMEOUT).await?;
-    let mut gateways = harness.cluster.gateways();
-    // As in the other workloads, clients try the node in the home region first.
-    gateways.rotate_left(leader);
-    let attempts = u32::try_from(WRITE_TIMEOUT.as_millis() / RETRY_INTERVAL.as_millis()).unwrap_or(u32::MAX);
-    let connections = (0..harness.channels.len())
-        .map(|_| Ok(Client::connect(harness.net.clone(), &gateways)?))
-        .collect::<anyhow::Result<Vec<_>>>()?;
-    let client = |worker: usize| {
-        let retry_policy = RetryPolicy {
-            attempts,
-            attempt: attempt_timeout(worker),
-            pause: RETRY_INTERVAL,
-            pause_max: 5 * RETRY_INTERVAL,
-        };
-        connections[worker % connections.len()].clone().with_retry_policy(retry_policy)
+    let attempt = async |writer: usize, node: usize, number: usize| {
+        let channel = harness.channel(writer, (leader + node) % harness.cluster.nodes.len());
+        let reply = unary::<ApproveTicketReply>(channel, APPROVE, approvals[number].message.clone()).await;
+        reply.map(drop).map_err(|status| status_label(&status))
     };
-    let clients: Vec<_> = (0..IN_FLIGHT).map(client).collect();
-    let write = async |worker: usize, number: usize| {
-        clients[worker].send_approval(ready[number].message.clone()).await.map(drop).map_err(error_label)
-    };
-    let bar = spinner("links while the leader is killed");
-    let nodes = &mut harness.cluster.nodes;
-    let gap_ms = measure_gap(ready.len(), write, || nodes[leader].kill()).await;
-    bar.finish_and_clear();
-    if !harness.cluster.nodes[leader].is_running() {
-        harness.cluster.nodes[leader].spawn()?;
-    }
-    harness.cluster.wait_ready(READY_TIMEOUT).await?;
-    harness.wait_caught_up().await?;
-    harness.wait_for_home_leaders().await?;
+    let gap_ms = measure_gap(approvals.len(), attempt, || kill(harness.cluster.nodes[leader].pid())).await;
+    harness.cluster.nodes[leader].kill();
+    harness.cluster.nodes[leader].spawn()?;
+    harness.wait_recovered().await?;
     gap_ms
 }
 
 /// Like `kill_kindred`, for etcd. After a version mismatch, a writer reads the record to see whether an earlier attempt
 /// succeeded.
-pub(super) async fn kill_etcd(peer: &mut Peer<Etcd>, writes: usize) -> anyhow::Result<f64> {
-    peer.store.wait_converged().await?;
-    let (leader, versions) = (peer.store.leader(), &peer.versions);
-    let mut servers = std::mem::take(&mut peer.store.servers);
-    let etcd = &peer.store;
-    // Per worker: the member it currently calls, and its position in its own accounts.
-    let at = RefCell::new(vec![leader; IN_FLIGHT]);
-    let cursors = RefCell::new(vec![0_usize; IN_FLIGHT]);
-    let write = async |worker: usize, _: usize| {
-        let account = next_worker_account(worker, IN_FLIGHT, &mut cursors.borrow_mut()[worker]);
-        let version = versions[account].get();
-        loop {
-            let member = at.borrow()[worker];
-            let result = async {
-                if etcd.link_via(worker, member, account, version).await? {
-                    return Ok(true);
-                }
-                Ok::<_, String>(etcd.version(worker, member, account).await? == version + 1)
-            };
-            if let Ok(Ok(true)) = tokio::time::timeout(attempt_timeout(worker), result).await {
-                versions[account].set(version + 1);
-                return Ok(());
-            }
-            at.borrow_mut()[worker] += 1;
-            tokio::time::sleep(RETRY_INTERVAL).await;
-        }
+pub(super) async fn kill_etcd(peer: &mut Peer, writes: usize) -> anyhow::Result<f64> {
+    let batch = peer.batch(writes, WRITERS).await?;
+    let AnyStore::Etcd(etcd) = &mut peer.store else { anyhow::bail!("only etcd elects a new leader by itself") };
+    etcd.wait_converged().await?;
+    let leader = etcd.leader();
+    let attempt = async |writer: usize, node: usize, number: usize| {
+        let member = (leader + node) % MEMBERS;
+        let link = async |write: Write| {
+            let is_written = etcd.link_via(writer, member, write).await?
+                || etcd.version(writer, member, write.account).await? > write.version;
+            if is_written { Ok(()) } else { Err("version mismatch".to_owned()) }
+        };
+        batch.write(number, link).await
     };
-    let bar = spinner("etcd writes while the leader is killed");
-    let gap_ms = measure_gap(writes, write, || servers[leader].kill()).await;
-    bar.finish_and_clear();
-    peer.store.servers = servers;
-    if !peer.store.servers[leader].is_running() {
-        peer.store.servers[leader].spawn()?;
-    }
-    peer.store.wait_converged().await?;
+    let gap_ms = measure_gap(writes, attempt, || kill(etcd.servers[leader].pid())).await;
+    etcd.servers[leader].kill();
+    etcd.servers[leader].spawn()?;
+    etcd.wait_converged().await?;
     gap_ms
 }
 
@@ -200,29 +154,36 @@ mod tests {
         assert_eq!(longest_gap(at(&[0, 900]), killed), None);
     }
 
-    #[tokio::test]
-    async fn kill_happens_mid_run_and_failed_write_rejects_it() {
-        let killed_after = Cell::new(None);
-        let done = Cell::new(0);
-        let write = async |_: usize, _: usize| {
-            tokio::task::yield_now().await;
-            done.set(done.get() + 1);
-            Ok(())
-        };
-        measure_gap(1_000, write, || killed_after.set(Some(done.get()))).await.unwrap();
-        assert_eq!(done.get(), 1_000);
-        assert!((250..900).contains(&killed_after.get().unwrap()), "{killed_after:?}");
-        let broken = async |_: usize, number: usize| if number == 999 { Err("lost".to_owned()) } else { Ok(()) };
-        assert!(measure_gap(1_000, broken, || {}).await.unwrap_err().to_string().contains("lost"));
+    /// On simulated time. Requests during the outage are lost without a reply, which is the worst case for the writers.
+    #[tokio::test(start_paused = true)]
+    async fn retries_do_not_hide_a_short_failover() {
+        for outage_ms in [100, 250, 1_000] {
+            let (elected, done) = (Cell::new(None), Cell::new(0));
+            let attempt = async |_: usize, node: usize, _: usize| {
+                let is_lost = elected.get().is_some_and(|at| Instant::now() < at);
+                tokio::time::sleep(Duration::from_millis(2)).await;
+                if elected.get().is_some() && node.is_multiple_of(3) {
+                    return Err("connection refused".to_owned());
+                } else if is_lost {
+                    std::future::pending::<()>().await;
+                }
+                done.set(done.get() + 1);
+                Ok(())
+            };
+            let kill = || {
+                assert_eq!(done.get(), 250);
+                elected.set(Some(Instant::now() + Duration::from_millis(outage_ms)));
+                Ok(())
+            };
+            let excess_ms = measure_gap(1_000, attempt, kill).await.unwrap() - outage_ms as f64;
+            assert!((0.0..=15.0).contains(&excess_ms), "{excess_ms} ms more than the outage of {outage_ms} ms");
+            assert_eq!(done.get(), 1_000);
+        }
     }
 
-    #[test]
-    fn rejected_kill_gives_no_ratio() {
-        let mut gaps = Gaps { kindred_ms: vec![500.0, 700.0, 900.0], etcd_ms: vec![1_400.0], rejected: vec![] };
-        assert_eq!(gaps.ratio(), Ok(0.5));
-        let Gaps { kindred_ms, rejected, .. } = &mut gaps;
-        Gaps::record(kindred_ms, rejected, Err(anyhow::anyhow!("no write succeeded after the kill")));
-        assert!(gaps.ratio().is_err());
-        assert!(Gaps::default().ratio().is_err());
+    #[tokio::test(start_paused = true)]
+    async fn write_that_never_succeeds_rejects_the_kill() {
+        let attempt = async |_: usize, _: usize, number: usize| if number == 999 { Err("lost".into()) } else { Ok(()) };
+        assert!(measure_gap(1_000, attempt, || Ok(())).await.unwrap_err().to_string().contains("lost"));
     }
 }

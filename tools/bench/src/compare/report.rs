@@ -1,196 +1,222 @@
-//! Prints the comparison as tables or JSON.
+//! Everything that a comparison has measured. Its JSON form is enough to generate the page and the plot again.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::Command;
+use std::time::Duration;
 
-use kindred_cli::output::{self, Output, table, timestamp};
-use kindred_cli::process::server_binary;
+use anyhow::Context as _;
+use kindred_cli::output::{Exit, duration, thousands, timestamp};
 use kindred_core::env::Env;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::failover::Gaps;
-use super::results::{Point, Results, System, Workload, median, ratio};
-use super::targets::{LeaderStability, TargetResult, Verdict, evaluate};
-use super::{Args, Programs};
+use super::plan::Plan;
+use super::results::{NOT_MEASURED, Results, System, Workload, median};
+use super::subject::{Programs, cores};
+use super::targets;
 
+#[derive(Default, Serialize, Deserialize)]
 pub(super) struct Report {
+    /// Whether the run used the small sizes of `--quick`.
+    pub(super) quick: bool,
+    /// False in a file that was saved during the run.
+    pub(super) complete: bool,
+    /// Describe the machine, the builds and the command.
+    pub(super) facts: BTreeMap<String, String>,
+    pub(super) sizes: Sizes,
+    pub(super) trials: Vec<Trial>,
+    #[serde(rename = "points")]
     pub(super) results: Results,
-    pub(super) gaps: Gaps,
-    pub(super) stability: LeaderStability,
-    /// Name-value pairs that describe the machine, build and command.
-    pub(super) environment: Vec<(&'static str, String)>,
+    pub(super) fill: Vec<FillStep>,
+    pub(super) gaps_ms: Gaps,
+    pub(super) disk_bytes_per_account: BTreeMap<System, f64>,
+    /// Raft terms that Kindred and the baseline started during measurements without faults.
+    pub(super) elections: u64,
+    /// Measurements that were rejected and then repeated.
+    pub(super) repeated: Vec<String>,
+    /// Sections and systems that were given up.
+    pub(super) failures: Vec<String>,
 }
 
-pub(super) struct Row {
-    pub(super) point: Point,
-    /// The cells after workload, system and concurrency, or the reason for rejection.
-    pub(super) cells: Result<[String; 6], String>,
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Sizes {
+    pub(super) rounds: u32,
+    /// Pairings in every store before the first round, and in the large store.
+    pub(super) store: u64,
+    pub(super) large_store: u64,
+    pub(super) imported_accounts: u64,
 }
 
-pub(super) const COLUMN_HEADERS: [&str; 6] =
-    ["per second", "lowest to highest", "Kindred ÷ it", "p50 ms", "p99 ms", "cores"];
+/// The choice of a system's thread setting for one workload.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Trial {
+    pub(super) system: System,
+    pub(super) workload: Workload,
+    setting: String,
+    pub(super) chosen: u32,
+    /// The best rate with each value. Empty if there was no trial.
+    per_second: BTreeMap<u32, f64>,
+}
+
+impl Trial {
+    pub(super) fn new(system: System, workload: Workload, setting: &str, default: u32) -> Self {
+        Self { system, workload, setting: setting.to_owned(), chosen: default, per_second: BTreeMap::new() }
+    }
+
+    pub(super) fn record(&mut self, value: u32, per_second: f64) {
+        if self.per_second.values().all(|other| per_second > *other) {
+            self.chosen = value;
+        }
+        let best = self.per_second.entry(value).or_default();
+        *best = best.max(per_second);
+    }
+}
+
+impl std::fmt::Display for Trial {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let load = if self.workload == Workload::Read { "reads" } else { "writes" };
+        let rate = |(value, rate): (&u32, &f64)| format!("{value}: {}/s", thousands(rate.round() as u64));
+        let rates: Vec<_> = self.per_second.iter().map(rate).collect();
+        let rates = if rates.is_empty() { "no trial".to_owned() } else { rates.join("; ") };
+        write!(f, "{}, {load}: {} = {} ({rates})", self.system.name(), self.setting, self.chosen)
+    }
+}
+
+/// Whole pairings that filled a store.
+#[derive(Serialize, Deserialize)]
+pub(super) struct FillStep {
+    pub(super) system: System,
+    /// Pairings in the store after the step.
+    pub(super) pairings: usize,
+    pub(super) per_second: f64,
+    pub(super) server_us: f64,
+}
+
+/// The gap in writes after each leader kill.
+#[derive(Default, Serialize, Deserialize)]
+pub(super) struct Gaps {
+    kindred: Vec<f64>,
+    baseline: Vec<f64>,
+    etcd: Vec<f64>,
+    /// The errors of kills that gave no measurement. Each starts with the system's name.
+    pub(super) rejected: Vec<String>,
+}
+
+impl Gaps {
+    pub(super) fn record(&mut self, system: System, gap_ms: f64) {
+        match system {
+            System::Kindred => self.kindred.push(gap_ms),
+            System::Baseline => self.baseline.push(gap_ms),
+            _ => self.etcd.push(gap_ms),
+        }
+    }
+
+    /// The median and the longest gap. Fails if a kill was rejected.
+    pub(super) fn summary(&self, system: System) -> Result<(f64, f64), String> {
+        if let Some(reason) = self.rejected.iter().find(|reason| reason.starts_with(system.name())) {
+            return Err(reason.clone());
+        }
+        let gaps: &[f64] = match system {
+            System::Kindred => &self.kindred,
+            System::Baseline => &self.baseline,
+            System::Etcd => &self.etcd,
+            System::Postgres | System::Redis => &[],
+        };
+        Ok((median(gaps.to_vec()).ok_or(NOT_MEASURED)?, gaps.iter().copied().fold(0.0, f64::max)))
+    }
+}
 
 impl Report {
-    pub(super) fn new(
-        args: &Args,
-        programs: &Programs,
-        env: &Env,
-        (results, gaps, stability): (Results, Gaps, LeaderStability),
-    ) -> Self {
-        let cores = std::thread::available_parallelism().map_or(0, usize::from);
-        let mut environment = vec![
+    pub(super) fn new(plan: &Plan, programs: &Programs, env: &Env) -> anyhow::Result<Self> {
+        let server = plan.local.binary()?;
+        let version = |program: &Path| first_output_line(Command::new(program).arg("--version"));
+        let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+        let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": ")).unwrap_or_default().1;
+        let mut facts = vec![
             ("measured", timestamp(env.clock.wall_ms())),
             ("commit", first_output_line(Command::new("git").args(["rev-parse", "--short", "HEAD"]))),
-            ("optimisation", optimisation()),
-            ("machine", format!("{cores} cores, Linux {}", first_line("/proc/sys/kernel/osrelease"))),
-            ("load average at the end", first_line("/proc/loadavg")),
-            ("command", format!("bench {}", std::env::args().skip(1).collect::<Vec<_>>().join(" "))),
-            ("rounds", format!("{}, the systems in turn; {} s each", args.rounds, args.seconds)),
+            ("optimisation", optimisation(&server)),
+            ("machine", format!("{} cores, {cpu}, Linux {}", cores(), first_line("/proc/sys/kernel/osrelease"))),
+            ("command", format!("kindred bench {}", command_line())),
+            ("rounds", format!("{}, of {} links or {} s of reads", plan.rounds, plan.links, plan.read_time.as_secs())),
+            (System::Kindred.name(), version(&server)),
         ];
-        let mut version = |name, program: Option<&Path>| {
-            if let Some(program) = program {
-                environment.push((name, first_output_line(Command::new(program).arg("--version"))));
-            }
-        };
-        version("etcd", programs.etcd.as_deref());
-        version("PostgreSQL", programs.postgres.as_deref());
-        version("Redis", programs.redis.as_deref());
-        Self { results, gaps, stability, environment }
-    }
-
-    pub(super) fn rejected(&self) -> usize {
-        self.results.rejected().len() + self.gaps.rejected.len()
-    }
-
-    pub(super) fn target_results(&self) -> Vec<TargetResult> {
-        evaluate(&self.results, &self.gaps, self.stability)
-    }
-
-    /// Rows sorted by workload, concurrency and system.
-    pub(super) fn rows(&self) -> Vec<Row> {
-        let kindred = |point: Point| self.results.summary(Point { system: System::Kindred, ..point }).ok();
-        let row = |point: &Point| {
-            let cells = self.results.summary(*point).map(|summary| {
-                let ratio = match point.system {
-                    System::Kindred => None,
-                    _ => kindred(*point).and_then(|kindred| ratio(kindred.per_second, summary.per_second)),
-                };
-                [
-                    format!("{:.0}", summary.per_second),
-                    format!("{:.0} to {:.0}", summary.per_second_range.0, summary.per_second_range.1),
-                    ratio.map_or_else(String::new, |ratio| format!("{ratio:.2}")),
-                    format!("{:.1}", summary.p50_ms),
-                    format!("{:.1}", summary.p99_ms),
-                    format!("{:.2} + {:.2}", summary.server_cores, summary.generator_cores),
-                ]
-            });
-            Row { point: *point, cells }
-        };
-        self.results.0.keys().map(row).collect()
-    }
-
-    pub(super) fn print(&self, format: Output) -> anyhow::Result<()> {
-        if format == Output::Json {
-            return output::json(&self.to_json());
+        if let Some(baseline) = &plan.baseline {
+            facts.push((System::Baseline.name(), format!("{}, {}", version(baseline), optimisation(baseline))));
         }
-        let mut grid = table(&[&["", "", "in flight"][..], &COLUMN_HEADERS].concat());
-        for Row { point, cells } in self.rows() {
-            let mut row = vec![
-                point.workload.name(point.system).to_owned(),
-                point.system.name().to_owned(),
-                point.in_flight.to_string(),
-            ];
-            match cells {
-                Ok(cells) => row.extend(cells),
-                Err(reason) => row.push(format!("REJECTED: {reason}")),
-            }
-            grid.add_row(row);
-        }
-        println!("{grid}\n");
-        if let Some(line) = self.gap_summary() {
-            println!("{line}\n");
-        }
-        let mut grid = table(&["", "ratio", "target", ""]);
-        for result in self.target_results() {
-            let (ratio, label) = verdict_cells(&result.verdict);
-            grid.add_row(vec![result.name, ratio, result.target, label]);
-        }
-        println!("{grid}\n");
-        print!("{}", output::fields(&self.environment));
-        println!(
-            "cores: CPU use of the servers + the single-threaded load generator; the systems not being measured run \
-             idle"
-        );
-        Ok(())
+        facts.extend(programs.iter().map(|(system, program)| (system.name(), version(program))));
+        let sizes = Sizes {
+            rounds: plan.rounds,
+            store: plan.store as u64,
+            large_store: plan.large_store as u64,
+            imported_accounts: plan.imported_accounts as u64,
+        };
+        let facts = facts.into_iter().map(|(name, value)| (name.to_owned(), value)).collect();
+        Ok(Self { quick: plan.is_quick, facts, sizes, ..Self::default() })
     }
 
-    pub(super) fn gap_summary(&self) -> Option<String> {
-        let describe = |name: &str, gaps: &[f64]| {
-            let worst = gaps.iter().copied().fold(0.0, f64::max);
-            let median_ms = median(gaps.to_vec()).unwrap_or_default();
-            format!("{name} median {median_ms:.0} ms, worst {worst:.0} ms over {} kills", gaps.len())
-        };
-        if self.gaps.kindred_ms.is_empty() && self.gaps.rejected.is_empty() {
-            return None;
-        }
-        let rejected = self.gaps.rejected.iter().map(|reason| format!("; REJECTED: {reason}")).collect::<String>();
-        Some(format!(
-            "Gap in writes after SIGKILL of the leader, with 64 writers:\n{}; {}{rejected}",
-            describe("Kindred", &self.gaps.kindred_ms),
-            describe("etcd", &self.gaps.etcd_ms)
-        ))
+    pub(super) fn finish(&mut self, elapsed: Duration) {
+        self.complete = true;
+        self.facts.insert("duration".to_owned(), duration(elapsed.as_secs() * 1000));
+        self.facts.insert("load average at the end".to_owned(), first_line("/proc/loadavg"));
     }
 
-    fn to_json(&self) -> Value {
-        let point = |(point, samples): (&Point, &Vec<super::results::Sample>)| {
-            let mut value = match self.results.summary(*point) {
-                Ok(summary) => json!({ "per_second": summary.per_second, "p50_ms": summary.p50_ms,
-                    "p99_ms": summary.p99_ms, "server_cores": summary.server_cores,
-                    "generator_cores": summary.generator_cores }),
-                Err(reason) => json!({ "rejected": reason }),
-            };
-            value["system"] = json!(point.system.name());
-            value["work"] = json!(point.workload.name(point.system));
-            value["in_flight"] = json!(point.in_flight);
-            value["samples_per_second"] = samples.iter().map(|sample| sample.per_second).collect();
-            value
-        };
-        let result = |result: TargetResult| {
-            let (ratio, label) = match result.verdict {
-                Verdict::Pass(ratio) => (json!(ratio), "PASS".to_owned()),
-                Verdict::Miss(ratio) => (json!(ratio), "MISS".to_owned()),
-                Verdict::Inconclusive(reason) => (Value::Null, reason),
-            };
-            json!({ "what": result.name, "target": result.target, "ratio": ratio, "verdict": label })
-        };
-        let facts: serde_json::Map<_, _> = self.environment.iter().map(|(k, v)| ((*k).to_owned(), json!(v))).collect();
-        json!({
-            "facts": facts,
-            "points": self.results.0.iter().map(point).collect::<Value>(),
-            "gaps_ms": { "kindred": self.gaps.kindred_ms, "etcd": self.gaps.etcd_ms, "rejected": self.gaps.rejected },
-            "targets": self.target_results().into_iter().map(result).collect::<Vec<_>>(),
+    /// Why results are missing.
+    pub(super) fn problems(&self) -> Vec<String> {
+        let points = self.results.rejected().into_iter().map(|(point, reason)| format!("{point}: {reason}"));
+        points.chain(self.gaps_ms.rejected.iter().chain(&self.failures).cloned()).collect()
+    }
+
+    /// What a reader must know before trusting the figures.
+    pub(super) fn notes(&self) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.quick {
+            notes.push("This is a quick run with small stores and few rounds. The targets apply to a full run.".into());
+        }
+        if !self.complete {
+            notes.push("The run had not ended when these results were saved.".to_owned());
+        }
+        notes.extend(self.problems().iter().map(|problem| format!("Rejected: {problem}")));
+        notes.extend(self.repeated.iter().map(|reason| format!("Repeated: {reason}")));
+        notes
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let mut value = json!(self);
+        value["notes"] = json!(self.notes());
+        value["targets"] = targets::evaluate(self).iter().filter_map(targets::Outcome::to_json).collect();
+        value
+    }
+
+    /// Replaces the file in one step, so that an interrupted run leaves a complete one.
+    pub(super) fn save(&self, file: &Path) -> anyhow::Result<()> {
+        let draft = file.with_added_extension("new");
+        let written = std::fs::write(&draft, format!("{:#}\n", self.to_json()));
+        written.and_then(|()| std::fs::rename(&draft, file)).with_context(|| format!("write {}", file.display()))
+    }
+
+    pub(super) fn load(file: &Path) -> anyhow::Result<Self> {
+        let text = kindred_cli::text_file::read(file).with_context(|| format!("read {}", file.display()))?;
+        serde_json::from_str(&text).map_err(|error| {
+            Exit::usage(format!("{} is not a result of `kindred bench compare --save`: {error}", file.display()))
         })
     }
 }
 
-pub(super) fn verdict_cells(verdict: &Verdict) -> (String, String) {
-    match verdict {
-        Verdict::Pass(ratio) => (format!("{ratio:.2}"), "PASS".to_owned()),
-        Verdict::Miss(ratio) => (format!("{ratio:.2}"), "MISS".to_owned()),
-        Verdict::Inconclusive(reason) => (String::new(), reason.clone()),
-    }
+/// The arguments, without the directories of absolute paths, which mean nothing on another machine.
+fn command_line() -> String {
+    let shorten = |argument: String| match argument.strip_prefix('/').and_then(|path| path.rsplit('/').next()) {
+        Some(name) => format!("…/{name}"),
+        None => argument,
+    };
+    let arguments = std::env::args_os().skip(1).map(|argument| shorten(argument.to_string_lossy().into_owned()));
+    arguments.collect::<Vec<_>>().join(" ")
 }
 
-pub(super) fn is_kindred_only(workload: Workload) -> bool {
-    !matches!(workload, Workload::Link | Workload::Read)
-}
-
-fn optimisation() -> String {
-    let level = server_binary().map(|binary| first_output_line(Command::new(binary).arg("opt-level")));
-    match level.as_deref().unwrap_or("unknown") {
-        "0" | "1" => {
-            "opt-level 0 or 1: Kindred's results are NOT meaningful; build with opt-level 2 or higher".to_owned()
-        }
+fn optimisation(server: &Path) -> String {
+    match first_output_line(Command::new(server).arg("opt-level")).as_str() {
+        "0" | "1" => "opt-level 0 or 1: the results are NOT meaningful; build with opt-level 2 or higher".to_owned(),
         level => format!("opt-level {level}"),
     }
 }
@@ -202,4 +228,27 @@ fn first_output_line(command: &mut Command) -> String {
 
 fn first_line(file: &str) -> String {
     std::fs::read_to_string(file).ok().and_then(|text| Some(text.lines().next()?.to_owned())).unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn trial_chooses_the_value_with_the_best_rate() {
+        let mut trial = Trial::new(System::Etcd, Workload::Link, "GOMAXPROCS", 8);
+        assert_eq!(trial.to_string(), "etcd, writes: GOMAXPROCS = 8 (no trial)");
+        [(1, 3_000.0), (2, 3_500.0), (2, 900.0), (1, 3_100.0)].into_iter().for_each(|(v, rate)| trial.record(v, rate));
+        assert_eq!(trial.to_string(), "etcd, writes: GOMAXPROCS = 2 (1: 3,100/s; 2: 3,500/s)");
+    }
+
+    #[test]
+    fn rejected_kill_gives_no_gap_for_its_system_only() {
+        let mut gaps = Gaps::default();
+        [500.0, 900.0, 700.0].into_iter().for_each(|gap_ms| gaps.record(System::Kindred, gap_ms));
+        gaps.record(System::Etcd, 1_400.0);
+        gaps.rejected.push("etcd: no write succeeded after the kill".to_owned());
+        assert_eq!(gaps.summary(System::Kindred), Ok((700.0, 900.0)));
+        assert!(gaps.summary(System::Etcd).is_err() && gaps.summary(System::Baseline).is_err());
+    }
 }

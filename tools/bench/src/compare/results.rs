@@ -2,87 +2,121 @@
 
 use std::collections::BTreeMap;
 
+use serde::{Deserialize, Serialize};
+
 use crate::harness::Measurement;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) const NOT_MEASURED: &str = "not measured";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
 pub(super) enum System {
+    /// The Kindred build under test.
     Kindred,
+    /// The Kindred build given with --baseline.
+    Baseline,
+    /// An etcd cluster of three members.
+    #[serde(rename = "etcd")]
     Etcd,
+    /// A PostgreSQL primary and two standbys. Each commit waits for one standby.
+    #[serde(rename = "PostgreSQL")]
     Postgres,
+    /// A Redis master and two replicas. Each write is synced to disk and waits for one replica.
     Redis,
 }
 
 impl System {
+    pub(super) const ALL: [Self; 5] = [Self::Kindred, Self::Baseline, Self::Etcd, Self::Postgres, Self::Redis];
+
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Kindred => "Kindred",
+            Self::Baseline => "Baseline",
             Self::Etcd => "etcd",
             Self::Postgres => "PostgreSQL",
             Self::Redis => "Redis",
         }
     }
+
+    pub(super) fn is_peer(self) -> bool {
+        !matches!(self, Self::Kindred | Self::Baseline)
+    }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub(super) enum Workload {
-    /// A link; for the other systems, a compare-and-set of one record.
+    /// A link; for the other systems, a compare-and-set that also adds a record.
     Link,
     LinkStream,
-    /// Links submitted directly to the leader of one Raft group.
-    LinkShard,
     /// A linearizable validation; for the other systems, a read.
     Read,
     ReadStream,
-    /// Validations, links and listings with Zipf-distributed sessions.
-    Mixed,
     /// From opening a ticket until both devices have the result.
     Pairing,
-    /// From a change until every watch has reported it.
-    Watch,
-    LinkOpen,
-    /// `Link` on a cluster with 16 Raft groups.
-    LinkManyGroups,
-    /// `LinkShard` on a cluster with 16 Raft groups.
-    LinkShardManyGroups,
+    PairingSmallStore,
+    PairingLargeStore,
+    LinkFewSessions,
+    LinkManySessions,
+    LinkTls,
+    PairingTls,
 }
 
 impl Workload {
+    /// The `work` field of the JSON output.
     pub(super) fn name(self, system: System) -> &'static str {
         match (self, system) {
-            (Self::Link, System::Kindred) => "link (public rpc, proofs verified, receipt)",
+            (Self::Link, System::Kindred | System::Baseline) => "link (public rpc, proofs verified, receipt)",
             (Self::Link, _) => "compare-and-set of a record",
             (Self::LinkStream, _) => "link, coalesced by the client crate",
-            (Self::LinkShard, _) => "link, shard-level commit",
-            (Self::Read, System::Kindred) => "validate, linearizable, unary",
+            (Self::Read, System::Kindred | System::Baseline) => "validate, linearizable, unary",
             (Self::Read, System::Etcd) => "linearizable read",
-            (Self::ReadStream, _) => "validate, linearizable, 512 to a message",
             (Self::Read, _) => "read at the primary",
-            (Self::Mixed, _) => "90 % validate, 5 % link, 5 % list; sessions by Zipf 0.99",
+            (Self::ReadStream, _) => "validate, linearizable, 512 to a message",
             (Self::Pairing, _) => "whole pairing: open, scan, approve, both sides told",
-            (Self::Watch, _) => "change of an account, until 100 watches have told it",
-            (Self::LinkOpen, _) => "link, open loop at half the rate of the closed one",
-            (Self::LinkManyGroups, _) => "link (public rpc), 16 groups",
-            (Self::LinkShardManyGroups, _) => "link, shard-level commit, 16 groups",
+            (Self::PairingSmallStore, _) => "whole pairing, small store",
+            (Self::PairingLargeStore, _) => "whole pairing, large store",
+            (Self::LinkFewSessions, _) => "link to an account with 4 sessions",
+            (Self::LinkManySessions, _) => "link to an account with 64 sessions",
+            (Self::LinkTls, _) => "link, mutual TLS and P-256",
+            (Self::PairingTls, _) => "whole pairing, mutual TLS and P-256",
+        }
+    }
+
+    /// The nearest workload that `system` has.
+    pub(super) fn on(self, system: System) -> Self {
+        match self {
+            Self::LinkStream if system.is_peer() => Self::Link,
+            Self::ReadStream if system.is_peer() => Self::Read,
+            _ => self,
         }
     }
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub(super) struct Point {
     pub(super) workload: Workload,
     pub(super) in_flight: usize,
     pub(super) system: System,
 }
 
-#[derive(Clone, Debug, Default)]
+impl std::fmt::Display for Point {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}, {}, {} in flight", self.system.name(), self.workload.name(self.system), self.in_flight)
+    }
+}
+
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub(super) struct Sample {
     pub(super) per_second: f64,
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
-    /// Average cores used by the servers.
+    /// CPU time of all three servers per operation, including the background work that followed.
+    pub(super) server_us: f64,
+    pub(super) generator_us: f64,
+    /// Average cores used by the servers, by the load generator and by the systems that should have been idle.
     pub(super) server_cores: f64,
-    /// Average cores used by the load generator.
     pub(super) generator_cores: f64,
+    pub(super) other_cores: f64,
     /// Why the sample is invalid, if it is.
     pub(super) rejected: Option<String>,
 }
@@ -103,6 +137,9 @@ impl Sample {
             per_second: stats.per_second(),
             p50_ms: stats.quantile_ms(0.5),
             p99_ms: stats.quantile_ms(0.99),
+            server_us: measured.server_us(),
+            generator_us: measured.generator_us(),
+            other_cores: cpu.others_s / cpu.wall.as_secs_f64().max(f64::EPSILON),
             server_cores: cpu.server_cores(),
             generator_cores: cpu.generator_cores(),
             rejected,
@@ -111,18 +148,59 @@ impl Sample {
 }
 
 /// The medians of all samples for one workload, concurrency and system.
-#[derive(Clone, Copy, Debug, PartialEq)]
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
 pub(super) struct Summary {
     pub(super) per_second: f64,
     pub(super) per_second_range: (f64, f64),
     pub(super) p50_ms: f64,
     pub(super) p99_ms: f64,
+    pub(super) server_us: f64,
+    /// Unlike the median, the mean includes a compaction that only one round had.
+    pub(super) server_us_mean: f64,
+    pub(super) generator_us: f64,
     pub(super) server_cores: f64,
     pub(super) generator_cores: f64,
 }
 
-#[derive(Default)]
+#[derive(Clone, Default, Serialize, Deserialize)]
+#[serde(from = "Vec<SavedPoint>", into = "Vec<SavedPoint>")]
 pub(super) struct Results(pub(super) BTreeMap<Point, Vec<Sample>>);
+
+/// A point in the JSON output. Only `point` and `samples` are read back.
+#[derive(Serialize, Deserialize)]
+pub(super) struct SavedPoint {
+    #[serde(flatten)]
+    point: Point,
+    #[serde(skip_deserializing)]
+    work: String,
+    #[serde(flatten, skip_deserializing)]
+    summary: Option<Summary>,
+    #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
+    rejected: Option<String>,
+    #[serde(skip_deserializing)]
+    samples_per_second: Vec<f64>,
+    samples: Vec<Sample>,
+}
+
+impl From<Vec<SavedPoint>> for Results {
+    fn from(points: Vec<SavedPoint>) -> Self {
+        Self(points.into_iter().map(|saved| (saved.point, saved.samples)).collect())
+    }
+}
+
+impl From<Results> for Vec<SavedPoint> {
+    fn from(results: Results) -> Self {
+        let save = |(point, samples): (&Point, &Vec<Sample>)| SavedPoint {
+            point: *point,
+            work: point.workload.name(point.system).to_owned(),
+            summary: results.summary(*point).ok(),
+            rejected: results.summary(*point).err(),
+            samples_per_second: samples.iter().map(|sample| sample.per_second).collect(),
+            samples: samples.clone(),
+        };
+        results.0.iter().map(save).collect()
+    }
+}
 
 impl Results {
     pub(super) fn add(&mut self, point: Point, sample: Sample) {
@@ -131,7 +209,7 @@ impl Results {
 
     /// Summarizes a point. Fails if it has no samples or any of them was rejected.
     pub(super) fn summary(&self, point: Point) -> Result<Summary, String> {
-        let samples = self.0.get(&point).ok_or("not measured")?;
+        let samples = self.0.get(&point).ok_or(NOT_MEASURED)?;
         if let Some(reason) = samples.iter().find_map(|sample| sample.rejected.clone()) {
             return Err(reason);
         }
@@ -140,10 +218,13 @@ impl Results {
         let lowest = per_second.iter().copied().fold(f64::INFINITY, f64::min);
         let highest = per_second.iter().copied().fold(0.0, f64::max);
         Ok(Summary {
-            per_second: median(per_second).ok_or("not measured")?,
+            per_second: median(per_second).ok_or(NOT_MEASURED)?,
             per_second_range: (lowest, highest),
             p50_ms: median(all(|sample| sample.p50_ms)).unwrap_or_default(),
             p99_ms: median(all(|sample| sample.p99_ms)).unwrap_or_default(),
+            server_us: median(all(|sample| sample.server_us)).unwrap_or_default(),
+            server_us_mean: all(|sample| sample.server_us).iter().sum::<f64>() / samples.len() as f64,
+            generator_us: median(all(|sample| sample.generator_us)).unwrap_or_default(),
             server_cores: median(all(|sample| sample.server_cores)).unwrap_or_default(),
             generator_cores: median(all(|sample| sample.generator_cores)).unwrap_or_default(),
         })

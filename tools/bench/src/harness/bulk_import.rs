@@ -3,7 +3,7 @@
 use anyhow::{Context as _, ensure};
 use futures::StreamExt as _;
 use kindred_cli::import::install;
-use kindred_client::{Client, Device, LinkedDevice};
+use kindred_client::{Client, LinkedDevice};
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
@@ -30,23 +30,41 @@ pub(crate) struct TestAccount {
     pub(crate) companions: Vec<LinkedDevice>,
 }
 
+/// What an imported account holds.
+#[derive(Clone, Copy)]
+pub(crate) struct AccountShape {
+    /// Live sessions, including the primary.
+    pub(crate) sessions: usize,
+    /// Companions that the primary has unlinked.
+    pub(crate) tombstones: usize,
+    pub(crate) companion_limit: u32,
+}
+
 impl Harness<'_> {
-    /// Imports accounts with `sessions` sessions in total, assigning home regions round-robin.
+    /// Imports full accounts with `sessions` sessions in total.
     pub(crate) async fn import_accounts(&self, sessions: usize) -> anyhow::Result<Vec<TestAccount>> {
+        let shape = |from| AccountShape {
+            sessions: SESSIONS_PER_ACCOUNT.min(sessions - from),
+            tombstones: 0,
+            companion_limit: COMPANION_LIMIT_DEFAULT,
+        };
+        self.import(&(0..sessions).step_by(SESSIONS_PER_ACCOUNT).map(shape).collect::<Vec<_>>()).await
+    }
+
+    /// Imports one account for each shape, assigning home regions round-robin.
+    pub(crate) async fn import(&self, shapes: &[AccountShape]) -> anyhow::Result<Vec<TestAccount>> {
         let net = kindred_cli::connect::net(self.cluster.tls.as_deref(), Role::Operator.name())?;
         let operator = Client::connect(net, &self.cluster.gateways())?;
-        let (bar, export_id) = (progress(sessions, "sessions"), self.fixtures.env.random::<16>());
-        let sizes: Vec<_> =
-            (0..sessions).step_by(SESSIONS_PER_ACCOUNT).map(|from| SESSIONS_PER_ACCOUNT.min(sessions - from)).collect();
-        let pages = sizes.chunks(PAGE_SIZE).enumerate().map(async |(page, sizes)| {
+        let (bar, export_id) = (progress(shapes.len(), "accounts"), self.fixtures.env.random::<16>());
+        let pages = shapes.chunks(PAGE_SIZE).enumerate().map(async |(page, shapes)| {
             let generated =
-                sizes.iter().enumerate().map(|(at, size)| self.generate_account(page * PAGE_SIZE + at, *size));
+                shapes.iter().enumerate().map(|(at, shape)| self.generate_account(page * PAGE_SIZE + at, *shape));
             let (bundles, accounts): (Vec<_>, Vec<_>) =
                 generated.collect::<anyhow::Result<Vec<_>>>()?.into_iter().unzip();
             for (_, result) in install(&operator, "", &export_id, Ok(bundles)).await? {
                 ensure!(matches!(result, Outcome::Installed(_)), "account import failed: {result:?}");
             }
-            bar.inc(sizes.iter().sum::<usize>() as u64);
+            bar.inc(shapes.len() as u64);
             Ok::<_, anyhow::Error>(accounts)
         });
         let pages: Vec<_> = futures::stream::iter(pages).buffered(CONCURRENCY).collect().await;
@@ -54,14 +72,15 @@ impl Harness<'_> {
         Ok(pages.into_iter().collect::<anyhow::Result<Vec<_>>>()?.into_iter().flatten().collect())
     }
 
-    fn generate_account(&self, number: usize, sessions: usize) -> anyhow::Result<(AccountBundle, TestAccount)> {
+    fn generate_account(&self, number: usize, shape: AccountShape) -> anyhow::Result<(AccountBundle, TestAccount)> {
         let (env, home) = (self.fixtures.env, number % self.fixtures.homes);
         let (account, home_region) = (AccountId::new(&env.random::<16>()), self.fixtures.regions[home].clone());
         let account = account.context("account id")?;
         let (mut set_digest, mut records, mut devices) =
             (set_digest::empty(&account), Vec::new(), Vec::<LinkedDevice>::new());
-        for seq in 1..=sessions as u64 {
-            let (key, id) = (Device::new(&env.random(), self.fixtures.cluster), SessionId(env.random()));
+        let issued = (shape.sessions + shape.tombstones) as u64;
+        for seq in 1..=issued {
+            let (key, id) = (self.fixtures.device(), SessionId(env.random()));
             let primary = devices.first().map(|primary| primary.session);
             let (role, platform) = match primary {
                 None => (session::Role::Primary, "phone"),
@@ -83,17 +102,34 @@ impl Harness<'_> {
             let (account, home_region) = (account.clone(), home_region.clone());
             devices.push(LinkedDevice { device: key, account, session: id, auth_epoch: AUTH_EPOCH, home_region });
         }
+        let (mut set_version, mut tombstones) = (issued, Vec::new());
+        for (record, ended) in records.split_off(shape.sessions).into_iter().zip(devices.split_off(shape.sessions)) {
+            set_version += 1;
+            let reason = session::EndReason::UserUnlinkedFromPrimary;
+            let change = (ended.session, record.seq, reason as u64);
+            set_digest = set_digest::next_from_parts(&set_digest, set_version, [], [change]);
+            tombstones.push(session::Tombstone {
+                actor: Some(session::tombstone::Actor::ActorSession(record.linked_by.clone())),
+                session: Some(record),
+                reason: reason.into(),
+                command: raw(&env.random::<16>()),
+                set_version,
+                wall_ms: env.clock.wall_ms(),
+                ..session::Tombstone::default()
+            });
+        }
         let bundle = AccountBundle {
             account: raw(account.as_bytes()),
             home_region,
             home_epoch: 1,
             auth_epoch: AUTH_EPOCH - 1,
-            set_version: sessions as u64,
+            set_version,
             set_digest: raw(set_digest.as_bytes()),
-            next_session_seq: sessions as u64 + 1,
-            companion_limit: COMPANION_LIMIT_DEFAULT,
+            next_session_seq: issued + 1,
+            companion_limit: shape.companion_limit,
             claim: raw(&env.random::<16>()),
             sessions: records,
+            tombstones,
             ..AccountBundle::default()
         };
         let companions = devices.split_off(1);

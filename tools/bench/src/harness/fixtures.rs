@@ -6,13 +6,17 @@ use anyhow::Context as _;
 use futures::StreamExt as _;
 use indicatif::ProgressBar;
 use kindred_cli::connect::RpcContext as _;
-use kindred_client::{Approve, Client, Device, LinkedDevice, Qr, request_id};
+use kindred_client::{Approve, Client, Device, KeyType, LinkedDevice, Qr, request_id};
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, SessionId};
 use kindred_core::model::{self, Requester};
 use kindred_wire::pb::pairing::v1::ApproveTicketRequest;
 
-const CONCURRENCY: usize = 32;
+use crate::loadgen::schedule::shuffle_across_accounts;
+
+const CONCURRENCY: usize = 64;
+/// The size of the envelope in every approval: an encrypted key with its metadata.
+pub(crate) const ENVELOPE_BYTES: usize = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum TicketOrigin {
@@ -48,6 +52,10 @@ pub(crate) struct Fixtures<'a> {
     pub(crate) regions: Vec<String>,
     /// Accounts are spread over the first `homes` regions.
     pub(crate) homes: usize,
+    /// The type of every new device key.
+    pub(crate) key_type: KeyType,
+    /// Tickets opened so far, which measures how full the store is.
+    pub(crate) tickets: Cell<usize>,
     accounts_created: Cell<usize>,
 }
 
@@ -58,10 +66,21 @@ impl<'a> Fixtures<'a> {
         let first = &clients[0];
         let (cluster, reply) = first.cluster().await.rpc_context("get cluster information")?;
         let homes = homes.clamp(1, clients.len());
-        Ok(Self { env, clients, cluster, regions: reply.regions, homes, accounts_created: Cell::new(0) })
+        let (key_type, tickets, accounts_created) = (KeyType::Ed25519, Cell::new(0), Cell::new(0));
+        Ok(Self { env, clients, cluster, regions: reply.regions, homes, key_type, tickets, accounts_created })
     }
 
-    /// Prepares `count` approvals, at most `per_account` for each new account. Also returns the primaries' sessions.
+    /// A device with a new key and no nonce.
+    pub(crate) fn device(&self) -> Device {
+        Device::with_key_type(self.key_type, &self.env.random(), self.cluster)
+    }
+
+    pub(crate) fn envelope(&self) -> Vec<u8> {
+        self.env.random::<ENVELOPE_BYTES>().to_vec()
+    }
+
+    /// Prepares `count` approvals, at most `per_account` for each new account, shuffled across the accounts. Also
+    /// returns the primaries' sessions.
     pub(crate) async fn prepare(
         &self,
         origin: TicketOrigin,
@@ -79,15 +98,15 @@ impl<'a> Fixtures<'a> {
         let (mut ready, mut live) = (Vec::new(), Vec::new());
         while let Some(result) = work.next().await {
             let (approvals, owner) = result?;
-            ready.extend(approvals);
+            ready.push(approvals);
             live.push(owner);
         }
-        Ok((ready, live))
+        Ok((shuffle_across_accounts(ready, count as u64), live))
     }
 
     pub(crate) async fn register(&self, home: usize) -> anyhow::Result<Owner> {
         let account = AccountId::new(&self.env.random::<16>()).context("account id")?;
-        let device = Device::new(&self.env.random(), self.cluster);
+        let device = self.device();
         let (info, region, request) = (device_info("phone"), &self.regions[home], request_id(self.env));
         let registered = self.clients[home].register(&device, &account, &info, region, request).await;
         Ok(Owner { home, primary: registered.rpc_context("register")?.0 })
@@ -117,6 +136,16 @@ impl<'a> Fixtures<'a> {
         Ok((ready, LiveSession { home, account, session: primary.session }))
     }
 
+    /// Prepares one approval for each of the given accounts.
+    pub(crate) async fn prepare_for(&self, owners: Vec<Owner>) -> anyhow::Result<Vec<SignedApproval>> {
+        let work = owners.into_iter().map(async |Owner { home, primary }| {
+            let account = primary.account.clone();
+            Ok(SignedApproval { home, account, message: self.prepare_ticket(primary, home, home).await? })
+        });
+        let approvals: Vec<_> = futures::stream::iter(work).buffer_unordered(CONCURRENCY).collect().await;
+        approvals.into_iter().collect()
+    }
+
     pub(crate) async fn prepare_ticket(
         &self,
         mut primary: LinkedDevice,
@@ -124,7 +153,8 @@ impl<'a> Fixtures<'a> {
         opened_in: usize,
     ) -> anyhow::Result<ApproveTicketRequest> {
         let requester = Requester { device: device_info("web"), location: "bench".into() };
-        let companion = Device::new(&self.env.random(), self.cluster);
+        let companion = self.device();
+        self.tickets.update(|tickets| tickets + 1);
         let opened = self.clients[opened_in].open(&companion, &requester, request_id(self.env)).await;
         let opened = opened.rpc_context("open a ticket")?;
         let qr = Qr::parse(&opened.qr_payload).context("malformed QR payload")?;
@@ -132,7 +162,7 @@ impl<'a> Fixtures<'a> {
         let scanned = client.scan(&mut primary, &qr.reference, request_id(self.env)).await;
         scanned.rpc_context("scan")?;
         let ticket = qr.ticket().context("the QR payload has no ticket id")?;
-        let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
+        let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: self.envelope() };
         Ok(client.approval(&primary, &approval, request_id(self.env)))
     }
 }

@@ -5,15 +5,17 @@ pub(crate) mod fixtures;
 pub(crate) mod raw_rpc;
 mod replica_check;
 pub(crate) mod shard_client;
+pub(crate) mod turn;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use std::io::IsTerminal as _;
 use std::sync::Arc;
 use std::time::Duration;
 
+use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use kindred_cli::cluster::{Cluster, Options, Topology};
 use kindred_cli::config::Admission;
@@ -27,6 +29,7 @@ use tokio::time::Instant;
 use tonic::transport::Channel;
 
 use self::fixtures::{Fixtures, LiveSession};
+use self::turn::Turn;
 use crate::loadgen::cpu::{CpuTimer, CpuUsage};
 use crate::loadgen::stats::CallStats;
 
@@ -34,14 +37,16 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Time allowed for leaders to move to their home regions.
 const LEADER_PLACEMENT_TIMEOUT: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(60);
+const BATCH_SIZE_DEFAULT: u32 = 3_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Options of the local cluster, shared by all commands that start one.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct ClusterArgs {
-    /// Links to prepare and then measure per batch. Batches are needed because a ticket expires after 160 s.
-    #[arg(long, default_value_t = 3_000, value_parser = clap::value_parser!(u32).range(1..=20_000))]
-    pub(super) round: u32,
+    /// Links to prepare and then measure per batch, because a ticket expires after 160 s [default: 3000; compare: 5000].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=20_000))]
+    pub(super) round: Option<u32>,
     /// Connections per node.
     #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) connections: u32,
@@ -51,12 +56,30 @@ pub(super) struct ClusterArgs {
     /// Log filter for the nodes, in RUST_LOG syntax.
     #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_cli::log_filter::flag)]
     pub(super) log: String,
-    /// Worker threads per node.
-    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=64))]
-    pub(super) threads: u32,
-    /// Disable TLS, both between nodes and for clients.
+    /// Worker threads per node [default: 1; compare: the best in a trial].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
+    pub(super) threads: Option<u32>,
+    /// Disable TLS, both between nodes and for clients. `compare` uses TLS only in its `tls` section.
     #[arg(long)]
     pub(super) plaintext: bool,
+    /// The `kindred` binary that runs the nodes [default: this one].
+    #[arg(long, value_name = "PATH", value_parser = server_path)]
+    pub(super) server: Option<PathBuf>,
+}
+
+impl ClusterArgs {
+    pub(super) fn batch_size(&self) -> usize {
+        self.round.unwrap_or(BATCH_SIZE_DEFAULT) as usize
+    }
+
+    pub(super) fn binary(&self) -> anyhow::Result<PathBuf> {
+        self.server.clone().map_or_else(kindred_cli::process::server_binary, Ok)
+    }
+}
+
+pub(super) fn server_path(text: &str) -> Result<PathBuf, String> {
+    let path = std::path::absolute(text).ok().filter(|path| path.is_file());
+    path.ok_or_else(|| "no such file; give the path of a `kindred` binary".to_owned())
 }
 
 pub(super) struct Harness<'a> {
@@ -71,6 +94,8 @@ pub(super) struct Harness<'a> {
     pub(super) shards_per_region: u32,
     /// Network transport with a gateway's credentials.
     pub(super) net: Arc<dyn Net>,
+    /// Set while this cluster takes turns with other systems.
+    pub(super) turn: Option<Turn>,
 }
 
 pub(super) struct Measurement {
@@ -81,6 +106,20 @@ pub(super) struct Measurement {
 impl Measurement {
     pub(super) fn new() -> anyhow::Result<Self> {
         Ok(Self { stats: CallStats::new()?, cpu: CpuUsage::default() })
+    }
+
+    /// Operations that the CPU time was spent on, including the warm-up.
+    pub(super) fn operations(&self) -> u64 {
+        self.stats.completed * self.stats.operations_per_call
+    }
+
+    /// CPU time of the servers per operation, in µs.
+    pub(super) fn server_us(&self) -> f64 {
+        (self.cpu.servers_s + self.cpu.deferred_s) * 1e6 / self.operations().max(1) as f64
+    }
+
+    pub(super) fn generator_us(&self) -> f64 {
+        self.cpu.generator_s * 1e6 / self.operations().max(1) as f64
     }
 
     pub(super) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
@@ -111,14 +150,14 @@ impl<'a> Harness<'a> {
     ) -> anyhow::Result<Self> {
         let data = local.data.as_ref().map(|dir| dir.join(name));
         let options = Options {
-            binary: kindred_cli::process::server_binary()?,
+            binary: local.binary()?,
             data,
             failpoints: true,
             log: local.log.clone(),
             shards_per_region,
             snapshot_every_entries: None,
             is_plaintext: local.plaintext,
-            worker_threads: local.threads as usize,
+            worker_threads: local.threads.unwrap_or(1) as usize,
             topology: Topology::Loopback,
             account_recovery_wait: None,
             admission,
@@ -131,11 +170,37 @@ impl<'a> Harness<'a> {
         let fixtures =
             Fixtures::new(env, pinned_clients(&net, &gateways, RetryPolicy::default())?, homes as usize).await?;
         let channels = open_channels(&net, &gateways, local.connections as usize)?;
-        let (live_sessions, batch_size) = (RefCell::default(), local.round as usize);
-        let harness =
-            Self { cluster, failpoints, fixtures, channels, live_sessions, batch_size, shards_per_region, net };
+        let (live_sessions, batch_size) = (RefCell::default(), local.batch_size());
+        let harness = Self {
+            cluster,
+            failpoints,
+            fixtures,
+            channels,
+            live_sessions,
+            batch_size,
+            shards_per_region,
+            net,
+            turn: None,
+        };
         harness.wait_for_home_leaders().await?;
         Ok(harness)
+    }
+
+    /// Restarts all nodes on their data with another number of worker threads.
+    pub(super) async fn restart(&mut self, threads: u32) -> anyhow::Result<()> {
+        self.cluster.kill_all();
+        for node in &mut self.cluster.nodes {
+            node.set_env("KINDRED_NODE__WORKER_THREADS", &threads.to_string());
+            node.spawn()?;
+        }
+        self.wait_recovered().await
+    }
+
+    /// Waits until restarted nodes have caught up and the leaders are back in their home regions.
+    pub(super) async fn wait_recovered(&mut self) -> anyhow::Result<()> {
+        self.cluster.wait_ready(RESTART_TIMEOUT).await?;
+        self.wait_caught_up().await?;
+        self.wait_for_home_leaders().await
     }
 
     pub(super) fn shard_map(&self) -> ShardMap {
@@ -194,7 +259,11 @@ impl<'a> Harness<'a> {
         bar: &ProgressBar,
         run: impl Future<Output = anyhow::Result<CallStats>>,
     ) -> anyhow::Result<Measurement> {
-        measure(self.pids(), run).await.inspect(|_| bar.finish_and_clear())
+        let measurement = match &self.turn {
+            Some(turn) => turn.measure(self.pids(), run).await,
+            None => measure(self.pids(), run).await,
+        };
+        measurement.inspect(|_| bar.finish_and_clear())
     }
 
     /// One client per node that never retries, so that every failure shows up in the results.
@@ -209,13 +278,20 @@ pub(super) fn count_new_terms(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32,
     after.iter().map(|(shard, term)| term.saturating_sub(before.get(shard).copied().unwrap_or(*term))).sum()
 }
 
-pub(super) async fn measure(
-    pids: Vec<u32>,
-    run: impl Future<Output = anyhow::Result<CallStats>>,
-) -> anyhow::Result<Measurement> {
+async fn measure(pids: Vec<u32>, run: impl Future<Output = anyhow::Result<CallStats>>) -> anyhow::Result<Measurement> {
     let timer = CpuTimer::start(pids);
     let stats = run.await?;
     Ok(Measurement { stats, cpu: timer.stop() })
+}
+
+/// The total length of the files under a data directory. Compaction may delete some meanwhile.
+pub(super) fn disk_bytes(directory: &Path) -> anyhow::Result<u64> {
+    let entries = std::fs::read_dir(directory).with_context(|| format!("read {}", directory.display()))?;
+    let length = |entry: std::fs::DirEntry| match entry.metadata() {
+        Ok(metadata) if metadata.is_dir() => disk_bytes(&entry.path()),
+        metadata => Ok(metadata.map_or(0, |metadata| metadata.len())),
+    };
+    entries.flatten().map(length).sum()
 }
 
 /// Returns channels indexed by connection number, then address.
@@ -263,6 +339,23 @@ pub(super) fn print_status(line: &str) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn disk_use_includes_subdirectories() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("log")).unwrap();
+        std::fs::write(dir.path().join("log/1"), [0; 30]).unwrap();
+        std::fs::write(dir.path().join("state"), [0; 12]).unwrap();
+        assert_eq!(disk_bytes(dir.path()).unwrap(), 42);
+    }
+
+    #[test]
+    fn cpu_per_operation_includes_deferred_work_and_batch_size() {
+        let mut measurement = Measurement::new().unwrap();
+        (measurement.stats.completed, measurement.stats.operations_per_call) = (1_000, 2);
+        measurement.cpu = CpuUsage { servers_s: 0.75, deferred_s: 0.25, generator_s: 0.5, ..CpuUsage::default() };
+        assert_eq!((measurement.server_us(), measurement.generator_us()), (500.0, 250.0));
+    }
 
     #[test]
     fn new_terms_ignore_new_shards() {

@@ -12,6 +12,10 @@ pub(crate) struct CpuUsage {
     pub(crate) servers_s: f64,
     /// CPU seconds of this process.
     pub(crate) generator_s: f64,
+    /// CPU seconds that the servers spent after `wall` on work that the run left behind, such as compaction.
+    pub(crate) deferred_s: f64,
+    /// CPU seconds of the other systems, which should have been idle.
+    pub(crate) others_s: f64,
 }
 
 impl CpuUsage {
@@ -19,6 +23,8 @@ impl CpuUsage {
         self.wall += other.wall;
         self.servers_s += other.servers_s;
         self.generator_s += other.generator_s;
+        self.deferred_s += other.deferred_s;
+        self.others_s += other.others_s;
     }
 
     pub(crate) fn server_cores(&self) -> f64 {
@@ -48,6 +54,7 @@ impl CpuTimer {
             wall: self.started.elapsed(),
             servers_s: (servers_s(&self.pids) - self.before.0).max(0.0),
             generator_s: (own_s() - self.before.1).max(0.0),
+            ..CpuUsage::default()
         }
     }
 }
@@ -90,7 +97,7 @@ fn parse_size(status: &str, label: &str) -> Option<u64> {
 
 fn own_s() -> f64 {
     let stat = std::fs::read_to_string("/proc/self/stat").ok().and_then(|text| parse(&text));
-    stat.map_or(0.0, |stat| seconds(stat.own))
+    stat.map_or(0.0, |stat| seconds(stat.own)).max(scheduled_s(std::process::id()))
 }
 
 fn servers_s(pids: &[u32]) -> f64 {

@@ -90,6 +90,7 @@ async fn open_loop<T>(
         let result = call(worker, item).await;
         let (now, mut stats) = (Instant::now(), stats.borrow_mut());
         last.set(now);
+        stats.completed += u64::from(result.is_ok());
         match result {
             Ok(kind) if at >= from => stats.record(now.saturating_duration_since(started_at + at), kind),
             Ok(_) => {}
@@ -175,6 +176,7 @@ impl MeasurementWindow {
 
     fn record(&mut self, now: Instant, sent: Instant, result: CallResult) {
         let counts = self.from.is_some_and(|from| now > from) && self.until.is_none_or(|until| now <= until);
+        self.stats.completed += u64::from(result.is_ok());
         match result {
             Ok(kind) if counts => self.stats.record(now.saturating_duration_since(sent), kind),
             Ok(_) => {}
@@ -232,7 +234,7 @@ mod tests {
         window.record(started_at + 9 * MS, started_at + 2 * MS, Ok(None));
         let stats = window.finish(started_at + 9 * MS);
         assert_eq!((stats.succeeded(), stats.failed(), stats.elapsed), (8, 1, 4 * MS));
-        assert_eq!(stats.per_second(), 2_000.0);
+        assert_eq!((stats.per_second(), stats.completed), (2_000.0, 10));
     }
 
     #[test]

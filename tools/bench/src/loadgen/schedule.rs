@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use rand_distr::{Distribution as _, Exp1, Zipf};
 
@@ -53,6 +54,15 @@ impl Schedule {
     }
 }
 
+/// Orders calls that are grouped by account: the accounts are shuffled, then each makes its first call, then each its
+/// second. So calls of one account are as far apart as possible, and share neither a log entry nor a row lock.
+pub(crate) fn shuffle_across_accounts<T>(mut accounts: Vec<Vec<T>>, seed: u64) -> Vec<T> {
+    accounts.shuffle(&mut StdRng::seed_from_u64(seed));
+    let mut calls: Vec<_> = accounts.into_iter().flat_map(|calls| calls.into_iter().enumerate()).collect();
+    calls.sort_by_key(|(pass, _)| *pass);
+    calls.into_iter().map(|(_, call)| call).collect()
+}
+
 pub(crate) struct KeyPicker {
     count: usize,
     zipf: Option<Zipf<f64>>,
@@ -84,6 +94,15 @@ impl KeyPicker {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn shuffle_keeps_every_call_and_separates_those_of_one_account() {
+        let mut calls = shuffle_across_accounts((0..100).map(|account| vec![account; 4]).collect(), 7);
+        assert!(!calls[..100].is_sorted(), "the accounts are shuffled");
+        assert!(calls.windows(100).all(|window| !window[1..].contains(&window[0])));
+        calls.sort_unstable();
+        assert_eq!(calls, (0..400).map(|call| call / 4).collect::<Vec<_>>());
+    }
 
     #[test]
     fn constant_arrivals_are_evenly_spaced() {

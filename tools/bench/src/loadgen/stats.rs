@@ -20,6 +20,8 @@ pub(crate) struct CallStats {
     pub(crate) elapsed: Duration,
     /// Operations that one call counts for: 1, or the batch size for batched calls.
     pub(crate) operations_per_call: u64,
+    /// Successful calls, including those outside the measurement window.
+    pub(crate) completed: u64,
     /// Latencies of successful calls.
     latency_us: Histogram<u64>,
     /// Latencies by kind of call, for mixed workloads.
@@ -32,7 +34,8 @@ impl CallStats {
     pub(crate) fn new() -> anyhow::Result<Self> {
         let latency_us = Histogram::new_with_bounds(1, LATENCY_US_MAX, 3)?;
         let (elapsed, operations_per_call) = (Duration::ZERO, 1);
-        Ok(Self { elapsed, operations_per_call, latency_us, kinds: BTreeMap::new(), errors: BTreeMap::new() })
+        let (kinds, errors) = (BTreeMap::new(), BTreeMap::new());
+        Ok(Self { elapsed, operations_per_call, completed: 0, latency_us, kinds, errors })
     }
 
     pub(crate) fn record(&mut self, latency: Duration, kind: Option<&'static str>) {
@@ -50,6 +53,7 @@ impl CallStats {
 
     pub(crate) fn add(&mut self, other: &Self) -> anyhow::Result<()> {
         self.elapsed += other.elapsed;
+        self.completed += other.completed;
         self.operations_per_call = other.operations_per_call;
         self.latency_us.add(&other.latency_us)?;
         for (kind, histogram) in &other.kinds {

@@ -86,7 +86,7 @@ async fn measure(args: &Args, env: &Env, cpus: &CpuSplit, mode: Mode) -> anyhow:
     let mut harness = Harness::start_with(env, (&args.local, &name), (3, 1), admission).await?;
     cpus.enter_generator()?;
     let users = Users::new(&harness)?;
-    let capacity_before = users.capacity(args.local.round as usize).await?;
+    let capacity_before = users.capacity(args.local.batch_size()).await?;
     let (phase, storm) = (Duration::from_secs(args.phase.into()), Duration::from_secs(args.seconds.into()));
     users.reserve(capacity_before * ACCOUNT_HEADROOM, storm + 3 * phase).await?;
     print_status(&format!("admission {mode:?}: capacity is {capacity_before:.0} pairings per second"));
@@ -110,7 +110,7 @@ async fn measure(args: &Args, env: &Env, cpus: &CpuSplit, mode: Mode) -> anyhow:
     let elections = count_new_terms(&terms, &harness.terms().await);
     drop(probe);
 
-    let capacity_after = users.capacity(args.local.round as usize).await?;
+    let capacity_after = users.capacity(args.local.batch_size()).await?;
     let fairness = fairness(&users, capacity_after, phase).await?;
     drop(users);
     harness.cluster.kill_all();

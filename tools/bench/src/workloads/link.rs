@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
-use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
+use kindred_core::limits::{COMPANION_LIMIT_DEFAULT, COMPANION_LIMIT_MAX};
 use kindred_core::model::TicketState;
 use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
 use kindred_core::state_machine::outcome::{CommitResult, Outcome};
@@ -16,14 +16,15 @@ use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1::{ApproveTicketReply, ApproveTicketRequest};
 use prost::Message as _;
 
-use crate::harness::fixtures::{LiveSession, SignedApproval, TicketOrigin};
+use crate::harness::bulk_import::AccountShape;
+use crate::harness::fixtures::{LiveSession, Owner, SignedApproval, TicketOrigin};
 use crate::harness::raw_rpc::unary;
 use crate::harness::shard_client::ShardClient;
 use crate::harness::{Harness, Measurement, progress};
 use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
 use crate::loadgen::stats::{error_label, status_label};
 
-const APPROVE: &str = "/kindred.pairing.v1.Pairing/ApproveTicket";
+pub(crate) const APPROVE: &str = "/kindred.pairing.v1.Pairing/ApproveTicket";
 /// How long the leader has to propose a submitted link; the same as for a frontend's submissions.
 const PROPOSE_TIMEOUT_MS: u64 = 5_000;
 
@@ -63,17 +64,42 @@ impl Harness<'_> {
         let mut total = Measurement::new()?;
         for size in batch_sizes(count, self.batch_size, pace) {
             let approvals: Vec<_> = self.prepare_approvals(origin, size).await?.into_iter().map(&make).collect();
-            let bar = progress(size, "links");
-            let cursor = Cell::new(0);
-            let next = || approvals.get(cursor.replace(cursor.get() + 1));
-            let call = async |worker: usize, item: &T| {
-                let result = approve(worker, item).await;
-                bar.inc(1);
-                result
-            };
-            total.add(&self.measure(&bar, drive(pace, RunLength::Calls(size as u64), next, call)).await?)?;
+            total.add(&self.run_batch(&approvals, pace, &approve).await?)?;
         }
         Ok(total)
+    }
+
+    async fn run_batch<T>(
+        &self,
+        approvals: &[T],
+        pace: &Pace,
+        approve: &impl AsyncFn(usize, &T) -> CallResult,
+    ) -> anyhow::Result<Measurement> {
+        let bar = progress(approvals.len(), "links");
+        let cursor = Cell::new(0);
+        let next = || approvals.get(cursor.replace(cursor.get() + 1));
+        let call = async |worker: usize, item: &T| {
+            let result = approve(worker, item).await;
+            bar.inc(1);
+            result
+        };
+        self.measure(&bar, drive(pace, RunLength::Calls(approvals.len() as u64), next, call)).await
+    }
+
+    /// Measures one link to each of `count` imported accounts that have `sessions` sessions before it.
+    pub(crate) async fn links_to_accounts_with(
+        &self,
+        sessions: usize,
+        count: usize,
+        pace: &Pace,
+    ) -> anyhow::Result<Measurement> {
+        let shape = AccountShape { sessions, tombstones: 0, companion_limit: COMPANION_LIMIT_MAX };
+        let accounts = self.import(&vec![shape; count]).await?;
+        let owners = accounts.into_iter().map(|account| Owner { home: account.home, primary: account.primary });
+        let approvals = self.fixtures.prepare_for(owners.collect()).await?;
+        let approvals: Vec<_> = approvals.into_iter().map(encode_approval).collect();
+        let approve = async |worker: usize, item: &EncodedApproval| self.approve(worker, item).await;
+        self.run_batch(&approvals, pace, &approve).await
     }
 
     /// Prepares `count` approvals and adds their primaries to the sessions available for validation.
@@ -132,7 +158,7 @@ impl Harness<'_> {
 
 /// Splits the links into batches. Low concurrency needs fewer links for the same duration; high concurrency needs
 /// larger batches to reach steady state.
-fn batch_sizes(count: usize, batch_size: usize, pace: &Pace) -> Vec<usize> {
+pub(crate) fn batch_sizes(count: usize, batch_size: usize, pace: &Pace) -> Vec<usize> {
     let (count, batch_size) = match pace {
         Pace::Closed(in_flight) if *in_flight < 16 => (count * in_flight / 16, batch_size),
         Pace::Closed(in_flight) => (count, batch_size.max(8 * in_flight)),

@@ -4,20 +4,20 @@ use std::cell::Cell;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kindred_client::{Approve, Client, Device, Qr, request_id};
+use kindred_client::{Approve, Client, Qr, request_id};
 use kindred_core::id::TicketId;
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_core::model::Requester;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 
-use crate::harness::fixtures::{Owner, device_info};
+use crate::harness::fixtures::{LiveSession, Owner, device_info};
 use crate::harness::raw_rpc::CALL_TIMEOUT;
 use crate::harness::{Harness, Measurement, progress};
 use crate::loadgen::driver::{CallResult, Pace, RunLength, drive};
 use crate::loadgen::stats::error_label;
 
-const REGISTER_CONCURRENCY: usize = 32;
+const REGISTER_CONCURRENCY: usize = 128;
 
 impl Harness<'_> {
     /// Measures complete pairings, including signing. The companion opens and watches a ticket in the home region; the
@@ -47,7 +47,8 @@ impl Harness<'_> {
 
     async fn pair(&self, client: &Client, owner: &Owner) -> CallResult {
         let env = self.fixtures.env;
-        let companion = Device::new(&env.random(), self.fixtures.cluster);
+        let companion = self.fixtures.device();
+        self.fixtures.tickets.update(|tickets| tickets + 1);
         let requester = Requester { device: device_info("web"), location: "bench".into() };
         let opened = client.open(&companion, &requester, request_id(env)).await.map_err(error_label)?;
         let qr = Qr::parse(&opened.qr_payload).ok_or("malformed QR code")?;
@@ -55,11 +56,14 @@ impl Harness<'_> {
         let approved = async {
             let mut primary = owner.primary.clone();
             client.scan(&mut primary, &qr.reference, request_id(env)).await.map_err(error_label)?;
-            let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: Vec::new() };
+            let envelope = self.fixtures.envelope();
+            let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope };
             client.approve(&primary, &approval, request_id(env)).await.map_err(error_label)
         };
         let (receipt, session) = futures::try_join!(approved, linked_session(client, &ticket, opened.watch_secret))?;
         if receipt.session.as_bytes() == session.as_ref() {
+            let (home, account) = (owner.home, owner.primary.account.clone());
+            self.live_sessions.borrow_mut().push(LiveSession { home, account, session: receipt.session });
             Ok(None)
         } else {
             Err("phone and companion were told of different sessions".to_owned())

@@ -11,26 +11,26 @@ use kindred_cli::launcher::free_ports;
 use redis::aio::MultiplexedConnection;
 
 use super::process::{Server, poll_until};
-use super::store::{Store, key, record};
+use super::store::{Store, Table, Write};
 
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 /// Timeout of `WAIT`, after which the write counts as failed.
 const REPLICATION_TIMEOUT_MS: u64 = 5_000;
-/// Lua script that replaces the record if its version matches.
+/// Lua script that replaces the account's record and adds the link's, if the version matches.
 const LINK: &str = "if (redis.call('HGET', KEYS[1], 'v') or '0') ~= ARGV[1] then return 0 end
-redis.call('HSET', KEYS[1], 'v', ARGV[1] + 1, 'r', ARGV[2]) return 1";
+redis.call('HSET', KEYS[1], 'v', ARGV[1] + 1, 'r', ARGV[2])
+redis.call('SET', KEYS[2], ARGV[3]) return 1";
 
-pub(super) struct Redis {
+pub(crate) struct Redis {
     servers: Vec<Server>,
     client: redis::Client,
     connections: Vec<MultiplexedConnection>,
     /// SHA-1 of the loaded `LINK` script.
     link: String,
-    record: Vec<u8>,
 }
 
 impl Redis {
-    pub(super) async fn start(program: &Path, dir: &Path) -> anyhow::Result<Self> {
+    pub(crate) async fn start(program: &Path, dir: &Path) -> anyhow::Result<Self> {
         let ports = free_ports(3)?;
         let master_port = ports[0].to_string();
         let mut servers = Vec::new();
@@ -42,20 +42,29 @@ impl Redis {
             flags.extend(["--appendfsync", "always", "--save", "", "--repl-diskless-sync-delay", "0"]);
             if number > 0 {
                 flags.extend(["--replicaof", "127.0.0.1", &master_port]);
+            } else {
+                // `configure` changes the last argument.
+                flags.extend(["--io-threads-do-reads", "yes", "--io-threads", "1"]);
             }
             let flags = flags.into_iter().map(str::to_owned).collect();
             let log = dir.join(format!("r{number}.log"));
             servers.push(Server::start(&format!("redis r{number}"), program, flags, log, None)?);
         }
         let client = redis::Client::open(format!("redis://127.0.0.1:{}/", ports[0]))?;
-        let mut connection = poll_until("the Redis master", READY_TIMEOUT, async || {
-            Ok(client.get_multiplexed_async_connection().await?)
+        let mut redis = Self { servers, client, connections: Vec::new(), link: String::new() };
+        redis.load_script().await?;
+        Ok(redis)
+    }
+
+    /// Loads the script into a master that has just started, and waits for its replicas.
+    async fn load_script(&mut self) -> anyhow::Result<()> {
+        let client = &self.client;
+        self.link = poll_until("the Redis master", READY_TIMEOUT, async || {
+            let mut connection = client.get_multiplexed_async_connection().await?;
+            Ok(redis::cmd("SCRIPT").arg("LOAD").arg(LINK).query_async::<String>(&mut connection).await?)
         })
         .await?;
-        let link: String = redis::cmd("SCRIPT").arg("LOAD").arg(LINK).query_async(&mut connection).await?;
-        let mut redis = Self { servers, client, connections: Vec::new(), link, record: record() };
-        redis.check().await?;
-        Ok(redis)
+        self.check().await
     }
 
     fn connection(&self, worker: usize) -> Result<MultiplexedConnection, String> {
@@ -93,14 +102,36 @@ impl Store for Redis {
         Ok(())
     }
 
-    async fn create(&self, worker: usize, account: usize) -> Result<(), String> {
-        self.link(worker, account, 0).await
+    /// Sets the master's `io-threads`, which needs a restart.
+    async fn configure(&mut self, threads: u32) -> anyhow::Result<()> {
+        let master = &mut self.servers[0];
+        let Some(setting) = master.arguments.last_mut().filter(|setting| **setting != threads.to_string()) else {
+            return Ok(());
+        };
+        *setting = threads.to_string();
+        self.connections.clear();
+        master.kill();
+        master.spawn()?;
+        self.load_script().await
     }
 
-    async fn link(&self, worker: usize, account: usize, version: u64) -> Result<(), String> {
+    async fn load(&self, worker: usize, table: Table, keys: Vec<String>) -> Result<(), String> {
+        let mut pipe = redis::pipe();
+        for key in keys {
+            match table {
+                Table::Account => pipe.cmd("HSET").arg(key).arg("v").arg(1).arg("r").arg(table.record()),
+                Table::Link => pipe.cmd("SET").arg(key).arg(table.record()),
+            };
+        }
+        pipe.exec_async(&mut self.connection(worker)?).await.map_err(|error| error_label(&error))
+    }
+
+    async fn link(&self, worker: usize, write: Write) -> Result<(), String> {
         let mut connection = self.connection(worker)?;
         let mut pipe = redis::pipe();
-        pipe.cmd("EVALSHA").arg(&self.link).arg(1).arg(key(account)).arg(version).arg(&self.record);
+        pipe.cmd("EVALSHA").arg(&self.link).arg(2);
+        pipe.arg(Table::Account.key(write.account)).arg(Table::Link.key(write.link));
+        pipe.arg(write.version).arg(Table::Account.record()).arg(Table::Link.record());
         pipe.cmd("WAIT").arg(1).arg(REPLICATION_TIMEOUT_MS);
         let (updated, replicas): (u64, u64) =
             pipe.query_async(&mut connection).await.map_err(|error| error_label(&error))?;
@@ -113,7 +144,8 @@ impl Store for Redis {
 
     async fn read(&self, worker: usize, account: usize) -> Result<(), String> {
         let mut connection = self.connection(worker)?;
-        let reply = redis::cmd("HMGET").arg(key(account)).arg("v").arg("r").query_async(&mut connection).await;
+        let reply =
+            redis::cmd("HMGET").arg(Table::Account.key(account)).arg("v").arg("r").query_async(&mut connection).await;
         let (version, _): (Option<u64>, Option<Vec<u8>>) = reply.map_err(|error| error_label(&error))?;
         version.map(|_| ()).ok_or_else(|| "no such key".to_owned())
     }

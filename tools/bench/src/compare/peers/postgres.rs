@@ -1,5 +1,5 @@
 //! A PostgreSQL primary with two streaming standbys. A commit waits for a flush on the primary and one standby
-//! (`synchronous_standby_names = 'ANY 1 (*)'`). Each concurrent call has its own connection.
+//! (`synchronous_standby_names = 'ANY 1 (*)'`). Calls that share a connection are pipelined.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -9,31 +9,40 @@ use kindred_cli::launcher::free_ports;
 use tokio_postgres::{Client, NoTls, Statement};
 
 use super::process::{self, Server, User, as_user, poll_until, run};
-use super::store::{Store, key, record};
+use super::store::{Store, Table, Write};
 
 const STANDBYS: i64 = 2;
 const CONNECTIONS_MAX: usize = 1_100;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
 const ROLE: &str = "bench";
+/// The fill factor leaves room in each page, so that an update need not touch the index.
+const TABLES: &str = "
+    CREATE TABLE account (id text PRIMARY KEY, version bigint NOT NULL, record bytea NOT NULL) WITH (fillfactor = 70);
+    CREATE TABLE link (id text PRIMARY KEY, record bytea NOT NULL)";
+/// One statement, so one transaction and one round trip.
+const LINK: &str = "
+    WITH updated AS (UPDATE account SET version = version + 1, record = $3 WHERE id = $1 AND version = $2 RETURNING 1)
+    INSERT INTO link SELECT $4::text, $5::bytea FROM updated";
 
-pub(super) struct Postgres {
+pub(crate) struct Postgres {
     // Dropped before `servers`, which exit only once their connections are closed.
     connections: Vec<Connection>,
     servers: Vec<Server>,
     port: u16,
-    record: Vec<u8>,
+    calls_per_connection: usize,
 }
 
 struct Connection {
     client: Client,
-    create: Statement,
+    load_accounts: Statement,
+    load_links: Statement,
     link: Statement,
     read: Statement,
 }
 
 impl Postgres {
     /// Creates and starts the primary and standbys in `dir`. `bin` contains the PostgreSQL programs.
-    pub(super) async fn start(bin: &Path, dir: &Path, user: Option<User>) -> anyhow::Result<Self> {
+    pub(crate) async fn start(bin: &Path, dir: &Path, user: Option<User>) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         if let Some(User { uid, gid }) = user {
             std::os::unix::fs::chown(dir, Some(uid), Some(gid))?;
@@ -55,7 +64,8 @@ impl Postgres {
                 .map(|server| server.with_shutdown_signal("QUIT"))
         };
         let settings = ["synchronous_commit=on".to_owned(), "synchronous_standby_names=ANY 1 (*)".to_owned()];
-        let mut postgres = Self { connections: Vec::new(), servers: Vec::new(), port: ports[0], record: record() };
+        let mut postgres =
+            Self { connections: Vec::new(), servers: Vec::new(), port: ports[0], calls_per_connection: 1 };
         postgres.servers.push(start(0, &settings)?);
         poll_until("the PostgreSQL primary", READY_TIMEOUT, async || Ok(connect(ports[0]).await.map(drop)?)).await?;
         for number in 1..ports.len() {
@@ -67,17 +77,16 @@ impl Postgres {
         }
         postgres.check().await?;
         let client = connect(ports[0]).await?;
-        let table = "CREATE TABLE account (id text PRIMARY KEY, version bigint NOT NULL, record bytea NOT NULL)";
-        client.batch_execute(table).await.context("create the account table")?;
+        client.batch_execute(TABLES).await.context("create the tables")?;
         Ok(postgres)
     }
 
     fn connection(&self, worker: usize) -> Result<&Connection, String> {
-        self.connections.get(worker).ok_or_else(|| "no connection".to_owned())
+        self.connections.get(worker / self.calls_per_connection).ok_or_else(|| "no connection".to_owned())
     }
 }
 
-fn common_settings(port: u16) -> [String; 6] {
+fn common_settings(port: u16) -> [String; 8] {
     [
         format!("port={port}"),
         "listen_addresses=127.0.0.1".to_owned(),
@@ -86,6 +95,9 @@ fn common_settings(port: u16) -> [String; 6] {
         format!("max_connections={CONNECTIONS_MAX}"),
         "hot_standby=on".to_owned(),
         "fsync=on".to_owned(),
+        // As much as a Kindred node has for memtables and the block cache.
+        "shared_buffers=256MB".to_owned(),
+        "max_wal_size=2GB".to_owned(),
     ]
 }
 
@@ -99,11 +111,11 @@ async fn connect(port: u16) -> anyhow::Result<Client> {
 
 async fn connect_and_prepare(port: u16) -> anyhow::Result<Connection> {
     let client = connect(port).await?;
-    let create = client.prepare("INSERT INTO account (id, version, record) VALUES ($1, 1, $2)").await?;
-    let link = "UPDATE account SET version = version + 1, record = $3 WHERE id = $1 AND version = $2";
-    let link = client.prepare(link).await?;
+    let load_accounts = client.prepare("INSERT INTO account SELECT unnest($1::text[]), 1, $2::bytea").await?;
+    let load_links = client.prepare("INSERT INTO link SELECT unnest($1::text[]), $2::bytea").await?;
+    let link = client.prepare(LINK).await?;
     let read = client.prepare("SELECT version, record FROM account WHERE id = $1").await?;
-    Ok(Connection { client, create, link, read })
+    Ok(Connection { client, load_accounts, load_links, link, read })
 }
 
 fn error_label(error: &tokio_postgres::Error) -> String {
@@ -116,30 +128,40 @@ fn expect_one_row(rows: u64) -> Result<(), String> {
 
 impl Store for Postgres {
     async fn prepare(&mut self, in_flight: usize) -> anyhow::Result<()> {
-        while self.connections.len() < in_flight {
+        let count = in_flight.div_ceil(self.calls_per_connection);
+        while self.connections.len() < count {
             self.connections.push(connect_and_prepare(self.port).await?);
         }
         // Each idle connection holds a server process.
-        self.connections.truncate(in_flight);
+        self.connections.truncate(count);
         Ok(())
     }
 
-    async fn create(&self, worker: usize, account: usize) -> Result<(), String> {
-        let connection = self.connection(worker)?;
-        let result = connection.client.execute(&connection.create, &[&key(account), &self.record]).await;
-        expect_one_row(result.map_err(|error| error_label(&error))?)
+    /// PostgreSQL has one process per connection, so the number of connections is its thread setting.
+    async fn configure(&mut self, calls_per_connection: u32) -> anyhow::Result<()> {
+        self.calls_per_connection = calls_per_connection as usize;
+        Ok(())
     }
 
-    async fn link(&self, worker: usize, account: usize, version: u64) -> Result<(), String> {
+    async fn load(&self, worker: usize, table: Table, keys: Vec<String>) -> Result<(), String> {
         let connection = self.connection(worker)?;
-        let version = i64::try_from(version).unwrap_or(i64::MAX);
-        let result = connection.client.execute(&connection.link, &[&key(account), &version, &self.record]).await;
+        let insert = if table == Table::Account { &connection.load_accounts } else { &connection.load_links };
+        let result = connection.client.execute(insert, &[&keys, &table.record()]).await;
+        result.map(drop).map_err(|error| error_label(&error))
+    }
+
+    async fn link(&self, worker: usize, write: Write) -> Result<(), String> {
+        let Connection { client, link, .. } = self.connection(worker)?;
+        let (account, ticket) = (Table::Account.key(write.account), Table::Link.key(write.link));
+        let version = i64::try_from(write.version).unwrap_or(i64::MAX);
+        let result =
+            client.execute(link, &[&account, &version, &Table::Account.record(), &ticket, &Table::Link.record()]).await;
         expect_one_row(result.map_err(|error| error_label(&error))?)
     }
 
     async fn read(&self, worker: usize, account: usize) -> Result<(), String> {
         let connection = self.connection(worker)?;
-        let found = connection.client.query_one(&connection.read, &[&key(account)]).await;
+        let found = connection.client.query_one(&connection.read, &[&Table::Account.key(account)]).await;
         found.map(|_| ()).map_err(|error| error_label(&error))
     }
 
@@ -163,7 +185,7 @@ impl Store for Postgres {
 }
 
 /// The user to run PostgreSQL as. `None` unless this process is root, which PostgreSQL refuses.
-pub(super) fn user() -> anyhow::Result<Option<User>> {
+pub(crate) fn user() -> anyhow::Result<Option<User>> {
     if !rustix::process::geteuid().is_root() {
         return Ok(None);
     }
@@ -174,7 +196,7 @@ pub(super) fn user() -> anyhow::Result<Option<User>> {
 }
 
 /// Debian's PostgreSQL program directories, newest version first.
-pub(super) fn bin_directories() -> Vec<PathBuf> {
+pub(crate) fn bin_directories() -> Vec<PathBuf> {
     let entries = std::fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten();
     let version = |path: &PathBuf| path.file_name().and_then(|name| name.to_str()?.parse::<u32>().ok());
     let mut found: Vec<_> = entries.map(|entry| entry.path()).filter(|path| version(path).is_some()).collect();

@@ -12,7 +12,7 @@ use kindred_wire::net::{Net, Tcp};
 use tonic::transport::Channel;
 
 use super::process::{Server, poll_until};
-use super::store::{Store, key, record};
+use super::store::{Store, Table, Write};
 use crate::harness::open_channels;
 use crate::harness::raw_rpc::CALL_TIMEOUT;
 
@@ -25,23 +25,23 @@ use proto::kv_client::KvClient;
 use proto::maintenance_client::MaintenanceClient;
 use proto::{compare, request_op};
 
-const MEMBERS: usize = 3;
+pub(crate) const MEMBERS: usize = 3;
 const READY_TIMEOUT: Duration = Duration::from_secs(30);
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// etcd's default for `--backend-batch-interval`.
+const BACKEND_COMMIT_INTERVAL: Duration = Duration::from_millis(100);
 /// Backend quota. A long run would exceed the default of 2 GiB.
 const QUOTA_BYTES: u64 = 8 << 30;
 
-pub(super) struct Etcd {
-    pub(super) servers: Vec<Server>,
+pub(crate) struct Etcd {
+    pub(crate) servers: Vec<Server>,
     /// The gRPC channels, indexed by connection number, then member.
     channels: Vec<Vec<Channel>>,
     /// Index of the member that receives calls.
     leader: usize,
-    record: Bytes,
 }
 
 impl Etcd {
-    pub(super) async fn start(program: &Path, dir: &Path, connections: usize) -> anyhow::Result<Self> {
+    pub(crate) async fn start(program: &Path, dir: &Path, connections: usize) -> anyhow::Result<Self> {
         std::fs::create_dir_all(dir)?;
         let ports = free_ports(2 * MEMBERS)?;
         let url = |at: usize| format!("http://127.0.0.1:{}", ports[at]);
@@ -70,24 +70,13 @@ impl Etcd {
         let addresses: Vec<_> = ports[..MEMBERS].iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let net: Arc<dyn Net> = Arc::new(Tcp);
         let channels = open_channels(&net, &addresses, connections)?;
-        let mut etcd = Self { servers, channels, leader: 0, record: record().into() };
-
+        let mut etcd = Self { servers, channels, leader: 0 };
         etcd.wait_converged().await?;
         Ok(etcd)
     }
 
-    /// Restarts all members. Reads are several times slower right after loading than after a restart, and the
-    /// comparison should show etcd at its best.
-    pub(super) async fn restart(&mut self) -> anyhow::Result<()> {
-        for server in &mut self.servers {
-            server.stop(STOP_TIMEOUT).await;
-        }
-        self.servers.iter_mut().try_for_each(Server::spawn)?;
-        self.wait_converged().await
-    }
-
     /// Waits until all members agree on the leader and the applied index, then directs calls to that leader.
-    pub(super) async fn wait_converged(&mut self) -> anyhow::Result<()> {
+    pub(crate) async fn wait_converged(&mut self) -> anyhow::Result<()> {
         let (channels, servers) = (&self.channels[0], &mut self.servers);
         self.leader = poll_until("the etcd members to converge", READY_TIMEOUT, async || {
             servers.iter_mut().try_for_each(Server::check)?;
@@ -110,7 +99,7 @@ impl Etcd {
         Ok(())
     }
 
-    pub(super) fn leader(&self) -> usize {
+    pub(crate) fn leader(&self) -> usize {
         self.leader
     }
 
@@ -119,33 +108,30 @@ impl Etcd {
     }
 
     /// [`Store::link`] through the given member. Returns false on a version mismatch.
-    pub(super) async fn link_via(
-        &self,
-        worker: usize,
-        member: usize,
-        account: usize,
-        version: u64,
-    ) -> Result<bool, String> {
-        let key: Bytes = key(account).into();
+    pub(crate) async fn link_via(&self, worker: usize, member: usize, write: Write) -> Result<bool, String> {
+        let account: Bytes = Table::Account.key(write.account).into();
         let compare = proto::Compare {
             result: compare::CompareResult::Equal.into(),
             target: compare::CompareTarget::Version.into(),
-            key: key.clone(),
-            target_union: Some(compare::TargetUnion::Version(i64::try_from(version).unwrap_or(i64::MAX))),
+            key: account.clone(),
+            target_union: Some(compare::TargetUnion::Version(i64::try_from(write.version).unwrap_or(i64::MAX))),
         };
-        let put = request_op::Request::RequestPut(proto::PutRequest { key, value: self.record.clone() });
-        let request =
-            proto::TxnRequest { compare: vec![compare], success: vec![proto::RequestOp { request: Some(put) }] };
+        let success = vec![put(Table::Account, account), put(Table::Link, Table::Link.key(write.link).into())];
         let mut client = KvClient::new(self.channel(worker, member));
-        Ok(with_timeout(client.txn(request)).await?.succeeded)
+        Ok(with_timeout(client.txn(proto::TxnRequest { compare: vec![compare], success })).await?.succeeded)
     }
 
-    pub(super) async fn version(&self, worker: usize, member: usize, account: usize) -> Result<u64, String> {
+    pub(crate) async fn version(&self, worker: usize, member: usize, account: usize) -> Result<u64, String> {
         let mut client = KvClient::new(self.channel(worker, member));
-        let reply = with_timeout(client.range(proto::RangeRequest { key: key(account).into() })).await?;
+        let reply = with_timeout(client.range(proto::RangeRequest { key: Table::Account.key(account).into() })).await?;
         let record = reply.kvs.first().ok_or("no such key")?;
         u64::try_from(record.version).map_err(|error| error.to_string())
     }
+}
+
+fn put(table: Table, key: Bytes) -> proto::RequestOp {
+    let put = proto::PutRequest { key, value: Bytes::from_static(table.record()) };
+    proto::RequestOp { request: Some(request_op::Request::RequestPut(put)) }
 }
 
 async fn with_timeout<T>(call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>) -> Result<T, String> {
@@ -161,12 +147,27 @@ impl Store for Etcd {
         Ok(())
     }
 
-    async fn create(&self, worker: usize, account: usize) -> Result<(), String> {
-        self.link(worker, account, 0).await
+    /// Sets `GOMAXPROCS`. Always restarts the members, because etcd is several times slower after a bulk load than
+    /// after a restart.
+    async fn configure(&mut self, threads: u32) -> anyhow::Result<()> {
+        // Otherwise the restart would apply the last writes again, as one batch.
+        tokio::time::sleep(2 * BACKEND_COMMIT_INTERVAL).await;
+        self.servers.iter_mut().for_each(Server::kill);
+        for server in &mut self.servers {
+            server.environment = vec![("GOMAXPROCS", threads.to_string())];
+            server.spawn()?;
+        }
+        self.wait_converged().await
     }
 
-    async fn link(&self, worker: usize, account: usize, version: u64) -> Result<(), String> {
-        match self.link_via(worker, self.leader, account, version).await? {
+    async fn load(&self, worker: usize, table: Table, keys: Vec<String>) -> Result<(), String> {
+        let success = keys.into_iter().map(|key| put(table, key.into())).collect();
+        let mut client = KvClient::new(self.channel(worker, self.leader));
+        with_timeout(client.txn(proto::TxnRequest { compare: Vec::new(), success })).await.map(drop)
+    }
+
+    async fn link(&self, worker: usize, write: Write) -> Result<(), String> {
+        match self.link_via(worker, self.leader, write).await? {
             true => Ok(()),
             false => Err("version mismatch".to_owned()),
         }

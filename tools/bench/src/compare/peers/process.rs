@@ -14,23 +14,25 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 const SHUTDOWN_POLLS_MAX: u32 = 40;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct User {
-    pub(super) uid: u32,
-    pub(super) gid: u32,
+pub(crate) struct User {
+    pub(crate) uid: u32,
+    pub(crate) gid: u32,
 }
 
-pub(super) struct Server {
+pub(crate) struct Server {
     name: String,
     log: PathBuf,
     user: Option<User>,
     program: PathBuf,
-    arguments: Vec<String>,
+    /// Changes to these two apply at the next [`Self::spawn`].
+    pub(crate) arguments: Vec<String>,
+    pub(crate) environment: Vec<(&'static str, String)>,
     shutdown_signal: Option<&'static str>,
     child: Option<Child>,
 }
 
 impl Server {
-    pub(super) fn start(
+    pub(crate) fn start(
         name: &str,
         program: &Path,
         arguments: Vec<String>,
@@ -38,41 +40,33 @@ impl Server {
         user: Option<User>,
     ) -> anyhow::Result<Self> {
         let (name, program) = (name.to_owned(), program.to_owned());
-        let mut server = Self { name, log, user, program, arguments, shutdown_signal: None, child: None };
+        let mut server =
+            Self { name, log, user, program, arguments, environment: Vec::new(), shutdown_signal: None, child: None };
         server.spawn()?;
         Ok(server)
     }
 
     /// Sets a signal to send on drop before SIGKILL, so that the server can release resources outside its directory.
-    pub(super) fn with_shutdown_signal(mut self, signal: &'static str) -> Self {
+    pub(crate) fn with_shutdown_signal(mut self, signal: &'static str) -> Self {
         self.shutdown_signal = Some(signal);
         self
     }
 
     /// Starts or restarts the process, keeping its data.
-    pub(super) fn spawn(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn spawn(&mut self) -> anyhow::Result<()> {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log)?;
         let mut command = as_user(&self.program, self.user);
+        command.envs(self.environment.iter().cloned());
         let command = command.args(&self.arguments).stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         self.child = Some(command.spawn().with_context(|| format!("start {}", self.name))?);
         Ok(())
     }
 
-    pub(super) fn kill(&mut self) {
+    pub(crate) fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             let _ = child.kill();
             let _ = child.wait();
         }
-    }
-
-    /// Sends SIGTERM, then SIGKILL after the timeout.
-    pub(super) async fn stop(&mut self, timeout: Duration) {
-        self.signal("TERM");
-        let deadline = Instant::now() + timeout;
-        while self.is_running() && Instant::now() < deadline {
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        self.kill();
     }
 
     fn signal(&self, name: &str) {
@@ -81,15 +75,15 @@ impl Server {
         }
     }
 
-    pub(super) fn pid(&self) -> Option<u32> {
+    pub(crate) fn pid(&self) -> Option<u32> {
         self.child.as_ref().map(Child::id)
     }
 
-    pub(super) fn is_running(&mut self) -> bool {
+    pub(crate) fn is_running(&mut self) -> bool {
         self.child.as_mut().is_some_and(|child| matches!(child.try_wait(), Ok(None)))
     }
 
-    pub(super) fn check(&mut self) -> anyhow::Result<()> {
+    pub(crate) fn check(&mut self) -> anyhow::Result<()> {
         anyhow::ensure!(self.is_running(), "{} has exited; see {}", self.name, self.log.display());
         Ok(())
     }
@@ -111,7 +105,7 @@ impl Drop for Server {
 }
 
 /// Builds a command that runs as `user` and dies with this process, even on SIGKILL. Needs util-linux's `setpriv`.
-pub(super) fn as_user(program: &Path, user: Option<User>) -> Command {
+pub(crate) fn as_user(program: &Path, user: Option<User>) -> Command {
     let mut command = Command::new("setpriv");
     command.args(["--pdeathsig", "KILL"]);
     if let Some(User { uid, gid }) = user {
@@ -122,7 +116,7 @@ pub(super) fn as_user(program: &Path, user: Option<User>) -> Command {
 }
 
 /// Runs a command to completion. The error includes the last line of its stderr.
-pub(super) fn run(command: &mut Command, description: &str) -> anyhow::Result<()> {
+pub(crate) fn run(command: &mut Command, description: &str) -> anyhow::Result<()> {
     let output = command.stdin(Stdio::null()).output().with_context(|| description.to_owned())?;
     let stderr = String::from_utf8_lossy(&output.stderr);
     anyhow::ensure!(output.status.success(), "{description}: {}", stderr.lines().last().unwrap_or("command failed"));
@@ -130,7 +124,7 @@ pub(super) fn run(command: &mut Command, description: &str) -> anyhow::Result<()
 }
 
 /// Polls until the probe succeeds. On timeout, returns its last error.
-pub(super) async fn poll_until<T>(
+pub(crate) async fn poll_until<T>(
     description: &str,
     timeout: Duration,
     mut probe: impl AsyncFnMut() -> anyhow::Result<T>,
@@ -149,23 +143,23 @@ pub(super) async fn poll_until<T>(
     }
 }
 
-pub(super) fn find(program: &str, extra_dirs: &[PathBuf]) -> Option<PathBuf> {
+pub(crate) fn find(program: &str, extra_dirs: &[PathBuf]) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let dirs: Vec<_> = std::env::split_paths(&path).chain(extra_dirs.iter().cloned()).collect();
     dirs.into_iter().map(|dir| dir.join(program)).find(|file| file.is_file())
 }
 
-pub(super) fn missing_programs_error(programs: &[(&str, &str)]) -> anyhow::Error {
+pub(crate) fn missing_programs_error(programs: &[(&str, &str)]) -> anyhow::Error {
     let names: Vec<_> = programs.iter().map(|(program, _)| *program).collect();
     let packages: Vec<_> = programs.iter().map(|(_, package)| *package).collect();
     Exit::usage(format!(
-        "{} not found; run `apt-get install {}` or scripts/bench-peers, or select fewer systems with --peers",
+        "{} not found; run `apt-get install {}` or scripts/bench-peers, or select fewer systems with --systems",
         names.join(", "),
         packages.join(" ")
     ))
 }
 
-pub(super) fn user(passwd: &str, name: &str) -> Option<User> {
+pub(crate) fn user(passwd: &str, name: &str) -> Option<User> {
     let line = passwd.lines().find(|line| line.split(':').next() == Some(name))?;
     let mut numbers = line.split(':').skip(2).map(str::parse);
     Some(User { uid: numbers.next()?.ok()?, gid: numbers.next()?.ok()? })
