@@ -159,7 +159,7 @@ impl<'a> Fixtures<'a> {
         let opened = opened.rpc_context("open a ticket")?;
         let qr = Qr::parse(&opened.qr_payload).context("malformed QR payload")?;
         let client = &self.clients[home];
-        let scanned = client.scan(&mut primary, &qr.reference, request_id(self.env)).await;
+        let scanned = client.scan_payload(&mut primary, &opened.qr_payload, request_id(self.env)).await;
         scanned.rpc_context("scan")?;
         let ticket = qr.ticket().context("the QR payload has no ticket id")?;
         let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope: self.envelope() };

@@ -55,7 +55,7 @@ impl Harness<'_> {
         let ticket = qr.ticket().ok_or("malformed QR code")?;
         let approved = async {
             let mut primary = owner.primary.clone();
-            client.scan(&mut primary, &qr.reference, request_id(env)).await.map_err(error_label)?;
+            client.scan_payload(&mut primary, &opened.qr_payload, request_id(env)).await.map_err(error_label)?;
             let envelope = self.fixtures.envelope();
             let approval = Approve { ticket, device_key: qr.device_key, replaces: None, envelope };
             client.approve(&primary, &approval, request_id(env)).await.map_err(error_label)
@@ -86,7 +86,7 @@ impl Harness<'_> {
 
 /// Watches a ticket as the companion does, and returns its new session.
 pub(crate) async fn linked_session(client: &Client, ticket: &TicketId, watch_secret: Bytes) -> Result<Bytes, String> {
-    let mut watch = client.watch_ticket(ticket, Access::WatchSecret(watch_secret));
+    let mut watch = client.watch_ticket(ticket, Access::WatchSecret(watch_secret)).after_open();
     loop {
         match watch.next().await.map_err(error_label)?.and_then(|reply| reply.event) {
             Some(Event::Linked(linked)) => return Ok(linked.session),
