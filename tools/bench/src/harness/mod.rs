@@ -278,7 +278,10 @@ pub(super) fn count_new_terms(before: &BTreeMap<u32, u64>, after: &BTreeMap<u32,
     after.iter().map(|(shard, term)| term.saturating_sub(before.get(shard).copied().unwrap_or(*term))).sum()
 }
 
-async fn measure(pids: Vec<u32>, run: impl Future<Output = anyhow::Result<CallStats>>) -> anyhow::Result<Measurement> {
+pub(super) async fn measure(
+    pids: Vec<u32>,
+    run: impl Future<Output = anyhow::Result<CallStats>>,
+) -> anyhow::Result<Measurement> {
     let timer = CpuTimer::start(pids);
     let stats = run.await?;
     Ok(Measurement { stats, cpu: timer.stop() })
