@@ -109,7 +109,7 @@ fn by_list(
     version: u64,
     claimed: &[(SessionId, u64)],
 ) -> Result<Verdict, ReadError> {
-    let live = pairs(&account.sessions);
+    let live = pairs(account);
     let in_order = sorted(claimed.to_vec());
     if version == account.set_version && in_order == live {
         return Ok(Verdict::InSync);
@@ -138,7 +138,7 @@ fn by_list(
 
 /// Live sessions that a list omits, ordered by seq.
 pub fn omitted<'a>(account: &'a Account, claimed: &[(SessionId, u64)]) -> Vec<&'a Session> {
-    account.sessions.iter().filter(|s| !claimed.contains(&(s.id, s.seq))).collect()
+    account.live_sessions().filter(|s| !claimed.contains(&(s.id, s.seq))).collect()
 }
 
 fn unexpected(
@@ -166,7 +166,7 @@ fn unexpected(
 
 /// Rebuilds the earlier set by undoing `changes`, which must be the latest ones.
 fn set_before(account: &Account, changes: &[SetChange]) -> Vec<(SessionId, u64)> {
-    let mut set = pairs(&account.sessions);
+    let mut set = pairs(account);
     for change in changes.iter().rev() {
         set.retain(|(id, _)| !change.added.iter().any(|s| s.id == *id));
         set.extend(change.ended.iter().map(|t| (t.session.id, t.session.seq)));
@@ -174,8 +174,8 @@ fn set_before(account: &Account, changes: &[SetChange]) -> Vec<(SessionId, u64)>
     sorted(set)
 }
 
-fn pairs(sessions: &[Session]) -> Vec<(SessionId, u64)> {
-    sorted(sessions.iter().map(|s| (s.id, s.seq)).collect())
+fn pairs(account: &Account) -> Vec<(SessionId, u64)> {
+    sorted(account.live_sessions().map(|s| (s.id, s.seq)).collect())
 }
 
 fn sorted(mut pairs: Vec<(SessionId, u64)>) -> Vec<(SessionId, u64)> {

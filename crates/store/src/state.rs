@@ -1,6 +1,7 @@
 //! Connects core to the engine: [`StateView`] reads a shard's state, and [`writes`] turns changes into a batch.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, ShardId, TicketId};
@@ -92,7 +93,7 @@ impl View for StateView<'_> {
     fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError> {
         let range = keys::accounts_range(self.shard, self.generation, after);
         self.select(range, limit, "unexpected record among the accounts", |pair| match pair {
-            (_, Record::Account(account)) => Some(account),
+            (_, Record::Account(account)) => Some(Arc::unwrap_or_clone(account)),
             _ => None,
         })
     }

@@ -1,6 +1,7 @@
 //! The state of one account on one replica after one log entry, in the form that the checkers read.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use kindred_check::Tombstone;
@@ -47,12 +48,12 @@ pub(super) fn read_account(
 ) -> Option<AppliedState> {
     let view = StateView::new(visible, shard, generation);
     let account = match view.get(&Key::Account(id.clone())).ok()? {
-        Some(Record::Account(account)) => Some(account),
+        Some(Record::Account(account)) => Some(Arc::unwrap_or_clone(account)),
         _ => None,
     };
     if let Some(account) = &account {
         (found.set_version, found.home_epoch) = (account.set_version, account.home_epoch);
-        found.sessions = account.sessions.iter().map(live_session).collect();
+        found.sessions = account.live_sessions().map(live_session).collect();
     }
     let is_unowned = Shard::of(&view).ok()?.ownership.is_some_and(|ownership| !ownership.owned.contains(id.slot()));
     found.is_moved_out = account.is_none() && (is_unowned || view.get(&Key::Moved(id.clone())).ok()?.is_some());

@@ -45,7 +45,7 @@ impl AccountRecovery {
 
     /// The sessions of `account` that completing this recovery ends, in `seq` order.
     pub fn sessions_to_end<'a>(&self, account: &'a Account) -> Vec<&'a Session> {
-        account.sessions.iter().filter(|session| session.role == Role::Primary || self.end_companions).collect()
+        account.live_sessions().filter(|session| session.role == Role::Primary || self.end_companions).collect()
     }
 }
 
@@ -70,7 +70,7 @@ impl Account {
     }
 
     pub fn recovery_status(&self, device_key: &PublicKey, now_ms: u64) -> RecoveryStatus<'_> {
-        let linked = self.sessions.iter().find(|session| session.device_key == *device_key);
+        let linked = self.live_sessions().find(|session| session.device_key == *device_key);
         if let Some(primary) = linked.filter(|session| session.role == Role::Primary) {
             return RecoveryStatus::Recovered(primary.id);
         }

@@ -174,7 +174,7 @@ impl Bundle {
         const BASE: usize = 512;
         let session = |s: &Session| BASE + s.device.platform.len() + s.device.display_name.len();
         let receipt = |r: &Receipt| 128 + 20 * (r.sessions_before.len() + r.sessions_after.len());
-        BASE + self.account.sessions.iter().map(session).sum::<usize>()
+        BASE + self.account.live_sessions().map(session).sum::<usize>()
             + self.tombstones.iter().map(|t| 256 + session(&t.session)).sum::<usize>()
             + 64 * (self.stubs.len() + self.key_hashes.len())
             + self.linked.iter().map(|(_, r)| receipt(r)).sum::<usize>()
@@ -205,17 +205,17 @@ impl Bundle {
         if !epochs.contains(&account.auth_epoch) || !epochs.contains(&account.home_epoch) {
             return Err("epoch");
         }
-        let versions = account.sessions.iter().flat_map(|s| [s.record_version, s.key_generation]);
+        let versions = account.live_sessions().flat_map(|s| [s.record_version, s.key_generation]);
         if versions.chain([account.record_version]).any(|version| version > COUNTER_MAX) {
             return Err("record_version");
         }
-        let primaries = account.sessions.iter().filter(|s| s.role == Role::Primary).count();
+        let primaries = account.live_sessions().filter(|s| s.role == Role::Primary).count();
         // The current limit may have been lowered, so check against the highest possible one.
         let companions = u32::try_from(account.sessions.len() - primaries).unwrap_or(u32::MAX);
         if primaries > 1 || companions > COMPANION_LIMIT_MAX || check_account(account).is_err() {
             return Err("sessions");
         }
-        if account.sessions.iter().any(|s| oversized_field(&s.device).is_some()) {
+        if account.live_sessions().any(|s| oversized_field(&s.device).is_some()) {
             return Err("sessions.device");
         }
         Ok(())
@@ -226,7 +226,7 @@ impl Bundle {
         let account = &self.account;
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
         let (mut numbers, mut ids) = (BTreeSet::new(), BTreeSet::new());
-        for session in account.sessions.iter().chain(ended) {
+        for session in account.live_sessions().chain(ended) {
             let known = session.seq >= 1 && session.seq < account.next_session_seq;
             if !known || !numbers.insert(session.seq) || !ids.insert(session.id) {
                 return Err("session.seq");
@@ -273,7 +273,7 @@ impl Bundle {
         let is_past = |s: &Session| {
             s.linked_at_ms <= self.time_ms && s.quarantine_until_ms <= self.time_ms.saturating_add(QUARANTINE_MS)
         };
-        let all = self.account.sessions.iter().chain(ended).all(is_past)
+        let all = self.account.live_sessions().chain(ended).all(is_past)
             && self.tombstones.iter().all(|tombstone| tombstone.at_ms <= self.time_ms)
             && self.account.registered_at_ms <= self.time_ms
             && self.account.locked_at_ms.is_none_or(|at_ms| at_ms <= self.time_ms);
@@ -284,7 +284,7 @@ impl Bundle {
     fn check_linked(&self) -> Result<(), &'static str> {
         let ended = self.tombstones.iter().map(|tombstone| &tombstone.session);
         let linked_sessions: BTreeSet<_> =
-            self.account.sessions.iter().chain(ended).map(|s| (s.ticket, s.id, s.seq)).collect();
+            self.account.live_sessions().chain(ended).map(|s| (s.ticket, s.id, s.seq)).collect();
         let stubbed: BTreeSet<_> = self.stubs.iter().map(|stub| (stub.session, stub.seq)).collect();
         let is_valid = |(ticket, receipt): &(TicketId, Receipt)| {
             (linked_sessions.contains(&(Some(*ticket), receipt.session, receipt.seq))

@@ -55,7 +55,7 @@ pub(crate) fn page(view: &dyn View, shard: &Shard, selection: &Selection) -> Res
     let mut accounts = Vec::new();
     // A scan starts after an id, so it would skip the account whose id is the prefix itself.
     if let Some(prefix) = prefix.as_ref().filter(|_| after < prefix) {
-        view.with_account(prefix, &mut |account| accounts.push(AccountSummary::from(account)))?;
+        accounts.extend(view.account(prefix)?.as_deref().map(AccountSummary::from));
     }
     let is_selected = |id: &AccountId| prefix.as_ref().is_none_or(|p| id.as_bytes().starts_with(p.as_bytes()));
     let scanned = view.accounts(after.max(prefix).as_ref(), limit + 1)?;

@@ -1,5 +1,7 @@
 //! Reads handoffs together with their account, so that one read can also authenticate the caller.
 
+use std::sync::Arc;
+
 use super::Handoff;
 use crate::id::{AccountId, SessionId};
 use crate::model::Account;
@@ -17,7 +19,7 @@ pub enum Selector {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandoffsAnswer {
-    pub account: Account,
+    pub account: Arc<Account>,
     pub handoffs: Vec<Handoff>,
     /// The account or its slot is migrating, so heartbeats cannot be recorded.
     pub is_read_only: bool,

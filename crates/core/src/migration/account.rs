@@ -13,9 +13,7 @@
 use crate::id::{AccountId, RegionIndex};
 use crate::limits::{ACCOUNT_PAYLOAD_BYTES_MAX, ACCOUNT_PAYLOAD_RECORDS_MAX};
 use crate::migration::time_rebase::TimeRebase;
-use crate::model::{
-    Account, DirectoryEntry, DirectoryState, OutboundMove, Redirect, Ticket, TicketOutcome, TicketState, is_blocked,
-};
+use crate::model::{DirectoryEntry, DirectoryState, OutboundMove, Redirect, TicketOutcome, TicketState, is_blocked};
 use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Shard, View};
 
@@ -60,8 +58,7 @@ pub fn pending_steps(
     id: &AccountId,
     home_epoch: u64,
 ) -> Result<Vec<(StepTarget, MoveStep)>, ReadError> {
-    let mut outbound = None;
-    view.with_account(id, &mut |account| outbound.clone_from(&account.migration.outbound))?;
+    let outbound = view.account(id)?.and_then(|account| account.migration.outbound.clone());
     let Some(OutboundMove { to, is_fenced, .. }) = outbound.filter(|outbound| outbound.home_epoch == home_epoch) else {
         return Ok(Vec::new());
     };
@@ -101,10 +98,8 @@ pub fn resolve_staged(
 
 /// The redirect for an account that this shard does not serve. With `is_write`, a read-only account also gets one.
 pub(crate) fn redirect_for(view: &dyn View, id: &AccountId, is_write: bool) -> Result<Option<Redirect>, ReadError> {
-    let mut found = None;
-    view.with_account(id, &mut |account| found = Some(is_blocked(account, is_write)))?;
-    match found {
-        Some(blocked) => Ok(blocked.then_some(Redirect::Moving)),
+    match view.account(id)? {
+        Some(account) => Ok(is_blocked(&account, is_write).then_some(Redirect::Moving)),
         None => redirect_for_absent(id, |key| view.get(key)),
     }
 }
@@ -124,15 +119,13 @@ pub(crate) fn redirect_for_absent(
 impl AccountPayload {
     /// Collects the account's current records; `None` if it is not migrating.
     pub fn collect(view: &dyn View, id: &AccountId) -> Result<Option<Self>, ReadError> {
-        let Some(Record::Account(Account { home, migration, .. })) = view.get(&Key::Account(id.clone()))? else {
-            return Ok(None);
-        };
-        let Some(OutboundMove { home_epoch, .. }) = migration.outbound else { return Ok(None) };
+        let Some(account) = view.account(id)? else { return Ok(None) };
+        let Some(OutboundMove { home_epoch, .. }) = account.migration.outbound else { return Ok(None) };
         let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
         let records = trim_to_fit(view.account_records(id, usize::MAX)?);
         #[cfg(kindred_mutants)]
         let records = mutant_drop_records(records);
-        Ok(Some(Self { account: id.clone(), from: home, shard: None, home_epoch, time_ms, idle_ms, records }))
+        Ok(Some(Self { account: id.clone(), from: account.home, shard: None, home_epoch, time_ms, idle_ms, records }))
     }
 
     /// Whether the account is small enough to migrate.
@@ -192,10 +185,12 @@ impl Record {
         const SESSION: usize = 1_024;
         let sessions = match self {
             Record::StagedPayload(payload) => return payload.size_estimate(),
-            Record::Ticket(Ticket {
-                state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
-                ..
-            }) => 4 + envelope.len() / SESSION,
+            Record::Ticket(ticket)
+                if let TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. } =
+                    &ticket.state =>
+            {
+                4 + envelope.len() / SESSION
+            }
             Record::Handoff(handoff) => {
                 return SESSION + handoff.manifest.references.iter().map(|bytes| bytes.len() + 4).sum::<usize>();
             }

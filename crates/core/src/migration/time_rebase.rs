@@ -1,5 +1,7 @@
 //! Converts timestamps from one shard's time to another's, so that migrated records keep their age.
 
+use std::sync::Arc;
+
 use crate::account::account_recovery::AccountRecovery;
 use crate::model::{Account, Rejection, Session, Ticket, TicketState, Tombstone};
 use crate::state_machine::outcome::{Outcome, Reply};
@@ -77,7 +79,7 @@ impl TimeRebase {
 
     pub(crate) fn record(&self, record: &mut Record) {
         match record {
-            Record::Account(account) => self.account(account),
+            Record::Account(account) => self.account(Arc::make_mut(account)),
             Record::Tombstone(tombstone) => self.tombstone(tombstone),
             Record::Change(change) => {
                 change.added.iter_mut().for_each(|session| self.session(session));
@@ -97,7 +99,7 @@ impl TimeRebase {
                     liveness.seen_ms = self.past(liveness.seen_ms);
                 }
             }
-            Record::Ticket(ticket) => self.ticket(ticket),
+            Record::Ticket(ticket) => self.ticket(Arc::make_mut(ticket)),
             Record::Deleted(deletion) => deletion.at_ms = self.past(deletion.at_ms),
             Record::StagedPayload(payload) => {
                 payload.time_ms = self.past(payload.time_ms);

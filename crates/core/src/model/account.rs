@@ -1,6 +1,6 @@
 //! Accounts and their directory entries.
 
-use super::{Actor, MigrationState, Session};
+use super::{Actor, MigrationState, Session, SharedSession};
 use crate::account::account_recovery::AccountRecovery;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId};
 
@@ -26,7 +26,7 @@ pub struct Account {
     /// Shard time of registration.
     pub registered_at_ms: u64,
     /// Live sessions, ordered by seq.
-    pub sessions: Vec<Session>,
+    pub sessions: Vec<SharedSession>,
     /// Shard time at which an operator locked it. A lock ends no session; see [`crate::account::permissions`].
     pub locked_at_ms: Option<u64>,
     /// Raised by every non-membership change, such as a lock, limit, pin or key rotation.
@@ -37,6 +37,18 @@ pub struct Account {
     /// The latest account recovery, unless it completed or was cancelled. It may have expired or met an objection; see
     /// [`Account::pending_recovery`].
     pub account_recovery: Option<Box<AccountRecovery>>,
+}
+
+impl Account {
+    /// The live sessions, ordered by seq.
+    pub fn live_sessions(&self) -> impl Iterator<Item = &Session> + Clone {
+        self.sessions.iter().map(|session| &**session)
+    }
+
+    /// The live session with this id.
+    pub fn session(&self, id: &SessionId) -> Option<&Session> {
+        self.live_sessions().find(|session| session.id == *id)
+    }
 }
 
 /// Permanent record of a deleted account. It prevents the id from being registered again.

@@ -4,10 +4,12 @@ mod account;
 mod migration;
 mod rejection;
 mod session;
+mod shared_session;
 mod ticket;
 
 pub use account::*;
 pub use migration::*;
 pub use rejection::*;
 pub use session::*;
+pub use shared_session::SharedSession;
 pub use ticket::*;

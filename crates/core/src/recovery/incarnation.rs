@@ -15,6 +15,7 @@
 //! **Invariant:** a recovery ends no session and changes no session record.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::cluster::registry::{NodeState, Registry};
 use crate::cluster::version::ClusterVersion;
@@ -97,8 +98,8 @@ pub fn payload(staged: AccountPayload, is_again: bool) -> AccountPayload {
     for (_, record) in &mut records {
         if let Record::Account(packed) = record {
             let outbound = packed.migration.outbound.clone();
-            *packed = account(packed.clone(), is_again);
-            packed.migration.outbound = outbound;
+            *packed = account(packed.as_ref().clone(), is_again).into();
+            Arc::make_mut(packed).migration.outbound = outbound;
         }
     }
     AccountPayload { home_epoch: next_incarnation(staged.home_epoch), records, ..staged }

@@ -4,6 +4,8 @@
 //! confirm with ReadIndex and run `admit` again. A stored reply can be returned immediately. So can NonceStale, which
 //! decides nothing, except for an Unlink: without a confirmed leader, another region turns that into a suspension.
 
+use std::sync::Arc;
+
 use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::permissions::{self, Action};
 use crate::code::Code;
@@ -403,10 +405,10 @@ fn signing_key(
 
 /// Whether this is a CODE ticket of the account.
 fn is_code_ticket_of(view: &dyn View, id: &TicketId, scanning: &AccountId) -> Result<bool, ReadError> {
-    let of_account = |t: Ticket| matches!(t.method, Method::Code { account, .. } if account == *scanning);
+    let of_account = |t: Arc<Ticket>| matches!(&t.method, Method::Code { account, .. } if account == scanning);
     Ok(ticket(view, id)?.is_some_and(of_account))
 }
 
-fn ticket(view: &dyn View, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
+fn ticket(view: &dyn View, id: &TicketId) -> Result<Option<Arc<Ticket>>, ReadError> {
     Ok(record!(Ticket, view.get(&Key::Ticket(*id))?))
 }

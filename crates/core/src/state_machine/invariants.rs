@@ -10,11 +10,10 @@ use crate::model::{Account, Method, Role, Session, SetChange, Ticket, TicketStat
 /// Checks a membership change (I1–I5, I8): the sets differ by exactly what `change` names, siblings are unchanged, ids
 /// and numbers are new, version and digest follow the chain, and the companion limit holds.
 pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Result<(), String> {
-    let old: BTreeMap<SessionId, &Session> = before.sessions.iter().map(|s| (s.id, s)).collect();
-    let new: BTreeMap<SessionId, &Session> = after.sessions.iter().map(|s| (s.id, s)).collect();
-    if new.len() != after.sessions.len() {
+    if !are_unique(after.sessions.iter().map(|s| u128::from_le_bytes(s.id.0))) {
         return Err("two sessions share an id (I4)".into());
     }
+    let (old, new) = differing_sessions(before, after, change);
     check_removed(&old, &new, change)?;
     check_added(before, after, &old, &new, change)?;
     if (&after.id, after.home, after.claim) != (&before.id, before.home, before.claim) {
@@ -36,12 +35,37 @@ pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Re
     check_account(after)
 }
 
-/// Checks that each removed session has exactly one matching tombstone, and that all others are unchanged.
-fn check_removed(
-    old: &BTreeMap<SessionId, &Session>,
-    new: &BTreeMap<SessionId, &Session>,
+type SessionsById<'a> = BTreeMap<SessionId, &'a Session>;
+
+/// The sessions of `before` and of `after`, without those that are equal in both and that `change` does not end.
+fn differing_sessions<'a>(
+    before: &'a Account,
+    after: &'a Account,
     change: &SetChange,
-) -> Result<(), String> {
+) -> (SessionsById<'a>, SessionsById<'a>) {
+    let (mut old, mut new) = (SessionsById::new(), SessionsById::new());
+    let mut rest = after.sessions.iter().peekable();
+    for session in &before.sessions {
+        while let Some(other) = rest.next_if(|other| other.seq < session.seq) {
+            new.insert(other.id, other);
+        }
+        let is_named = change.ended.iter().any(|tombstone| tombstone.session.id == session.id);
+        if is_named || rest.next_if(|other| *other == session).is_none() {
+            old.insert(session.id, session);
+        }
+    }
+    new.extend(rest.map(|session| (session.id, &**session)));
+    (old, new)
+}
+
+fn are_unique<T: Ord>(values: impl Iterator<Item = T>) -> bool {
+    let mut sorted: Vec<T> = values.collect();
+    sorted.sort_unstable();
+    sorted.windows(2).all(|pair| pair[0] != pair[1])
+}
+
+/// Checks that each removed session has exactly one matching tombstone, and that all others are unchanged.
+fn check_removed(old: &SessionsById<'_>, new: &SessionsById<'_>, change: &SetChange) -> Result<(), String> {
     for (id, session) in old {
         let named = change.ended.iter().find(|t| t.session.id == *id);
         match (new.get(id), named) {
@@ -64,8 +88,8 @@ fn check_removed(
 fn check_added(
     before: &Account,
     after: &Account,
-    old: &BTreeMap<SessionId, &Session>,
-    new: &BTreeMap<SessionId, &Session>,
+    old: &SessionsById<'_>,
+    new: &SessionsById<'_>,
     change: &SetChange,
 ) -> Result<(), String> {
     #[cfg(kindred_mutants)]
@@ -129,7 +153,7 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
             connection: new.connection.clone(),
             status_index: if old.status_index == 0 { new.status_index } else { old.status_index },
             record_version: old.record_version + 1,
-            ..old.clone()
+            ..old.to_session()
         };
         #[cfg(kindred_mutants)]
         let allowed = match crate::mutants::is("rotate-reissues-session") {
@@ -160,8 +184,9 @@ pub fn check_account(account: &Account) -> Result<(), String> {
     if account.sessions.iter().filter(|s| s.role == Role::Primary).count() > 1 {
         return Err("an account has two primaries".into());
     }
-    let keys: std::collections::BTreeSet<_> = account.sessions.iter().map(|s| s.device_key).collect();
-    let keys_are_unique = keys.len() == account.sessions.len();
+    // Leading with a word of the key makes nearly every comparison one instruction.
+    let keys = account.sessions.iter().map(|s| &s.device_key);
+    let keys_are_unique = are_unique(keys.map(|key| (key.0.first_chunk().copied().map(u64::from_le_bytes), key)));
     #[cfg(kindred_mutants)]
     let keys_are_unique = keys_are_unique || crate::mutants::is("link-twice");
     if !keys_are_unique {

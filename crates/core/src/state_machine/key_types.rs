@@ -1,5 +1,7 @@
 //! Finds P-256 device keys in commands. The first release cannot decode them, so they need a cluster version (I25).
 
+use std::borrow::Borrow;
+
 use crate::id::{KeyType, PublicKey};
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
@@ -49,8 +51,9 @@ fn has_p256_record(records: &[(Key, Record)]) -> bool {
 }
 
 /// Whether any of these live or ended sessions has a P-256 key.
-pub fn has_p256_session(live: &[Session], ended: &[Tombstone]) -> bool {
-    live.iter().chain(ended.iter().map(|tombstone| &tombstone.session)).any(|session| is_p256(&session.device_key))
+pub fn has_p256_session(live: &[impl Borrow<Session>], ended: &[Tombstone]) -> bool {
+    let ended = ended.iter().map(|tombstone| &tombstone.session.device_key);
+    live.iter().map(|session| &session.borrow().device_key).chain(ended).any(is_p256)
 }
 
 fn is_p256(key: &PublicKey) -> bool {

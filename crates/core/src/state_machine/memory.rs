@@ -70,7 +70,7 @@ impl View for Memory {
 
     fn accounts(&self, after: Option<&AccountId>, limit: usize) -> Result<Vec<Account>, ReadError> {
         let all = self.records.values().filter_map(|record| match record {
-            Record::Account(account) => Some(account),
+            Record::Account(account) => Some(account.as_ref()),
             _ => None,
         });
         Ok(all.filter(|account| after.is_none_or(|after| account.id > *after)).take(limit).cloned().collect())

@@ -1,5 +1,7 @@
 //! Outputs of the state machine: replies to commands, and effects for the leader to perform.
 
+use std::sync::Arc;
+
 use crate::account::account_recovery::AccountRecovery;
 use crate::code::CodeLookup;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, SessionId, ShardId, TicketId};
@@ -18,7 +20,7 @@ pub enum Outcome {
         set_version: u64,
     },
     /// The ticket after the command.
-    Ticket(Box<Ticket>),
+    Ticket(Arc<Ticket>),
     /// The ticket's outcome, as recorded at the account.
     Decided(TicketOutcome),
     Ended(Box<Tombstone>),

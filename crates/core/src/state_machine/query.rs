@@ -1,6 +1,7 @@
 //! Queries and their answers, which are pure functions of a [`View`].
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::account::bundle::{ExportPage, export_page};
 use crate::account::listing::{self, AccountPage, Selection};
@@ -17,8 +18,8 @@ use crate::limits::{
 };
 use crate::migration::account::redirect_for;
 use crate::model::{
-    Account, Deletion, DirectoryEntry, Method, Redirect, Requester, RevocationBatch, Session, SetChange, Stub, Ticket,
-    TicketOutcome, Tombstone,
+    Account, Deletion, DirectoryEntry, Method, Redirect, Requester, RevocationBatch, SetChange, SharedSession, Stub,
+    Ticket, TicketOutcome, Tombstone,
 };
 use crate::reconcile::{ClientView, Verdict, compare};
 use crate::state_machine::state::{Key, ReadError, Record, Shard, View, changes, record};
@@ -35,9 +36,9 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         return Ok(Answer::Redirect(redirect));
     }
     Ok(match query {
-        Query::Account(id) => match (account(view, id)?, deletion(view, id)?) {
-            (None, Some(deletion)) => Answer::Deleted(deletion),
-            (account, _) => Answer::Account(account.map(Box::new)),
+        Query::Account(id) => match view.account(id)? {
+            Some(account) => Answer::Account(Some(account)),
+            None => deletion(view, id)?.map_or(Answer::Account(None), Answer::Deleted),
         },
         Query::Session(id, session) => session_answer(view, id, Some(*session))?,
         Query::Sessions(requested) => {
@@ -48,20 +49,16 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             Answer::Sessions(requested.iter().take(SESSIONS_PER_QUERY_MAX).map(one).collect::<Result<_, _>>()?)
         }
         Query::SessionByKey(id, key) => {
-            let live = account(view, id)?.and_then(|a| a.sessions.into_iter().find(|s| s.device_key == *key));
+            let live = view.account(id)?.and_then(|a| a.sessions.iter().find(|s| s.device_key == *key).map(|s| s.id));
             let session = match live {
-                Some(session) => Some(session.id),
+                Some(session) => Some(session),
                 None => view.ended_by_key(id, key)?,
             };
             session_answer(view, id, session)?
         }
-        Query::Changes(id, from) => match (account(view, id)?, deletion(view, id)?) {
-            (None, Some(deletion)) => Answer::Deleted(deletion),
-            (None, None) => Answer::Changes { account: None, changes: Vec::new() },
-            (Some(account), _) => {
-                let changes = changes(view, &account, *from)?;
-                Answer::Changes { account: Some(Box::new(account)), changes }
-            }
+        Query::Changes(id, from) => match view.account(id)? {
+            Some(account) => Answer::Changes { changes: changes(view, &account, *from)?, account: Some(account) },
+            None => deletion(view, id)?.map_or(Answer::Changes { account: None, changes: Vec::new() }, Answer::Deleted),
         },
         Query::Ticket(id) => Answer::Ticket(match view.get(&Key::Ticket(*id))? {
             Some(Record::Ticket(ticket)) => Some(Box::new(ticket_answer(ticket, keys, now_ms))),
@@ -72,7 +69,7 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
         Query::HasReply(id, request) => Answer::HasReply(view.get(&Key::AccountReply(id.clone(), *request))?.is_some()),
         Query::Export(after) => Answer::Export(Box::new(export_page(view, after.as_ref(), now_ms)?)),
         Query::ListAccounts(selection) => Answer::ListAccounts(Box::new(listing::page(view, &shard, selection)?)),
-        Query::Reconcile(id, client_view) => Answer::Reconcile(match account(view, id)? {
+        Query::Reconcile(id, client_view) => Answer::Reconcile(match view.account(id)? {
             Some(account) => {
                 let verdict = compare(view, &account, client_view)?;
                 Some(Box::new(Comparison { account, verdict }))
@@ -134,7 +131,7 @@ pub fn window(ticket: &Ticket, now_ms: u64) -> (u16, u64) {
 }
 
 /// Derives what a companion needs from a ticket, at shard time `now_ms`.
-pub fn ticket_answer(ticket: Ticket, keys: &TicketKeys, now_ms: u64) -> TicketAnswer {
+pub fn ticket_answer(ticket: Arc<Ticket>, keys: &TicketKeys, now_ms: u64) -> TicketAnswer {
     let ticket_ttl_ms = ticket.deadline_ms.saturating_sub(now_ms);
     let (window, left_ms) = match ticket.method {
         Method::Qr => window(&ticket, now_ms),
@@ -155,17 +152,13 @@ pub fn ticket_answer(ticket: Ticket, keys: &TicketKeys, now_ms: u64) -> TicketAn
     }
 }
 
-fn account(view: &dyn View, id: &AccountId) -> Result<Option<Account>, ReadError> {
-    Ok(record!(Account, view.get(&Key::Account(id.clone()))?))
-}
-
 fn deletion(view: &dyn View, id: &AccountId) -> Result<Option<Deletion>, ReadError> {
     Ok(record!(Deleted, view.get(&Key::Deleted(id.clone()))?))
 }
 
 /// The session's status and the `set_version`. With no session, only the version.
 fn session_answer(view: &dyn View, id: &AccountId, session: Option<SessionId>) -> Result<Answer, ReadError> {
-    let account = account(view, id)?;
+    let account = view.account(id)?;
     let set_version = match &account {
         Some(account) => Some(account.set_version),
         None => deletion(view, id)?.map(|deletion| deletion.set_version),
@@ -173,7 +166,7 @@ fn session_answer(view: &dyn View, id: &AccountId, session: Option<SessionId>) -
     let (Some(session), Some(_)) = (session, set_version) else {
         return Ok(Answer::Session { status: SessionStatus::Unknown, set_version });
     };
-    let status = match account.and_then(|account| live_status(account, &session)) {
+    let status = match account.and_then(|account| live_status(&account, &session)) {
         Some(status) => status,
         None => ended_status(view, id, session)?,
     };
@@ -209,9 +202,9 @@ fn session_summary(
     })
 }
 
-fn live_status(account: Account, session: &SessionId) -> Option<SessionStatus> {
+fn live_status(account: &Account, session: &SessionId) -> Option<SessionStatus> {
     let locked_at_ms = account.locked_at_ms;
-    let session: Box<Session> = account.sessions.into_iter().find(|s| s.id == *session).map(Box::new)?;
+    let session = account.sessions.iter().find(|s| s.id == *session)?.clone();
     Some(match locked_at_ms {
         Some(since_ms) => SessionStatus::Suspended { session, since_ms },
         None => SessionStatus::Active(session),
@@ -283,13 +276,13 @@ pub enum Query {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SessionStatus {
-    Active(Box<Session>),
+    Active(SharedSession),
     Ended(Box<Tombstone>),
     /// No record of the session. Must never be treated as a sign-out.
     Unknown,
     /// Live, but denied while its account is locked.
     Suspended {
-        session: Box<Session>,
+        session: SharedSession,
         /// Shard time at which the account was locked.
         since_ms: u64,
     },
@@ -320,7 +313,7 @@ pub enum SessionStatusSummary {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // values are short-lived
 pub enum Answer {
-    Account(Option<Box<Account>>),
+    Account(Option<Arc<Account>>),
     /// A session's status and its account's `set_version`, which is `None` if the account is not in this shard.
     Session {
         status: SessionStatus,
@@ -330,7 +323,7 @@ pub enum Answer {
     Sessions(Vec<(SessionStatusSummary, Option<u64>)>),
     /// The current account and the requested consecutive changes. `changes` is empty if they are no longer retained.
     Changes {
-        account: Option<Box<Account>>,
+        account: Option<Arc<Account>>,
         changes: Vec<SetChange>,
     },
     /// The ticket, with its current ref and watch secret if this replica has its key.
@@ -385,7 +378,7 @@ pub enum Answer {
 /// Result of [`Query::Reconcile`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Comparison {
-    pub account: Account,
+    pub account: Arc<Account>,
     pub verdict: Verdict,
 }
 
@@ -404,7 +397,7 @@ pub struct CodeAnswer {
 /// A ticket with the values derived from its ticket key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TicketAnswer {
-    pub ticket: Ticket,
+    pub ticket: Arc<Ticket>,
     /// What the companion displays. QR: the current ref, ticket id ‖ window ‖ MAC (34 bytes). CODE: the code's 8
     /// letters. Empty without the key.
     pub reference: Vec<u8>,

@@ -1,5 +1,7 @@
 //! The records of a shard and the view through which `apply` reads them.
 
+use std::sync::Arc;
+
 use crate::account::suspension::Suspension;
 use crate::cluster::registry::Registry;
 use crate::cluster::shard_map::ShardMap;
@@ -11,8 +13,8 @@ use crate::handoff::Handoff;
 use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Slot, TicketId};
 use crate::limits::{CHANGES_KEPT, TIMERS_PASSED_MAX};
 use crate::model::{
-    Account, Deletion, DirectoryEntry, ForwardingRecord, RevocationBatch, Session, SetChange, Stub, Ticket,
-    TicketOutcome, Tombstone, is_blocked,
+    Account, Deletion, DirectoryEntry, ForwardingRecord, RevocationBatch, SetChange, Stub, Ticket, TicketOutcome,
+    Tombstone, is_blocked,
 };
 use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, OutboxItem, Reply};
 
@@ -196,17 +198,18 @@ pub struct Shard {
     pub ownership: Option<SlotOwnership>,
 }
 
-/// A record's value. Unless noted, it belongs to the [`Key`] variant of the same name.
+/// A record's value. Unless noted, it belongs to the [`Key`] variant of the same name. Accounts and tickets are shared
+/// with the cache and with replies, so reading one copies nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // short-lived: decoded, changed, encoded
 pub enum Record {
     Shard(Shard),
     Directory(DirectoryEntry),
-    Account(Account),
+    Account(Arc<Account>),
     Tombstone(Tombstone),
     Change(SetChange),
     Outcome(TicketOutcome),
-    Ticket(Ticket),
+    Ticket(Arc<Ticket>),
     /// A stored reply, under [`Key::AccountReply`] or [`Key::TicketReply`].
     Reply(IdempotencyRecord),
     /// A timer. It has no value, because its key holds all the data.
@@ -268,7 +271,7 @@ impl ValidationView {
     /// Extracts the fields for `session`; `None` if a migration has stopped reads of the account.
     pub fn of(account: &Account, session: SessionId) -> Option<Self> {
         let Account { set_version, locked_at_ms, .. } = *account;
-        let connection = account.sessions.iter().find(|live| live.id == session).map(Session::connection_number);
+        let connection = account.sessions.iter().find(|live| live.id == session).map(|live| live.connection_number());
         (!is_blocked(account, false)).then_some(Self { set_version, locked_at_ms, connection })
     }
 }
@@ -277,20 +280,14 @@ impl ValidationView {
 pub trait View {
     fn get(&self, key: &Key) -> Result<Option<Record>, ReadError>;
 
-    /// Calls `visit` with the account, if it exists. Implementations can override this to avoid a copy.
-    fn with_account(&self, id: &AccountId, visit: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
-        if let Some(Record::Account(account)) = self.get(&Key::Account(id.clone()))? {
-            visit(&account);
-        }
-        Ok(())
+    fn account(&self, id: &AccountId) -> Result<Option<Arc<Account>>, ReadError> {
+        Ok(record!(Account, self.get(&Key::Account(id.clone()))?))
     }
 
     /// The fields needed to validate `session`; `None` if this shard does not serve the account. Implementations can
     /// override this to use a faster index.
     fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
-        let mut found = None;
-        self.with_account(id, &mut |account| found = ValidationView::of(account, session))?;
-        Ok(found)
+        Ok(self.account(id)?.and_then(|account| ValidationView::of(&account, session)))
     }
 
     /// Timers due at or before `until_ms`, earliest first, at most `limit`.

@@ -141,8 +141,8 @@ fn record_size_estimates_are_stable() {
     let sizes = [
         (Record::Stub(stub(1)), 256),
         (Record::Outcome(TicketOutcome::Linked(receipt.unwrap())), 356),
-        (Record::Ticket(samples.approved(vec![0; ENVELOPE_BYTES_MAX])), 69 * KIB),
-        (Record::Account(ann), 10 * KIB),
+        (Record::Ticket(samples.approved(vec![0; ENVELOPE_BYTES_MAX]).into()), 69 * KIB),
+        (Record::Account(ann.into()), 10 * KIB),
         (Record::Change(SetChange { ended: ended.clone(), ..samples.change(3) }), 7 * KIB),
         (stored_reply(Ok(Outcome::EndedOthers { tombstones: ended, set_version: 4, auth_epoch: 2 })), 6 * KIB),
         (
@@ -212,8 +212,9 @@ fn bundle_companions_are_bounded() {
     for (companions, checked) in [(COMPANION_LIMIT_MAX, Ok(())), (COMPANION_LIMIT_MAX + 1, Err("sessions"))] {
         let mut bundle = with_stubs(companions as usize - 1);
         let laptop = bundle.account.sessions[1].clone();
-        let live = |(Stub { session, seq, .. }, n)| Session { id: session, seq, device_key: key(n), ..laptop.clone() };
-        bundle.account.sessions.extend(bundle.stubs.drain(..).zip(10..).map(live));
+        let live =
+            |(Stub { session, seq, .. }, n)| Session { id: session, seq, device_key: key(n), ..laptop.to_session() };
+        bundle.account.sessions.extend(bundle.stubs.drain(..).zip(10..).map(live).map(Into::into));
         assert_eq!(bundle.check(), checked);
     }
 }

@@ -75,7 +75,7 @@ fn recovered(before_loss: Shard) -> Shard {
     shard.index = with_incarnation(shard.index, of(shard.index) + 1);
     for record in shard.memory.records.values_mut() {
         match record {
-            Record::Account(account) => *account = incarnation::account(account.clone(), is_again),
+            Record::Account(account) => *account = incarnation::account(account.as_ref().clone(), is_again).into(),
             Record::Shard(clock) => *clock = incarnation::shard(clock.clone()),
             _ => {}
         }
@@ -284,12 +284,14 @@ fn recovery_raises_counters_and_cancels_migration() {
     let mut after = incarnation::account(before.clone(), false);
     assert_eq!((incarnations(&after), of(after.home_epoch), &after.migration.outbound), ([1; 4], 1, &None));
     let change = (Key::Change(account(1), 4), Record::Change(samples.change(4)));
-    let payload =
-        incarnation::payload(samples.payload(vec![(Key::Account(account(1)), Record::Account(before)), change]), false);
+    let payload = incarnation::payload(
+        samples.payload(vec![(Key::Account(account(1)), Record::Account(before.into())), change]),
+        false,
+    );
     after.migration.outbound = outbound;
     assert_eq!(
         (of(payload.home_epoch), payload.records),
-        (1, vec![(Key::Account(account(1)), Record::Account(after))])
+        (1, vec![(Key::Account(account(1)), Record::Account(after.into()))])
     );
     assert_eq!(incarnation::region_keys(RegionKeys { version: 7, keys: Vec::new() }).version, with_incarnation(7, 1));
     assert!(incarnation::shard(samples.shard.clock()).last_status_index > 1_000_000);

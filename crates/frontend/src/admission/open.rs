@@ -131,7 +131,7 @@ impl ServiceContext {
         &self,
         place: Place<'_>,
         submission: Submission,
-    ) -> Result<(Ticket, CommitResult), Failure> {
+    ) -> Result<(Arc<Ticket>, CommitResult), Failure> {
         let applicant = &place.applicant;
         let Some(admission) = self.admission() else { return self.submit_ticket(&applicant.ticket, submission).await };
         #[cfg(kindred_mutants)]

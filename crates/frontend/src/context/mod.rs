@@ -291,7 +291,7 @@ impl ServiceContext {
         &self,
         ticket: &TicketId,
         submission: Submission,
-    ) -> Result<(Ticket, CommitResult), Failure> {
+    ) -> Result<(Arc<Ticket>, CommitResult), Failure> {
         self.check_key_types(&submission).await?;
         let caller = caller(&submission);
         let shard = self.ticket_shard(ticket)?;
@@ -384,14 +384,14 @@ impl ServiceContext {
         &self,
         account: &AccountId,
         hint: &str,
-    ) -> Result<(RegionIndex, Account, ReadResult), Failure> {
+    ) -> Result<(RegionIndex, Arc<Account>, ReadResult), Failure> {
         let query = Query::Account(account.clone());
         let level = Consistency::Linearizable;
         #[cfg(kindred_mutants)]
         let level = if kindred_core::mutants::is("account-reads-locally") { Consistency::Local } else { level };
         let (home, read) = self.query_account(account, hint, query, level).await?;
         match &read.answer {
-            Answer::Account(Some(found)) => Ok((home, found.as_ref().clone(), read)),
+            Answer::Account(Some(found)) => Ok((home, found.clone(), read)),
             Answer::Account(None) => Err(Failure::new(Reason::AccountNotFound)),
             Answer::Deleted(_) => Err(Failure::new(Reason::AccountNotFound).deleted()),
             _ => Err(unexpected()),
@@ -404,7 +404,7 @@ impl ServiceContext {
         caller: Option<&SessionId>,
         account: &AccountId,
         hint: &str,
-    ) -> Result<(RegionIndex, Account, ReadResult), Failure> {
+    ) -> Result<(RegionIndex, Arc<Account>, ReadResult), Failure> {
         match self.account(account, hint).await {
             Err(failure) => Err(self.or_signed_out(failure, account, caller).await),
             found => found,

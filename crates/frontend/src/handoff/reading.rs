@@ -1,5 +1,7 @@
 //! Reads handoffs from their shard, and authenticates the caller against the same read.
 
+use std::sync::Arc;
+
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::handoff::query::{HandoffsAnswer, Selector};
 use kindred_core::handoff::{Handoff, Report};
@@ -31,7 +33,7 @@ impl Caller {
     }
 
     fn live_in<'a>(&self, account: &'a Account) -> Option<&'a Session> {
-        account.sessions.iter().find(|session| session.id == self.session)
+        account.live_sessions().find(|session| session.id == self.session)
     }
 }
 
@@ -47,7 +49,7 @@ pub(super) struct Call {
 pub(super) struct Reading {
     pub(super) home: RegionIndex,
     pub(super) shard: ShardId,
-    pub(super) account: Account,
+    pub(super) account: Arc<Account>,
     pub(super) stored: Vec<Handoff>,
     /// This node's reports for the account that may not be in `stored` yet.
     pub(super) buffered: Vec<Report>,

@@ -85,7 +85,7 @@ impl Reading {
     }
 
     fn session(&self, id: &SessionId) -> Option<&Session> {
-        self.account.sessions.iter().find(|session| session.id == *id)
+        self.account.live_sessions().find(|session| session.id == *id)
     }
 }
 

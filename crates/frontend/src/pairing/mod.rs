@@ -9,6 +9,8 @@ mod scan_input;
 mod ticket_read;
 mod watch_ticket;
 
+use std::sync::Arc;
+
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::request_hash::{self, METHOD_CANCEL, METHOD_SCAN};
 use kindred_core::id::{RequestId, Slot, TicketId};
@@ -282,7 +284,7 @@ impl ServiceContext {
         &self,
         id: &TicketId,
         signed: &SignedRequest,
-    ) -> Result<Option<(Ticket, Vec<u8>)>, Failure> {
+    ) -> Result<Option<(Arc<Ticket>, Vec<u8>)>, Failure> {
         let Ok(shard) = self.ticket_shard(id) else { return Ok(None) };
         // The local replica goes first, so that cancelling a live ticket costs no extra round trip.
         let local = self.query_local_now(shard, Query::Ticket(*id)).map(|read| read.answer);

@@ -1,5 +1,6 @@
 //! Applies the linking policy to new tickets, and adds the policy version and the open incident to refusals.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::cluster::version::ClusterVersion;
@@ -58,7 +59,7 @@ impl ServiceContext {
         &self,
         id: &TicketId,
         submission: Submission,
-    ) -> Result<(Ticket, CommitResult), Failure> {
+    ) -> Result<(Arc<Ticket>, CommitResult), Failure> {
         match self.submit_ticket(id, submission).await {
             // A device without a nonce gets this and repeats at once, so it is not worth a read.
             Err(failure) if failure.reason == Reason::NonceStale => Err(failure),

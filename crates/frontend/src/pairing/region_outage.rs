@@ -4,6 +4,8 @@
 //! its device key, and a key links only once, so the next ticket is then refused with DEVICE_KEY_ALREADY_LINKED, which
 //! names the session.
 
+use std::sync::Arc;
+
 use futures::FutureExt as _;
 use kindred_core::id::{ShardId, TicketId};
 use kindred_core::model::{TicketOutcome, TicketState};
@@ -40,12 +42,13 @@ impl ServiceContext {
     pub(super) async fn linked_despite_outage(&self, id: &TicketId) -> Option<TicketRead> {
         let local = self.query_local_now(self.ticket_shard(id).ok()?, Query::Ticket(*id))?;
         let Answer::Ticket(Some(mut answer)) = local.answer else { return None };
-        if let TicketState::Approved { scan, envelope, .. } = answer.ticket.state {
+        if let TicketState::Approved { scan, envelope, .. } = answer.ticket.state.clone() {
             let query = Query::Outcome(scan.account.clone(), *id);
             let (_, home) = self.query_account(&scan.account, "", query, Consistency::Linearizable).await.ok()?;
             let Answer::Outcome(Some(TicketOutcome::Linked(receipt))) = home.answer else { return None };
-            answer.ticket.state = TicketState::Linked { account: scan.account, receipt, envelope };
-            answer.ticket.version += 1;
+            let ticket = Arc::make_mut(&mut answer.ticket);
+            ticket.state = TicketState::Linked { account: scan.account, receipt, envelope };
+            ticket.version += 1;
         }
         let is_linked = matches!(answer.ticket.state, TicketState::Linked { .. });
         is_linked.then_some(TicketRead { answer, shard: local.shard, applied_index: local.applied_index })

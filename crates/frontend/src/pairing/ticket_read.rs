@@ -2,6 +2,8 @@
 //!
 //! **Invariant:** only a linearizable read reports that a ticket or its key does not exist.
 
+use std::sync::Arc;
+
 use kindred_core::id::{ShardId, TicketId};
 use kindred_core::model::Ticket;
 use kindred_core::state_machine::outcome::CommitResult;
@@ -49,7 +51,7 @@ impl ServiceContext {
 
     /// Derives the secrets of the ticket that a command returned. `None` if this node lacks the ticket's key, or the
     /// result is a stored reply from before a slot migration.
-    pub(super) fn committed_ticket(&self, ticket: Ticket, committed: &CommitResult) -> Option<TicketRead> {
+    pub(super) fn committed_ticket(&self, ticket: Arc<Ticket>, committed: &CommitResult) -> Option<TicketRead> {
         let shard = self.ticket_shard(&ticket.id).ok().filter(|shard| committed.shard == Some(*shard))?;
         let keys = self.shards().ticket_keys(ticket.id.region());
         keys.of(&ticket)?;

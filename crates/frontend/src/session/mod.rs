@@ -127,7 +127,7 @@ impl ServiceContext {
         let (home, account, read) = self.account(&id, &request.home_region).await?;
         Ok(pb::ListSessionsReply {
             recovery: pending_recovery(&account, read.shard_time_ms),
-            sessions: account.sessions.iter().map(convert::session).collect(),
+            sessions: account.live_sessions().map(convert::session).collect(),
             set_version: account.set_version,
             set_digest: convert::raw(account.set_digest.as_bytes()),
             auth_epoch: account.auth_epoch,

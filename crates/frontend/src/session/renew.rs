@@ -29,14 +29,14 @@ impl ServiceContext {
         let arguments = renew_arguments(&id, &session, audience.name());
         let (mut home, mut account, mut read) =
             self.account_for_caller(Some(&session), &id, &request.home_region).await?;
-        let has_session = account.sessions.iter().any(|s| s.id == session && s.device_key == signed.key);
+        let has_session = account.live_sessions().any(|s| s.id == session && s.device_key == signed.key);
         if !has_session
             && !request.token.is_empty()
             && self.readmit(home, &signed, (&request.token, account.set_version), (METHOD_RENEW, &arguments)).await?
         {
             (home, account, read) = self.account_for_caller(Some(&session), &id, &request.home_region).await?;
         }
-        let Some(session) = account.sessions.iter().find(|s| s.id == session) else {
+        let Some(session) = account.live_sessions().find(|s| s.id == session) else {
             return Err(self.not_live_failure(home, &signed, METHOD_RENEW, &arguments).await);
         };
         if !self.is_valid_proof(&session.device_key, METHOD_RENEW, &signed.proof, &arguments) {
@@ -64,7 +64,7 @@ impl ServiceContext {
     /// signing failed; the device learns which from `RenewToken`.
     pub(crate) async fn first_token(&self, id: &AccountId, session: &SessionId) -> Option<pb::Token> {
         let (home, account, read) = self.account(id, "").await.ok()?;
-        let session = account.sessions.iter().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
+        let session = account.live_sessions().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
         self.issue_token((home, read.shard), &account, session, Audience::Edge).await.ok()
     }
 

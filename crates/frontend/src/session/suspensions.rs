@@ -7,6 +7,7 @@
 //! takes precedence over it.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,7 +52,7 @@ pub(crate) enum UnlinkResult {
 struct LocalAccount {
     home: RegionIndex,
     shard: ShardId,
-    record: Box<Account>,
+    record: Arc<Account>,
     age_ms: u64,
     shard_time_ms: u64,
 }

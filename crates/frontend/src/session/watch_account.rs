@@ -6,6 +6,7 @@
 
 use std::collections::VecDeque;
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
@@ -56,7 +57,7 @@ struct AccountWatch {
 
 enum AccountRead {
     /// The account, its changes and the shard time of the read.
-    Account(Box<Account>, Vec<SetChange>, u64),
+    Account(Arc<Account>, Vec<SetChange>, u64),
     Deleted(Deletion),
 }
 
@@ -222,7 +223,7 @@ fn records(account: &Account, shard_time_ms: u64) -> pb::Records {
     pb::Records {
         recovery: pending_recovery(account, shard_time_ms),
         record_version: account.record_version,
-        sessions: account.sessions.iter().map(convert::session).collect(),
+        sessions: account.live_sessions().map(convert::session).collect(),
         set_version: account.set_version,
         auth_epoch: account.auth_epoch,
         locked: account.locked_at_ms.is_some(),

@@ -74,7 +74,7 @@ impl Monitor {
         let query = Query::Session(end.account.clone(), end.companion);
         let Answer::Session { status, .. } = self.read_local(shard, query)? else { return None };
         let session = match status {
-            SessionStatus::Active(session) | SessionStatus::Suspended { session, .. } => *session,
+            SessionStatus::Active(session) | SessionStatus::Suspended { session, .. } => session.into(),
             SessionStatus::Ended(tombstone) => tombstone.session,
             SessionStatus::Unknown | SessionStatus::Stub(_) => return None,
         };

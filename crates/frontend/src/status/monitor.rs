@@ -110,7 +110,7 @@ impl Monitor {
     pub(super) fn local_ticket(&self, id: &TicketId) -> Option<Ticket> {
         let shard = self.shards.upgrade()?.map().ticket(id)?;
         match self.read_local(shard, Query::Ticket(*id))? {
-            Answer::Ticket(answer) => Some(answer?.ticket),
+            Answer::Ticket(answer) => Some(answer?.ticket.as_ref().clone()),
             _ => None,
         }
     }

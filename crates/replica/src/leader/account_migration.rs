@@ -210,8 +210,7 @@ impl MigrationDriver<'_> {
     /// Aborts a migration that has timed out, so that the account accepts writes again. Not allowed after the fence.
     async fn abort_if_overdue(&self) {
         let outbound = self.replica.state.read(|view, live| {
-            let mut outbound = None;
-            view.with_account(self.account, &mut |account| outbound.clone_from(&account.migration.outbound))?;
+            let outbound = view.account(self.account)?.and_then(|account| account.migration.outbound.clone());
             Ok::<_, ReadError>(outbound.map(|outbound| (outbound, live.time_ms)))
         });
         let Some((outbound, now_ms)) = self.replica.ok_or_report(outbound).flatten() else { return };

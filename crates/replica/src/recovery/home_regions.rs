@@ -75,8 +75,8 @@ impl Rebuild<'_> {
         let mut latest = None;
         for home in (0..).map(RegionIndex).take(map.regions.len()) {
             let Some(shard) = map.account(home, account) else { continue };
-            let (view, mut home_epoch) = (self.view(shard)?, None);
-            view.with_account(account, &mut |account| home_epoch = Some(account.home_epoch))?;
+            let view = self.view(shard)?;
+            let home_epoch = view.account(account)?.map(|account| account.home_epoch);
             let is_deleted = view.get(&Key::Deleted(account.clone()))?.is_some();
             let found =
                 (is_deleted || home_epoch.is_some()).then(|| (is_deleted, home_epoch.unwrap_or_default(), home));

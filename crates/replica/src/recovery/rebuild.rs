@@ -259,8 +259,9 @@ impl<'a> Rebuild<'a> {
             self.report.accounts += u64::try_from(accounts.len()).unwrap_or(u64::MAX);
             let raise = |account| incarnation::account(account, is_repairing);
             let raised = accounts.into_iter().map(|account| repeated(times, account, raise));
-            let changes: Vec<_> =
-                raised.map(|account| (Key::Account(account.id.clone()), Some(Record::Account(account)))).collect();
+            let changes: Vec<_> = raised
+                .map(|account| (Key::Account(account.id.clone()), Some(Record::Account(account.into()))))
+                .collect();
             self.change(shard, &changes)?;
         }
     }

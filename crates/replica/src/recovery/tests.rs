@@ -158,7 +158,7 @@ impl Disk {
 
     fn account(&self, name: &str) -> Option<Account> {
         match self.get(HOME, &Key::Account(id(name)))? {
-            Record::Account(account) => Some(account),
+            Record::Account(account) => Some(account.as_ref().clone()),
             other => panic!("{other:?}"),
         }
     }
@@ -282,7 +282,7 @@ fn migrating_account_ends_up_in_one_region() {
         let Some(Record::Account(ann)) = disk.get(there, &Key::Account(id("ann"))) else {
             panic!("the account is not in its home region")
         };
-        assert_eq!((ann.home, ann.sessions.len(), ann.migration.outbound), (entry.home, 1, None));
+        assert_eq!((ann.home, ann.sessions.len(), ann.migration.outbound.clone()), (entry.home, 1, None));
         assert!(ann.home_epoch > INCARNATION_NUMBERS && ann.set_version == INCARNATION_NUMBERS + 1);
         entry.home
     };

@@ -57,8 +57,36 @@ impl SessionIndex {
     }
 }
 
+/// A [`Record`] as one pointer.
+#[derive(Clone)]
+enum Cached {
+    Account(Arc<Account>),
+    Ticket(Arc<Ticket>),
+    Other(Arc<Record>),
+}
+
+impl From<Record> for Cached {
+    fn from(record: Record) -> Self {
+        match record {
+            Record::Account(account) => Self::Account(account),
+            Record::Ticket(ticket) => Self::Ticket(ticket),
+            other => Self::Other(Arc::new(other)),
+        }
+    }
+}
+
+impl From<Cached> for Record {
+    fn from(cached: Cached) -> Self {
+        match cached {
+            Cached::Account(account) => Self::Account(account),
+            Cached::Ticket(ticket) => Self::Ticket(ticket),
+            Cached::Other(other) => Arc::unwrap_or_clone(other),
+        }
+    }
+}
+
 pub struct RecordCache {
-    cache: Cache<CacheKey, Arc<Record>, Weight, Hasher>,
+    cache: Cache<CacheKey, Cached, Weight, Hasher>,
     indexes: Cache<(Namespace, AccountId), SessionIndex, Weight, Hasher>,
     next_namespace: AtomicU64,
 }
@@ -84,7 +112,7 @@ impl RecordCache {
                 self.evict_index(namespace, id);
             }
             match record {
-                Some(record) if is_cacheable(&key) => self.cache.insert((namespace, key), Arc::new(record)),
+                Some(record) if is_cacheable(&key) => self.cache.insert((namespace, key), record.into()),
                 None if is_cacheable(&key) => {
                     self.cache.remove(&(namespace, key));
                 }
@@ -111,20 +139,20 @@ fn is_cacheable(key: &Key) -> bool {
 #[derive(Clone)]
 struct Weight;
 
-impl Weighter<CacheKey, Arc<Record>> for Weight {
-    fn weight(&self, _: &CacheKey, record: &Arc<Record>) -> u64 {
+impl Weighter<CacheKey, Cached> for Weight {
+    fn weight(&self, _: &CacheKey, record: &Cached) -> u64 {
         const BASE: usize = 1024;
-        const SESSION: usize = 512;
+        const SESSION: usize = 640;
         const AUDIT_EVENT: usize = 160;
-        let bytes = match record.as_ref() {
-            Record::Account(account) => {
+        let bytes = match record {
+            Cached::Account(account) => {
                 BASE + SESSION * account.sessions.len() + AUDIT_EVENT * account.audit_trail.len()
             }
-            Record::Ticket(Ticket {
-                state: TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. },
-                ..
-            }) => BASE + envelope.len(),
-            _ => BASE,
+            Cached::Ticket(ticket) => match &ticket.state {
+                TicketState::Approved { envelope, .. } | TicketState::Linked { envelope, .. } => BASE + envelope.len(),
+                _ => BASE,
+            },
+            Cached::Other(_) => BASE,
         };
         bytes as u64
     }
@@ -161,19 +189,6 @@ impl<'a> CachedView<'a> {
     pub fn stored(&self) -> StateView<'a> {
         self.stored
     }
-
-    /// Reads a cacheable key, filling the cache on a miss.
-    fn get_cached(&self, key: &Key) -> Result<Option<Arc<Record>>, ReadError> {
-        let cache_key = (self.namespace, key.clone());
-        if let Some(record) = self.records.cache.get(&cache_key) {
-            return Ok(Some(record));
-        }
-        let found = self.stored.get(key)?.map(Arc::new);
-        if let Some(record) = &found {
-            self.records.cache.insert(cache_key, record.clone());
-        }
-        Ok(found)
-    }
 }
 
 impl View for CachedView<'_> {
@@ -181,14 +196,12 @@ impl View for CachedView<'_> {
         if !is_cacheable(key) {
             return self.stored.get(key);
         }
-        Ok(self.get_cached(key)?.map(Arc::unwrap_or_clone))
-    }
-
-    fn with_account(&self, id: &AccountId, visit: &mut dyn FnMut(&Account)) -> Result<(), ReadError> {
-        if let Some(Record::Account(account)) = self.get_cached(&Key::Account(id.clone()))?.as_deref() {
-            visit(account);
+        let cache_key = (self.namespace, key.clone());
+        if let Some(cached) = self.records.cache.get(&cache_key) {
+            return Ok(Some(cached.into()));
         }
-        Ok(())
+        let found = self.stored.get(key)?;
+        Ok(found.inspect(|record| self.records.cache.insert(cache_key, record.clone().into())))
     }
 
     fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
@@ -196,12 +209,9 @@ impl View for CachedView<'_> {
         if let Some(index) = self.records.indexes.get(&cache_key) {
             return Ok(Some(index.validation_view(session)));
         }
-        let mut found = None;
-        self.with_account(id, &mut |account| {
-            found = ValidationView::of(account, session)
-                .inspect(|_| self.records.indexes.insert(cache_key.clone(), SessionIndex::of(account)));
-        })?;
-        Ok(found)
+        let Some(account) = self.account(id)? else { return Ok(None) };
+        let found = ValidationView::of(&account, session);
+        Ok(found.inspect(|_| self.records.indexes.insert(cache_key, SessionIndex::of(&account))))
     }
 
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {

@@ -350,7 +350,7 @@ impl State {
     /// Caches a response from another replica.
     pub fn mutant_cache_answer(&self, answer: &Answer) {
         if let (true, Answer::Account(Some(account))) = (kindred_core::mutants::is("forwarded-read-cached"), answer) {
-            let record = Some(Record::Account(account.as_ref().clone()));
+            let record = Some(Record::Account(account.clone()));
             self.records.apply_changes(self.live.read().namespace, vec![(Key::Account(account.id.clone()), record)]);
         }
     }

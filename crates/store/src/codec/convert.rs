@@ -165,6 +165,8 @@ macro_rules! struct_codec {
     (@from $v:expr, optional) => { $v.map(TryInto::try_into).transpose()? };
     (@to $v:expr, required $what:literal) => { Some((&$v).into()) };
     (@from $v:expr, required $what:literal) => { decode_required($v, $what)? };
+    (@to $v:expr, shared $what:literal) => { Some($v.as_ref().into()) };
+    (@from $v:expr, shared $what:literal) => { ::std::sync::Arc::new(decode_required($v, $what)?) };
     (@to $v:expr, repeated) => { encode_all(&$v) };
     (@from $v:expr, repeated) => { decode_all($v)? };
     (@to $v:expr, enumeration $to:ident, $from:ident) => { $to($v).into() };

@@ -1,5 +1,7 @@
 //! Submissions, queries and their results, as forwarded between nodes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::id::{AccountId, SessionId, ShardId};
@@ -222,14 +224,14 @@ impl TryFrom<pb::Answer> for Answer {
     fn try_from(answer: pb::Answer) -> Result<Self, Malformed> {
         use pb::answer::Answer as Arm;
         Ok(match required(answer.answer, "variant of an answer")? {
-            Arm::Account(a) => Self::Account(boxed(a.account)?),
+            Arm::Account(a) => Self::Account(shared(a.account)?),
             Arm::Session(a) => {
                 Self::Session { status: decode_required(a.status, "status of a session")?, set_version: a.set_version }
             }
             Arm::Sessions(a) => {
                 Self::Sessions(a.answers.into_iter().map(summary_from_proto).collect::<Result<_, _>>()?)
             }
-            Arm::Changes(a) => Self::Changes { account: boxed(a.account)?, changes: decode_all(a.changes)? },
+            Arm::Changes(a) => Self::Changes { account: shared(a.account)?, changes: decode_all(a.changes)? },
             Arm::Ticket(pb::TicketAnswer { ticket: None, .. }) => Self::Ticket(None),
             Arm::Ticket(a) => Self::Ticket(Some(Box::new(a.try_into()?))),
             Arm::Directory(a) => Self::Directory(a.entry.map(TryInto::try_into).transpose()?),
@@ -264,8 +266,8 @@ impl TryFrom<pb::Answer> for Answer {
     }
 }
 
-fn boxed<M, T: TryFrom<M, Error = Malformed>>(message: Option<M>) -> Result<Option<Box<T>>, Malformed> {
-    message.map(|message| message.try_into().map(Box::new)).transpose()
+fn shared<M, T: TryFrom<M, Error = Malformed>>(message: Option<M>) -> Result<Option<Arc<T>>, Malformed> {
+    message.map(|message| message.try_into().map(Arc::new)).transpose()
 }
 
 impl From<&SessionStatus> for pb::session_answer::Status {
@@ -287,7 +289,7 @@ impl TryFrom<pb::session_answer::Status> for SessionStatus {
     fn try_from(status: pb::session_answer::Status) -> Result<Self, Malformed> {
         use pb::session_answer::Status;
         Ok(match status {
-            Status::Active(session) => Self::Active(Box::new(session.try_into()?)),
+            Status::Active(session) => Self::Active(session.try_into()?),
             Status::Ended(tombstone) => Self::Ended(Box::new(tombstone.try_into()?)),
             Status::Unknown(_) => Self::Unknown,
             #[cfg(kindred_mutants)]
@@ -298,7 +300,7 @@ impl TryFrom<pb::session_answer::Status> for SessionStatus {
                 Self::Stub(kindred_core::model::Stub { session: session.id, seq, reason, log_index, status_index })
             }
             Status::Suspended(s) => Self::Suspended {
-                session: Box::new(decode_required(s.session, "session of a suspension")?),
+                session: decode_required(s.session, "session of a suspension")?,
                 since_ms: s.since_ms,
             },
             Status::Stub(stub) => Self::Stub(stub.try_into()?),
@@ -345,7 +347,7 @@ fn summary_from_proto(answer: pb::BriefAnswer) -> Result<(SessionStatusSummary, 
 impl From<&TicketAnswer> for pb::TicketAnswer {
     fn from(answer: &TicketAnswer) -> Self {
         Self {
-            ticket: Some((&answer.ticket).into()),
+            ticket: Some(answer.ticket.as_ref().into()),
             reference: Bytes::copy_from_slice(&answer.reference),
             reference_ttl_ms: answer.reference_ttl_ms,
             ticket_ttl_ms: answer.ticket_ttl_ms,
@@ -359,7 +361,7 @@ impl TryFrom<pb::TicketAnswer> for TicketAnswer {
     type Error = Malformed;
     fn try_from(answer: pb::TicketAnswer) -> Result<Self, Malformed> {
         Ok(Self {
-            ticket: decode_required(answer.ticket, "ticket of an answer")?,
+            ticket: Arc::new(decode_required(answer.ticket, "ticket of an answer")?),
             reference: answer.reference.into(),
             reference_ttl_ms: answer.reference_ttl_ms,
             ticket_ttl_ms: answer.ticket_ttl_ms,

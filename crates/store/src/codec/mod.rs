@@ -19,6 +19,8 @@ mod forwarding;
 mod pairing;
 mod reply;
 
+use std::sync::Arc;
+
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kindred_core::id::SessionId;
 use kindred_core::state_machine::command::{Entry, Submission};
@@ -149,11 +151,11 @@ pub fn encode_record(record: &Record) -> Bytes {
     match record {
         Record::Shard(shard) => wrap_message(Kind::Shard, &pb::Shard::from(shard)),
         Record::Directory(entry) => wrap_message(Kind::Directory, &pb::DirectoryEntry::from(entry)),
-        Record::Account(account) => wrap_message(Kind::Account, &pb::Account::from(account)),
+        Record::Account(account) => account::model::encode_account(account),
         Record::Tombstone(tombstone) => wrap_message(Kind::Tombstone, &pb::Tombstone::from(tombstone)),
         Record::Change(change) => wrap_message(Kind::Change, &pb::SetChange::from(change)),
         Record::Outcome(outcome) => wrap_message(Kind::Outcome, &pb::TicketOutcome::from(outcome)),
-        Record::Ticket(ticket) => wrap_message(Kind::Ticket, &pb::Ticket::from(ticket)),
+        Record::Ticket(ticket) => wrap_message(Kind::Ticket, &pb::Ticket::from(ticket.as_ref())),
         Record::Reply(stored) => wrap_message(Kind::Reply, &pb::KeptReply::from(stored)),
         Record::Timer => wrap_message(Kind::Timer, &pb::Unit {}),
         Record::Removals(timers) => wrap_message(Kind::Removals, &reply::removals_to_proto(timers)),
@@ -182,11 +184,11 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
         Key::Directory(_) => {
             Record::Directory(read::<pb::DirectoryEntry, _>(Kind::Directory, bytes, "directory entry")?)
         }
-        Key::Account(_) => Record::Account(read::<pb::Account, _>(Kind::Account, bytes, "account")?),
+        Key::Account(_) => Record::Account(Arc::new(read::<pb::Account, _>(Kind::Account, bytes, "account")?)),
         Key::Tombstone(..) => Record::Tombstone(read::<pb::Tombstone, _>(Kind::Tombstone, bytes, "tombstone")?),
         Key::Change(..) => Record::Change(read::<pb::SetChange, _>(Kind::Change, bytes, "change")?),
         Key::Outcome(..) => Record::Outcome(read::<pb::TicketOutcome, _>(Kind::Outcome, bytes, "outcome")?),
-        Key::Ticket(_) => Record::Ticket(read::<pb::Ticket, _>(Kind::Ticket, bytes, "ticket")?),
+        Key::Ticket(_) => Record::Ticket(Arc::new(read::<pb::Ticket, _>(Kind::Ticket, bytes, "ticket")?)),
         Key::AccountReply(..) | Key::TicketReply(..) => {
             Record::Reply(read::<pb::KeptReply, _>(Kind::Reply, bytes, "idempotency record")?)
         }

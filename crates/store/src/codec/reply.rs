@@ -1,5 +1,7 @@
 //! Command outcomes, idempotency records and outbox items.
 
+use std::sync::Arc;
+
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::outcome::{Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
 use kindred_core::state_machine::state::Timer;
@@ -80,7 +82,7 @@ impl TryFrom<pb::Outcome> for Outcome {
             Arm::Registered(registered) => {
                 Self::Registered { session: id(&registered.session)?, set_version: registered.set_version }
             }
-            Arm::Ticket(ticket) => Self::Ticket(Box::new(ticket.try_into()?)),
+            Arm::Ticket(ticket) => Self::Ticket(Arc::new(ticket.try_into()?)),
             Arm::Decided(outcome) => Self::Decided(outcome.try_into()?),
             Arm::Ended(tombstone) => Self::Ended(Box::new(tombstone.try_into()?)),
             Arm::Installed(pb::Installed { set_version, auth_epoch, again }) => {

@@ -48,7 +48,7 @@ fn payload() -> AccountPayload {
     let mut records: Vec<(Key, Record)> = Vec::new();
     for (key, record) in samples::records()
         .into_iter()
-        .chain([(Key::Account(samples::account_id()), Record::Account(migrating_account()))])
+        .chain([(Key::Account(samples::account_id()), Record::Account(migrating_account().into()))])
     {
         let is_new = records.iter().all(|(known, _)| *known != key);
         if is_new && key.belongs_to() == Some(&samples::account_id()) {
@@ -69,7 +69,7 @@ fn records() -> Vec<(Key, Record)> {
         status_indexes: vec![300, 7],
     };
     vec![
-        (Key::Account(account.clone()), Record::Account(migrating_account())),
+        (Key::Account(account.clone()), Record::Account(migrating_account().into())),
         (Key::Moved(account.clone()), Record::Moved(ForwardingRecord { home: RegionIndex(1), home_epoch })),
         (Key::Outbox(7), Record::Outbox(OutboxItem { id: 7, due_ms: 8, effect })),
         (Key::Outbox(8), Record::Outbox(OutboxItem { id: 8, due_ms: 8, effect: ended })),
@@ -127,7 +127,7 @@ fn round_trips() {
 fn payload_with_foreign_records_is_refused() {
     let bert = AccountId::new(b"bert").unwrap();
     let foreign_records = [
-        (Key::Account(bert.clone()), Record::Account(samples::account())),
+        (Key::Account(bert.clone()), Record::Account(samples::account().into())),
         (Key::Stub(bert, SessionId([1; 16])), Record::Stub(samples::stub())),
         (Key::Deleted(samples::account_id()), Record::Deleted(samples::deletion())),
         (Key::StagedPayload(samples::account_id()), Record::StagedPayload(Box::new(payload()))),

@@ -47,7 +47,11 @@ fn records() -> [(Key, Record); 3] {
         (Key::AccountReply(samples::account_id(), RequestId([3; 16])), Record::Reply(record))
     };
     let account = Account { sessions: Vec::new(), audit_trail, account_recovery, ..samples::account() };
-    [(Key::Account(account.id.clone()), Record::Account(account)), stored(Some(Box::new(recovery()))), stored(None)]
+    [
+        (Key::Account(account.id.clone()), Record::Account(account.into())),
+        stored(Some(Box::new(recovery()))),
+        stored(None),
+    ]
 }
 
 fn entries() -> [Entry; 3] {

@@ -19,7 +19,10 @@ fn records() -> [(Key, Record); 3] {
     let ended = Tombstone { session: idle.clone(), reason: EndReason::CompanionIdle, ..samples::tombstone(2) };
     [
         (Key::Shard, Record::Shard(Shard { idle_ms: 5, last_activity_ms: 6, ..Shard::default() })),
-        (Key::Account(account.id.clone()), Record::Account(Account { sessions: vec![idle], ..account.clone() })),
+        (
+            Key::Account(account.id.clone()),
+            Record::Account(Account { sessions: vec![idle.into()], ..account.clone() }.into()),
+        ),
         (Key::Tombstone(account.id, ended.session.id), Record::Tombstone(ended)),
     ]
 }

@@ -31,7 +31,7 @@ fn record() -> Record {
         wall_ms: 6,
         policy_version: 7,
     });
-    Record::Account(Account { audit_trail: events.collect(), ..samples::account() })
+    Record::Account(Account { audit_trail: events.collect(), ..samples::account() }.into())
 }
 
 #[test]

@@ -47,7 +47,8 @@ fn queries() -> Vec<Query> {
 }
 
 fn answers() -> Vec<Answer> {
-    let verdict = |verdict| Answer::Reconcile(Some(Box::new(Comparison { account: samples::account(), verdict })));
+    let verdict =
+        |verdict| Answer::Reconcile(Some(Box::new(Comparison { account: samples::account().into(), verdict })));
     let statuses =
         [StoredState::Ended(Box::new(samples::tombstone(4))), StoredState::OtherSeq(0), StoredState::Unknown];
     let unexpected =
@@ -133,7 +134,7 @@ fn stubs_round_trip() {
         Verdict::Behind { changes: vec![], ended: vec![], stubs: vec![stub] },
         Verdict::Diverged(Differences { unexpected: vec![before], ..Differences::default() }),
     ] {
-        let answer = Answer::Reconcile(Some(Box::new(Comparison { account: samples::account(), verdict })));
+        let answer = Answer::Reconcile(Some(Box::new(Comparison { account: samples::account().into(), verdict })));
         assert_eq!(codec::decode_answer(&codec::encode_answer(&answer)), Ok(answer), "{account}");
     }
 }

@@ -157,8 +157,8 @@ fn patched(bytes: &[u8], from: &[u8], to: &[u8]) -> Bytes {
 #[test]
 fn unknown_enum_value_is_malformed() {
     let key = Key::Account(samples::account_id());
-    let account = kindred_core::model::Account { sessions: vec![samples::primary()], ..samples::account() };
-    let wrapped = codec::encode_record(&Record::Account(account));
+    let account = kindred_core::model::Account { sessions: vec![samples::primary().into()], ..samples::account() };
+    let wrapped = codec::encode_record(&Record::Account(account.into()));
     let payload = codec::unwrap_record(Kind::Account, &wrapped).unwrap();
     for role in [0, 7] {
         // The session's role: varint field 4, followed by the tag of field 5.

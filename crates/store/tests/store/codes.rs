@@ -54,7 +54,7 @@ fn records() -> Vec<(Key, Record)> {
         ticket(method(5), false, TicketState::Locked),
         ticket(Method::Qr, true, TicketState::Scanned(samples::scan())),
     ];
-    let mut all: Vec<_> = tickets.into_iter().map(|t| (Key::Ticket(t.id), Record::Ticket(t))).collect();
+    let mut all: Vec<_> = tickets.into_iter().map(|t| (Key::Ticket(t.id), Record::Ticket(t.into()))).collect();
     for status in [Some(CodeState::Waiting), Some(CodeState::Held), Some(CodeState::Over), None] {
         all.push((Key::Codes(samples::account_id()), Record::Codes(codes(status))));
     }

@@ -21,7 +21,10 @@ fn records() -> [(Key, Record); 3] {
     let connected = Session { status_index: 5, connection: Some(connection()), ..samples::session(2) };
     [
         (Key::Shard, Record::Shard(Shard { last_status_index: 7, ..Shard::default() })),
-        (Key::Account(account.id.clone()), Record::Account(Account { sessions: vec![connected], ..account.clone() })),
+        (
+            Key::Account(account.id.clone()),
+            Record::Account(Account { sessions: vec![connected.into()], ..account.clone() }.into()),
+        ),
         (Key::Stub(account.id, stub.session), Record::Stub(stub)),
     ]
 }

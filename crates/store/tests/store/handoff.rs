@@ -73,8 +73,12 @@ fn round_trips() {
     queries().into_iter().for_each(check_query);
     state_keys().into_iter().for_each(|key| check_key(ShardId(1), key));
     handoffs().into_iter().for_each(|handoff| check_record(&state_keys()[0], Record::Handoff(handoff)));
-    let answer =
-        HandoffsAnswer { account: samples::account(), handoffs: handoffs(), is_read_only: true, committed_ms: 8 };
+    let answer = HandoffsAnswer {
+        account: samples::account().into(),
+        handoffs: handoffs(),
+        is_read_only: true,
+        committed_ms: 8,
+    };
     check_answer(Answer::Handoffs(Box::new(answer)));
 }
 
@@ -82,7 +86,7 @@ fn round_trips() {
 fn handoffs_are_among_the_records_that_migrate_with_an_account() {
     let (engine, mut memory) = (SimEngine::new(), Memory::default());
     let changes: Vec<Change> = vec![
-        (Key::Account(account_id()), Some(Record::Account(samples::account()))),
+        (Key::Account(account_id()), Some(Record::Account(samples::account().into()))),
         (Key::Handoff(account_id(), COMPANION), Some(Record::Handoff(handoffs().remove(0)))),
     ];
     engine.commit(writes(ShardId(7), 0, &changes), Durability::Buffered).unwrap();

@@ -2,7 +2,7 @@
 
 use kindred_core::crypto::device_key::SecretKey;
 use kindred_core::id::{KeyType, hex};
-use kindred_core::model::{Session, Ticket, TicketState};
+use kindred_core::model::{Ticket, TicketState};
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
@@ -15,10 +15,10 @@ use crate::support::{check_entry, check_query, check_record};
 fn p256_keys_round_trip_as_33_bytes() {
     let (account, device_key) = (samples::account_id(), SecretKey::new(KeyType::P256, &[1; 32]).public_key());
     let mut mixed = samples::account();
-    mixed.sessions[0] = Session { device_key, ..samples::primary() };
-    check_record(&Key::Account(account.clone()), Record::Account(mixed));
+    mixed.sessions[0].device_key = device_key;
+    check_record(&Key::Account(account.clone()), Record::Account(mixed.into()));
     let ticket = Ticket { device_key, ..samples::ticket(TicketState::Open) };
-    check_record(&Key::Ticket(ticket.id), Record::Ticket(ticket));
+    check_record(&Key::Ticket(ticket.id), Record::Ticket(ticket.into()));
     check_query(Query::SessionByKey(account.clone(), device_key));
 
     let rotate = Command::RotateDeviceKey { account, session: samples::primary().id, device_key };

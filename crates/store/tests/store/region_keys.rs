@@ -63,7 +63,7 @@ fn round_trips() {
         check_record(&Key::RegionKeys, Record::RegionKeys(keys.clone()));
         check_answer(Answer::RegionKeys(keys));
     }
-    check_record(&Key::Ticket(ticket().id), Record::Ticket(ticket()));
+    check_record(&Key::Ticket(ticket().id), Record::Ticket(ticket().into()));
     for command in commands() {
         check_entry(entry_of(command));
     }
@@ -94,6 +94,6 @@ fn matches_golden_file() {
     golden.add("record", &record(Purpose::Token));
     golden.add_all("entry", commands().into_iter().map(entry_of), codec::encode_entry);
     golden.add("record.ticket", &record(Purpose::Ticket));
-    golden.add("ticket", &codec::encode_record(&Record::Ticket(ticket())));
+    golden.add("ticket", &codec::encode_record(&Record::Ticket(ticket().into())));
     golden.check(GOLDEN);
 }

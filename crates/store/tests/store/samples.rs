@@ -67,7 +67,7 @@ pub fn account() -> Account {
         companion_limit: 8,
         claim: ClaimId([9; 16]),
         registered_at_ms: 10,
-        sessions: vec![primary(), session(2)],
+        sessions: vec![primary().into(), session(2).into()],
         locked_at_ms: None,
         record_version: 0,
         migration: Default::default(),
@@ -258,7 +258,7 @@ pub fn outcomes() -> Vec<Outcome> {
         Outcome::Done,
         Outcome::Claimed(directory_entry(DirectoryState::Claimed)),
         Outcome::Registered { session: SessionId([1; 16]), set_version: 1 },
-        Outcome::Ticket(Box::new(ticket(TicketState::Open))),
+        Outcome::Ticket(ticket(TicketState::Open).into()),
         Outcome::Decided(TicketOutcome::Expired),
         Outcome::Ended(Box::new(tombstone(1))),
         Outcome::EndedOthers { tombstones: vec![tombstone(1), tombstone(2)], set_version: 3, auth_epoch: 4 },
@@ -296,7 +296,7 @@ pub fn records() -> Vec<(Key, Record)> {
         (Key::Shard, Record::Shard(Shard { time_ms: 1, next_effect: 2, ..Shard::default() })),
         (Key::Directory(account.clone()), Record::Directory(directory_entry(DirectoryState::Claimed))),
         (Key::Directory(account.clone()), Record::Directory(directory_entry(DirectoryState::Home { home_epoch: 0 }))),
-        (Key::Account(account.clone()), Record::Account(self::account())),
+        (Key::Account(account.clone()), Record::Account(self::account().into())),
         (Key::Change(account.clone(), 5), Record::Change(change())),
         (
             Key::Outbox(9),
@@ -333,7 +333,7 @@ pub fn records() -> Vec<(Key, Record)> {
             .into_iter()
             .map(|outcome| (Key::Outcome(account.clone(), ticket_id), Record::Outcome(outcome))),
     );
-    all.extend(ticket_states().into_iter().map(|state| (Key::Ticket(ticket_id), Record::Ticket(ticket(state)))));
+    all.extend(ticket_states().into_iter().map(|state| (Key::Ticket(ticket_id), Record::Ticket(ticket(state).into()))));
     all.extend(
         replies()
             .into_iter()
@@ -357,12 +357,15 @@ fn later_records() -> Vec<(Key, Record)> {
         (Key::Directory(account.clone()), Record::Directory(directory_entry(DirectoryState::Deleted))),
         (
             Key::Account(account.clone()),
-            Record::Account(Account {
-                locked_at_ms: Some(0),
-                record_version: 11,
-                sessions: vec![Session { pinned: true, ..session(2) }],
-                ..self::account()
-            }),
+            Record::Account(
+                Account {
+                    locked_at_ms: Some(0),
+                    record_version: 11,
+                    sessions: vec![Session { pinned: true, ..session(2) }.into()],
+                    ..self::account()
+                }
+                .into(),
+            ),
         ),
         (Key::Outbox(11), Record::Outbox(OutboxItem { id: 11, due_ms: 12, effect })),
         (Key::Timer(77, Timer::TombstoneAgeing(account.clone(), SessionId([1; 16]))), Record::Timer),
@@ -528,8 +531,8 @@ pub fn answers() -> Vec<Answer> {
         Answer::Revoked { last: 0, last_status_index: 0, entries: vec![] },
         Answer::Revoked { last: 9, last_status_index: 0, entries: vec![(7, revoked()), (8, revoked())] },
         Answer::Account(None),
-        Answer::Account(Some(Box::new(account()))),
-        Answer::Session { status: SessionStatus::Active(Box::new(session(1))), set_version: Some(0) },
+        Answer::Account(Some(account().into())),
+        Answer::Session { status: SessionStatus::Active(session(1).into()), set_version: Some(0) },
         Answer::Session { status: SessionStatus::Ended(Box::new(tombstone(1))), set_version: Some(7) },
         Answer::Session { status: SessionStatus::Unknown, set_version: None },
         Answer::Sessions(vec![
@@ -541,10 +544,10 @@ pub fn answers() -> Vec<Answer> {
             (SessionStatusSummary::Stub(stub()), Some(2)),
         ]),
         Answer::Changes { account: None, changes: vec![] },
-        Answer::Changes { account: Some(Box::new(account())), changes: vec![change] },
+        Answer::Changes { account: Some(account().into()), changes: vec![change] },
         Answer::Ticket(None),
         Answer::Ticket(Some(Box::new(TicketAnswer {
-            ticket: ticket(TicketState::Open),
+            ticket: ticket(TicketState::Open).into(),
             reference: vec![1; 34],
             reference_ttl_ms: 2,
             ticket_ttl_ms: 3,
@@ -552,7 +555,7 @@ pub fn answers() -> Vec<Answer> {
             is_keyless: false,
         }))),
         Answer::Ticket(Some(Box::new(TicketAnswer {
-            ticket: ticket(TicketState::Open),
+            ticket: ticket(TicketState::Open).into(),
             reference: vec![],
             reference_ttl_ms: 0,
             ticket_ttl_ms: 0,
@@ -564,7 +567,7 @@ pub fn answers() -> Vec<Answer> {
         Answer::Outcome(None),
         Answer::Outcome(Some(TicketOutcome::Linked(receipt()))),
         Answer::Session {
-            status: SessionStatus::Suspended { session: Box::new(session(1)), since_ms: 0 },
+            status: SessionStatus::Suspended { session: session(1).into(), since_ms: 0 },
             set_version: Some(1),
         },
         Answer::Session { status: SessionStatus::Stub(stub()), set_version: Some(2) },

@@ -135,7 +135,7 @@ fn generations_are_independent() {
 #[test]
 fn corrupt_record_is_an_error() {
     let engine = SimEngine::new();
-    let (key, account) = (Key::Account(samples::account_id()), Record::Account(samples::account()));
+    let (key, account) = (Key::Account(samples::account_id()), Record::Account(samples::account().into()));
     let item = OutboxItem {
         id: 1,
         due_ms: 2,

@@ -37,7 +37,7 @@ fn located_scan() -> Scan {
 /// In key order.
 fn records() -> Vec<(Key, Record)> {
     let ticket = |step_up, state| {
-        (Key::Ticket(TICKET), Record::Ticket(Ticket { terms: terms(step_up), ..samples::ticket(state) }))
+        (Key::Ticket(TICKET), Record::Ticket(Ticket { terms: terms(step_up), ..samples::ticket(state) }.into()))
     };
     let requester = samples::ticket(TicketState::Open).requester;
     let code = AttachedCode {

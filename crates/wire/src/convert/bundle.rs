@@ -31,7 +31,7 @@ pub fn bundle(bundle: &Bundle, home_region: String) -> admin::AccountBundle {
         companion_limit: account.companion_limit,
         claim: raw(account.claim.as_bytes()),
         registered_at_ms: account.registered_at_ms,
-        sessions: account.sessions.iter().map(convert::session).collect(),
+        sessions: account.live_sessions().map(convert::session).collect(),
         tombstones: bundle
             .tombstones
             .iter()
@@ -71,7 +71,11 @@ pub fn decode_bundle(bundle: admin::AccountBundle, home: RegionIndex) -> Decoded
             companion_limit: bundle.companion_limit,
             claim: ClaimId::from_slice(&bundle.claim).ok_or(Invalid("claim"))?,
             registered_at_ms: bundle.registered_at_ms,
-            sessions: bundle.sessions.into_iter().map(decode_session).collect::<Decoded<_>>()?,
+            sessions: bundle
+                .sessions
+                .into_iter()
+                .map(|session| Ok(decode_session(session)?.into()))
+                .collect::<Decoded<_>>()?,
             locked_at_ms: bundle.locked_at_ms,
             record_version: bundle.record_version,
             migration: MigrationState::default(),
@@ -260,7 +264,7 @@ mod tests {
             companion_limit: 5,
             claim: ClaimId([6; 16]),
             registered_at_ms: 7,
-            sessions: vec![sample_session(1), sample_session(2)],
+            sessions: vec![sample_session(1).into(), sample_session(2).into()],
             locked_at_ms: Some(8),
             record_version: 9,
             migration: MigrationState::default(),

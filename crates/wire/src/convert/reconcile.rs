@@ -58,7 +58,7 @@ pub fn reconcile_reply(comparison: &Comparison) -> pb::ReconcileReply {
 }
 
 fn diverged(account: &Account, differences: &Differences) -> pb::Diverged {
-    let missing = account.sessions.iter().filter(|s| differences.missing.contains(&s.id));
+    let missing = account.live_sessions().filter(|s| differences.missing.contains(&s.id));
     pb::Diverged {
         unexpected: differences.unexpected.iter().map(unexpected).collect(),
         missing: missing.map(convert::session).collect(),
@@ -82,7 +82,7 @@ fn unexpected(unexpected: &UnexpectedSession) -> pb::UnexpectedSession {
 
 pub fn snapshot(account: &Account) -> pb::Snapshot {
     pb::Snapshot {
-        sessions: account.sessions.iter().map(convert::session).collect(),
+        sessions: account.live_sessions().map(convert::session).collect(),
         set_version: account.set_version,
         set_digest: raw(account.set_digest.as_bytes()),
     }

@@ -1,6 +1,8 @@
 //! Session-set commands. Every membership change goes through [`Tx::checked_change`], which asserts the invariants
 //! before anything is written.
 
+use std::sync::Arc;
+
 use super::ticket::check_policy_limit;
 use super::{StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
@@ -9,8 +11,8 @@ use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, PublicKey, RequestId, SessionId, TicketId};
 use crate::limits;
 use crate::model::{
-    Account, Actor, Approval, ApprovalKind, EndReason, Receipt, Rejection, Role, Session, SetChange, TicketOutcome,
-    Tombstone, oversized_field,
+    Account, Actor, Approval, ApprovalKind, EndReason, Receipt, Rejection, Role, Session, SetChange, SharedSession,
+    TicketOutcome, Tombstone, oversized_field,
 };
 use crate::recovery::incarnation;
 use crate::state_machine::command::{Command, Decision, Envelope, Principal};
@@ -20,15 +22,17 @@ use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
 impl Tx<'_> {
+    /// A copy of the account to change. Its sessions stay shared.
     pub(super) fn account(&self, id: &AccountId) -> Result<Option<Account>, ReadError> {
+        Ok(self.shared_account(id)?.map(Arc::unwrap_or_clone))
+    }
+
+    pub(super) fn shared_account(&self, id: &AccountId) -> Result<Option<Arc<Account>>, ReadError> {
         let key = Key::Account(id.clone());
         let found = self.get(&key)?;
         #[cfg(kindred_mutants)]
         let found = if crate::mutants::is("link-stale-set") { self.view.get(&key)? } else { found };
-        Ok(match found {
-            Some(Record::Account(account)) => Some(account),
-            _ => None,
-        })
+        Ok(record!(Account, found))
     }
 
     pub(super) fn tombstone(&self, account: &AccountId, session: &SessionId) -> Result<Option<Tombstone>, ReadError> {
@@ -73,7 +77,7 @@ impl Tx<'_> {
         let session = self.new_session(&mut account, envelope, Role::Primary, *device_key);
         let session = Session { device: device.clone(), ..session };
         let id = session.id;
-        account.sessions.push(session.clone());
+        account.sessions.push(session.clone().into());
         self.emit(Effect::ConfirmClaim { account: account.id.clone(), claim: *claim, home_epoch: account.home_epoch });
         let account = self.commit_set(&before, account, vec![session], Vec::new(), envelope.request);
         Ok(Ok(Outcome::Registered { session: id, set_version: account.set_version }))
@@ -90,7 +94,7 @@ impl Tx<'_> {
         if let Some(outcome) = decided {
             return Ok(Ok(Outcome::Decided(outcome)));
         }
-        let account = self.account(&approval.account)?;
+        let account = self.shared_account(&approval.account)?;
         let outcome = self.link_undecided(envelope, ticket, account);
         self.emit(Effect::Settle { ticket: *ticket, outcome: outcome.clone() });
         Ok(Ok(Outcome::Decided(outcome)))
@@ -101,13 +105,13 @@ impl Tx<'_> {
         &mut self,
         envelope: &Envelope,
         ticket: &TicketId,
-        account: Option<Account>,
+        account: Option<Arc<Account>>,
     ) -> TicketOutcome {
         let Command::Link { approval, .. } = &envelope.command else {
             return TicketOutcome::Refused(Rejection::InvalidRequest("command"));
         };
         let linked = account.ok_or(Rejection::AccountNotFound);
-        let outcome = match linked.and_then(|account| self.try_link(envelope, approval, account)) {
+        let outcome = match linked.and_then(|account| self.try_link(envelope, approval, &account)) {
             Ok(receipt) => TicketOutcome::Linked(receipt),
             Err(reason) => TicketOutcome::Refused(reason),
         };
@@ -153,20 +157,15 @@ impl Tx<'_> {
         self.set_timer(self.now() + limits::OUTCOME_TTL_MS, Timer::OutcomeRemoval(account.clone(), *ticket));
     }
 
-    fn try_link(
-        &mut self,
-        envelope: &Envelope,
-        approval: &Approval,
-        mut account: Account,
-    ) -> Result<Receipt, Rejection> {
+    fn try_link(&mut self, envelope: &Envelope, approval: &Approval, before: &Account) -> Result<Receipt, Rejection> {
         let Command::Link { ticket, device_key, device, approver_key, companions_max, .. } = &envelope.command else {
             return Err(Rejection::InvalidRequest("command"));
         };
-        let victim = check_link(&account, approval, ticket, (device_key, approver_key.as_ref()), self.now())?;
+        let victim = check_link(before, approval, ticket, (device_key, approver_key.as_ref()), self.now())?;
         #[cfg(kindred_mutants)]
-        let victim = victim.or(super::ticket::mutant_victim(&account, *companions_max));
-        check_policy_limit(&account, victim.map(|(victim, _)| victim), *companions_max)?;
-        let before = account.clone();
+        let victim = victim.or(super::ticket::mutant_victim(before, *companions_max));
+        check_policy_limit(before, victim.map(|(victim, _)| victim), *companions_max)?;
+        let mut account = before.clone();
         let mut ended = Vec::new();
         if let Some((victim, reason)) = victim
             && let Some(position) = account.sessions.iter().position(|s| s.id == victim)
@@ -177,11 +176,11 @@ impl Tx<'_> {
         }
         #[cfg(kindred_mutants)]
         if crate::mutants::is("relink-ends-platform") {
-            let is_same = |s: &Session| s.role == Role::Companion && s.device.platform == device.platform;
+            let is_same = |s: &SharedSession| s.role == Role::Companion && s.device.platform == device.platform;
             let (gone, kept) = std::mem::take(&mut account.sessions).into_iter().partition::<Vec<_>, _>(is_same);
             account.sessions = kept;
             let by = || Actor::Session(approval.approver);
-            let tomb = |s: Session| self.new_tombstone(&account, s, EndReason::ReplacedByLink, by(), envelope);
+            let tomb = |s: SharedSession| self.new_tombstone(&account, s, EndReason::ReplacedByLink, by(), envelope);
             ended.extend(gone.into_iter().map(tomb));
         }
         let session = self.new_session(&mut account, envelope, Role::Companion, *device_key);
@@ -192,9 +191,9 @@ impl Tx<'_> {
             quarantine_until_ms: self.now() + limits::QUARANTINE_MS,
             ..session
         };
-        account.sessions.push(session.clone());
+        account.sessions.push(session.clone().into());
         let (id, seq) = (session.id, session.seq);
-        let account = self.commit_set(&before, account, vec![session], ended, envelope.request);
+        let account = self.commit_set(before, account, vec![session], ended, envelope.request);
         Ok(Receipt {
             session: id,
             seq,
@@ -223,7 +222,7 @@ impl Tx<'_> {
             return self.ended_reply(id, target);
         };
         let (action, target) = (Action::of(&envelope.command), &account.sessions[position]);
-        let reason = match permissions::authorize(&account, action, actor.as_ref(), Some(target), self.now()) {
+        let reason = match permissions::authorize(&account, action, actor.as_deref(), Some(target), self.now()) {
             Ok(Permission::Ends(reason)) => reason,
             Ok(_) => return Ok(Err(Rejection::CallerNotAllowed)),
             Err(rejection) => {
@@ -286,7 +285,7 @@ impl Tx<'_> {
             Err(rejection) => return Ok(Err(rejection)),
         };
         let mut account = before.clone();
-        if actor.as_ref().is_some_and(|actor| actor.id != *keep) {
+        if actor.as_deref().is_some_and(|actor| actor.id != *keep) {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         if !account.sessions.iter().any(|s| s.id == *keep) {
@@ -303,7 +302,7 @@ impl Tx<'_> {
         let (by, mut tombstones) = (actor_of(&envelope.principal), Vec::new());
         for session in &before.sessions {
             let action = Action::UnlinkOthers;
-            match permissions::authorize(&before, action, actor.as_ref(), Some(session), self.now()) {
+            match permissions::authorize(&before, action, actor.as_deref(), Some(session), self.now()) {
                 Ok(Permission::Ends(reason)) if session.id != *keep => {
                     tombstones.push(self.new_tombstone(&account, session.clone(), reason, by.clone(), envelope));
                 }
@@ -321,23 +320,27 @@ impl Tx<'_> {
         envelope: &Envelope,
         id: &AccountId,
         target: Option<&SessionId>,
-    ) -> Result<Result<(Account, Option<Session>), Rejection>, ReadError> {
+    ) -> Result<Result<(Account, Option<SharedSession>), Rejection>, ReadError> {
         let Some(account) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
         let actor = match self.actor(&account, &envelope.principal)? {
             Ok(actor) => actor,
             Err(rejection) => return Ok(Err(rejection)),
         };
-        let found = target.map(|target| account.sessions.iter().find(|s| s.id == *target));
+        let found = target.map(|target| account.session(target));
         if found == Some(None) {
             return Ok(Err(Rejection::SessionUnknown));
         }
         let action = Action::of(&envelope.command);
-        let permission = permissions::authorize(&account, action, actor.as_ref(), found.flatten(), self.now());
+        let permission = permissions::authorize(&account, action, actor.as_deref(), found.flatten(), self.now());
         Ok(permission.map(|_| (account, actor)))
     }
 
     /// The session behind a proof, or `None` for an operator. An ended session is rejected with its tombstone.
-    fn actor(&self, account: &Account, principal: &Principal) -> Result<Result<Option<Session>, Rejection>, ReadError> {
+    fn actor(
+        &self,
+        account: &Account,
+        principal: &Principal,
+    ) -> Result<Result<Option<SharedSession>, Rejection>, ReadError> {
         let Principal::Session { session, key, auth_epoch } = principal else {
             return Ok(match principal {
                 Principal::Operator(_) => Ok(None),
@@ -415,13 +418,13 @@ impl Tx<'_> {
     pub(super) fn new_tombstone(
         &self,
         account: &Account,
-        session: Session,
+        session: impl Into<Session>,
         reason: EndReason,
         actor: Actor,
         envelope: &Envelope,
     ) -> Tombstone {
         Tombstone {
-            session,
+            session: session.into(),
             reason,
             actor,
             command: envelope.request,
@@ -442,7 +445,7 @@ impl Tx<'_> {
         added: Vec<Session>,
         ended: Vec<Tombstone>,
         command: RequestId,
-    ) -> Account {
+    ) -> Arc<Account> {
         let (account, change) = self.checked_change(before, account, added, ended, command);
         if let Some(change) = change {
             let ended = &change.ended[..];
@@ -466,9 +469,7 @@ impl Tx<'_> {
             };
             self.put(Key::Change(account.id.clone(), change.version), Record::Change(change));
         }
-        self.touched.push(Aggregate::Account(account.id.clone()));
-        self.put(Key::Account(account.id.clone()), Record::Account(account.clone()));
-        account
+        self.put_account(account)
     }
 
     /// Returns the account at its next version and the change record, which is `None` if membership is unchanged.
@@ -518,11 +519,16 @@ impl Tx<'_> {
         before: &Account,
         mut account: Account,
         named: Option<&SessionId>,
-    ) -> Account {
+    ) -> Arc<Account> {
         account.record_version += 1;
         if let Err(violation) = invariants::check_records(before, &account, named) {
             panic!("session-set invariant violated, stopping this replica: {violation}");
         }
+        self.put_account(account)
+    }
+
+    fn put_account(&mut self, account: Account) -> Arc<Account> {
+        let account = Arc::new(account);
         self.touched.push(Aggregate::Account(account.id.clone()));
         self.put(Key::Account(account.id.clone()), Record::Account(account.clone()));
         account
@@ -565,7 +571,7 @@ fn check_link(
             }
         }
     };
-    let stays = |s: &&Session| victim.is_none_or(|(victim, _)| victim != s.id);
+    let stays = |s: &&SharedSession| victim.is_none_or(|(victim, _)| victim != s.id);
     let same = account.sessions.iter().filter(stays).find(|s| s.device_key == *device_key);
     #[cfg(kindred_mutants)]
     let same = same.filter(|_| !crate::mutants::is("link-twice"));

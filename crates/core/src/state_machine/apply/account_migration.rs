@@ -2,6 +2,7 @@
 //! lost.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use super::account::actor_of;
 use super::{StepResult, Tx};
@@ -22,14 +23,8 @@ use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Timer,
 impl Tx<'_> {
     /// The redirect for an account that has left, is staged here, or is read-only for a migration.
     pub(super) fn redirect_for(&self, id: &AccountId) -> Result<Option<Redirect>, ReadError> {
-        let mut found = None;
-        match self.writes.get(&Key::Account(id.clone())) {
-            Some(Some(Record::Account(account))) => found = Some(is_blocked(account, true)),
-            Some(_) => {}
-            None => self.view.with_account(id, &mut |account| found = Some(is_blocked(account, true)))?,
-        }
-        match found {
-            Some(blocked) => Ok(blocked.then_some(Redirect::Moving)),
+        match record!(Account, self.get(&Key::Account(id.clone()))?) {
+            Some(account) => Ok(is_blocked(&account, true).then_some(Redirect::Moving)),
             None => redirect_for_absent(id, |key| self.get(key)),
         }
     }
@@ -229,7 +224,9 @@ impl Tx<'_> {
         let migrating = records.iter().find_map(|(_, record)| record!(Account, Some(record)).cloned());
         for (key, record) in records {
             let record = match record {
-                Record::Account(account) => Record::Account(self.rehome(account, (from, shard), home_epoch)),
+                Record::Account(account) => {
+                    Record::Account(self.rehome(Arc::unwrap_or_clone(account), (from, shard), home_epoch).into())
+                }
                 Record::Reply(stored) => Record::Reply(IdempotencyRecord { shard: stored.shard.or(shard), ..stored }),
                 other => other,
             };

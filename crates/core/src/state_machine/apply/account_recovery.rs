@@ -1,5 +1,7 @@
 //! Applies the steps of an account recovery ([`crate::account::account_recovery`]).
 
+use std::sync::Arc;
+
 use super::{StepResult, Tx};
 use crate::account::account_recovery::{AccountRecovery, AccountRecoveryStep, RecoveryStatus};
 use crate::account::permissions::{self, Action, Permission};
@@ -112,7 +114,7 @@ impl Tx<'_> {
         account.sessions.retain(|session| !ends.contains(&session.id));
         let primary = self.new_session(&mut account, envelope, Role::Primary, *device_key);
         let primary = Session { device: recovery.device.clone(), ..primary };
-        account.sessions.push(primary.clone());
+        account.sessions.push(primary.clone().into());
         // The new primary is the actor, so that a signed-out device can name the phone that took over.
         let (session, actor) = (primary.id, Actor::Session(primary.id));
         let tombstones: Vec<_> = ending
@@ -121,7 +123,7 @@ impl Tx<'_> {
             .collect();
         let account = self.commit_set(before, account, vec![primary], tombstones.clone(), envelope.request);
         let event = self.audit_event(&account, envelope, (AuditKind::RecoveryCompleted, 0), Some(session));
-        let Account { set_version, auth_epoch, .. } = self.put_recovery(&account, None, AuditEvent { actor, ..event });
+        let Account { set_version, auth_epoch, .. } = *self.put_recovery(&account, None, AuditEvent { actor, ..event });
         Ok(Outcome::Replaced { session, tombstones, set_version, auth_epoch })
     }
 
@@ -155,7 +157,12 @@ impl Tx<'_> {
     }
 
     /// Raises `record_version`, which notifies the account's watches.
-    fn put_recovery(&mut self, before: &Account, recovery: Option<&AccountRecovery>, event: AuditEvent) -> Account {
+    fn put_recovery(
+        &mut self,
+        before: &Account,
+        recovery: Option<&AccountRecovery>,
+        event: AuditEvent,
+    ) -> Arc<Account> {
         let mut account = Account { account_recovery: recovery.cloned().map(Box::new), ..before.clone() };
         account.push_audit_event(event);
         self.commit_records(before, account, None)

@@ -84,7 +84,7 @@ impl Tx<'_> {
         let (number, gateway) = (number.max(incarnation::initial(0, self.log_index)) + 1, gateway.to_owned());
         session.connection = Some(Connection { number, continues, gateway, since_wall_ms: self.wall_ms });
         session.record_version += 1;
-        let changed = Box::new(session.clone());
+        let changed = Box::new(session.to_session());
         self.commit_records(&before, account, Some(session_id));
         Ok(Ok(Outcome::Session(changed)))
     }
@@ -127,7 +127,7 @@ impl Tx<'_> {
                 Ok(SweepResult::Warned { ends_in_ms })
             }
             IdleAction::End => {
-                let target = Some(&before.sessions[position]);
+                let target = Some(&*before.sessions[position]);
                 let Ok(Permission::Ends(reason)) =
                     permissions::authorize(&before, Action::Sweep, None, target, self.now())
                 else {

@@ -36,7 +36,7 @@ impl Tx<'_> {
             if let Some(current) = &mut current {
                 current.expire_if_due(tx.now());
             }
-            let session = account.sessions.iter().find(|session| session.id == *companion);
+            let session = account.session(companion);
             Ok(after_step(current, step, (actor, session), tx.now()).map(|next| {
                 tx.put_handoff(id, stored, next);
                 Outcome::Done

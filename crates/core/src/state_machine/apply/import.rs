@@ -88,7 +88,7 @@ impl Tx<'_> {
             self.put(Key::Outcome(id.clone(), ticket), Record::Outcome(TicketOutcome::Linked(receipt)));
             self.set_timer(self.now() + OUTCOME_TTL_MS, Timer::OutcomeRemoval(id.clone(), ticket));
         }
-        self.put(Key::Account(id.clone()), Record::Account(account.clone()));
+        self.put(Key::Account(id.clone()), Record::Account(account.clone().into()));
         self.emit(Effect::ConfirmClaim { account: id.clone(), claim: *claim, home_epoch: account.home_epoch });
         self.touched.push(Aggregate::Account(id.clone()));
         account

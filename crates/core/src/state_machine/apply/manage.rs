@@ -6,7 +6,7 @@ use crate::account::permissions::{self, Action, Permission};
 use crate::id::{AccountId, PublicKey, SessionId};
 use crate::limits;
 use crate::model::{
-    Account, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, Stub, Tombstone, oversized_field,
+    Account, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, SharedSession, Stub, Tombstone, oversized_field,
 };
 use crate::state_machine::command::{Command, Envelope};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
@@ -88,7 +88,7 @@ impl Tx<'_> {
         envelope: &Envelope,
         id: &AccountId,
         target: &SessionId,
-        change: impl FnOnce(&mut Session, &[Session]) -> Result<Option<(AuditKind, u64)>, Rejection>,
+        change: impl FnOnce(&mut Session, &[SharedSession]) -> Result<Option<(AuditKind, u64)>, Rejection>,
     ) -> StepResult {
         let (before, _) = match self.authorize(envelope, id, Some(target))? {
             Ok(authorized) => authorized,
@@ -103,7 +103,7 @@ impl Tx<'_> {
             Err(rejection) => return Ok(Err(rejection)),
         };
         session.record_version += u64::from(changed.is_some());
-        let (session, set_version) = (Box::new(session.clone()), before.set_version);
+        let (session, set_version) = (Box::new(session.to_session()), before.set_version);
         if let Some(changed) = changed {
             account.push_audit_event(self.audit_event(&before, envelope, changed, Some(*target)));
             self.commit_records(&before, account, Some(target));
@@ -149,7 +149,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::DeviceKeyAlreadyLinked { session: same.id }));
         }
         let should_end = |s: &&Session| s.role == Role::Primary || !keep_companions;
-        let is_named = before.sessions.iter().filter(should_end).map(|s| &s.id).eq(ends);
+        let is_named = before.live_sessions().filter(should_end).map(|s| &s.id).eq(ends);
         #[cfg(kindred_mutants)]
         let is_named = is_named || crate::mutants::is("replace-primary-unversioned");
         if !is_named {
@@ -157,14 +157,14 @@ impl Tx<'_> {
         }
         let mut account = before.clone();
         account.auth_epoch += 1;
-        account.sessions.retain(|s| !should_end(&s));
-        let tombstones = match self.tombstones_for(envelope, &before, actor.as_ref(), should_end) {
+        account.sessions.retain(|s| !should_end(&s.as_ref()));
+        let tombstones = match self.tombstones_for(envelope, &before, actor.as_deref(), should_end) {
             Ok(tombstones) => tombstones,
             Err(rejection) => return Ok(Err(rejection)),
         };
         let session = self.new_session(&mut account, envelope, Role::Primary, *device_key);
         let session = Session { device: device.clone(), ..session };
-        account.sessions.push(session.clone());
+        account.sessions.push(session.clone().into());
         let new = session.id;
         let account = self.commit_set(&before, account, vec![session], tombstones.clone(), envelope.request);
         // The new primary would otherwise be replaced after less than a full waiting period of its own.
@@ -183,7 +183,7 @@ impl Tx<'_> {
         if set_version != before.set_version {
             return Ok(Err(Rejection::SetVersionConflict { current: before.set_version }));
         }
-        let ended = match self.tombstones_for(envelope, &before, actor.as_ref(), |_| true) {
+        let ended = match self.tombstones_for(envelope, &before, actor.as_deref(), |_| true) {
             Ok(tombstones) => tombstones,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -225,6 +225,6 @@ impl Tx<'_> {
                 }
                 Permission::Allow | Permission::Skip => Err(Rejection::CallerNotAllowed),
             };
-        before.sessions.iter().filter(should_end).map(tombstone_for).collect()
+        before.live_sessions().filter(should_end).map(tombstone_for).collect()
     }
 }

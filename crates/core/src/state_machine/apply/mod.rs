@@ -82,7 +82,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
     tx.touched.sort();
     tx.touched.dedup();
     Ok(ApplyResult {
-        changes: tx.writes.into_iter().collect(),
+        changes: tx.writes.into_iter().map(|(key, record)| (key, record.map(|record| *record))).collect(),
         replies,
         touched: tx.touched,
         time_ms: tx.shard.time_ms,
@@ -112,7 +112,8 @@ pub fn link_command(ticket: &Ticket) -> Option<Envelope> {
 /// The transaction of one entry: its writes so far, layered over the view.
 struct Tx<'a> {
     view: &'a dyn View,
-    writes: BTreeMap<Key, Option<Record>>,
+    /// Boxed, because the map moves its values on every insert and a record is large.
+    writes: BTreeMap<Key, Option<Box<Record>>>,
     /// Removals scheduled by this entry, by due time.
     removals: BTreeMap<u64, Vec<Timer>>,
     /// Sessions that this entry has ended so far.
@@ -137,13 +138,13 @@ struct Tx<'a> {
 impl Tx<'_> {
     fn get(&self, key: &Key) -> Result<Option<Record>, ReadError> {
         match self.writes.get(key) {
-            Some(written) => Ok(written.clone()),
+            Some(written) => Ok(written.as_deref().cloned()),
             None => self.view.get(key),
         }
     }
 
     fn put(&mut self, key: Key, record: Record) {
-        self.writes.insert(key, Some(record));
+        self.writes.insert(key, Some(Box::new(record)));
     }
 
     fn delete(&mut self, key: Key) {
@@ -380,7 +381,7 @@ pub(crate) fn stored_reply(
                 TicketState::Refused { reason, .. } if matches!(command, Command::Approve { .. }) => {
                     Err(reason.clone())
                 }
-                _ => Ok(Outcome::Ticket(Box::new(ticket))),
+                _ => Ok(Outcome::Ticket(ticket)),
             },
             _ => Err(Rejection::TicketNotFound),
         };

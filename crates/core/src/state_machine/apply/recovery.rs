@@ -99,7 +99,7 @@ impl Tx<'_> {
         let Some(before) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
         let live = before.sessions.iter().find(|s| s.id == *session);
         if let Some(live) = live.filter(|live| live.device_key == *device_key) {
-            return Ok(Ok(Outcome::Session(Box::new(live.clone()))));
+            return Ok(Ok(Outcome::Session(Box::new(live.to_session()))));
         }
         let may_be_lost = self.is_in_repair_window() && of(*set_version) < of(before.set_version);
         if !may_be_lost || platform.len() > LABEL_BYTES_MAX {
@@ -143,7 +143,7 @@ impl Tx<'_> {
             quarantine_until_ms: self.now() + QUARANTINE_MS,
             ..new
         };
-        account.sessions.push(session.clone());
+        account.sessions.push(session.clone().into());
         self.commit_set(&before, account, vec![session.clone()], Vec::new(), envelope.request);
         Ok(Ok(Outcome::Session(Box::new(session))))
     }
@@ -157,7 +157,7 @@ impl Tx<'_> {
         session.device_key = lost.device_key;
         session.key_generation += 1;
         session.record_version += 1;
-        let session = session.clone();
+        let session = session.to_session();
         let rotated =
             self.audit_event(before, envelope, (AuditKind::KeyRotated, session.key_generation), Some(session.id));
         account.push_audit_event(AuditEvent { actor: Actor::Session(session.id), ..rotated });

@@ -1,5 +1,7 @@
 //! Applies the steps of a slot migration ([`crate::migration::slots`]).
 
+use std::sync::Arc;
+
 use super::{StepResult, Tx};
 use crate::cluster::shard_map::{FIRST_EPOCH, ShardMap};
 use crate::cluster::slots::Slots;
@@ -117,6 +119,7 @@ impl Tx<'_> {
         match (key, &mut record) {
             (Key::Suspensions(id), Record::Suspensions(all)) => return self.adopt_suspensions(id, std::mem::take(all)),
             (Key::Account(id), Record::Account(account)) => {
+                let account = Arc::make_mut(account);
                 self.reassign_status_indexes(account, (self.region, Some(from)));
                 if let Some(outbound) = &mut account.migration.outbound {
                     // A payload staged earlier lacks the new status-list indexes, so start a new attempt.

@@ -1,5 +1,7 @@
 //! The ticket state machine: OPEN → SCANNED → APPROVED → settled.
 
+use std::sync::Arc;
+
 use super::{StepResult, Tx};
 use crate::code::{CodeLookup, MatchNumber};
 use crate::crypto::canonical::sha256;
@@ -13,7 +15,7 @@ use crate::state_machine::{events, invariants};
 
 impl Tx<'_> {
     pub(super) fn ticket(&self, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
-        Ok(record!(Ticket, self.get(&Key::Ticket(*id))?))
+        Ok(record!(Ticket, self.get(&Key::Ticket(*id))?).map(Arc::unwrap_or_clone))
     }
 
     /// Moves the ticket to state `to`, updates its timers and returns it.
@@ -42,8 +44,9 @@ impl Tx<'_> {
             self.set_timer(due_ms, Timer::TicketReplyRemoval(ticket.id, ticket.opened_by));
         }
         self.touched.push(Aggregate::Ticket(ticket.id));
+        let ticket = Arc::new(ticket);
         self.put(Key::Ticket(ticket.id), Record::Ticket(ticket.clone()));
-        Ok(Ok(Outcome::Ticket(Box::new(ticket))))
+        Ok(Ok(Outcome::Ticket(ticket)))
     }
 
     /// The timer for a ticket that has just entered its state.
@@ -89,7 +92,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::InvalidRequest("location")));
         }
         if let Some(ticket) = self.ticket(id)? {
-            return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
+            return Ok(Ok(Outcome::Ticket(ticket.into())));
         }
         let ttl_ms = terms.as_ref().map_or(method.default_ttl_ms(), |terms| terms.ttl_ms);
         let method = match method {
@@ -165,7 +168,7 @@ impl Tx<'_> {
             TicketState::Approved { approval: existing, scan, .. }
                 if existing.is_same(approval, &scan.approver_key) =>
             {
-                return Ok(Ok(Outcome::Ticket(Box::new(ticket))));
+                return Ok(Ok(Outcome::Ticket(ticket.into())));
             }
             other => return Ok(Err(rejection_for(other))),
         };
@@ -221,7 +224,7 @@ impl Tx<'_> {
         if ticket.id.region() != self.region || scan.home != self.region {
             return Ok(None);
         }
-        let Some(account) = self.account(&scan.account)?.filter(|account| self.is_writable(account)) else {
+        let Some(account) = self.shared_account(&scan.account)?.filter(|account| self.is_writable(account)) else {
             return Ok(None);
         };
         let outcome = match self.ticket_outcome(&scan.account, &ticket.id)? {
@@ -242,7 +245,7 @@ impl Tx<'_> {
                 }
                 self.advance(ticket, TicketState::Denied)
             }
-            TicketState::Denied => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
+            TicketState::Denied => Ok(Ok(Outcome::Ticket(ticket.into()))),
             TicketState::Open => Ok(Err(Rejection::TicketNotReady)),
             other => Ok(Err(rejection_for(other))),
         }
@@ -260,7 +263,7 @@ impl Tx<'_> {
             TicketState::Approved { .. } if crate::mutants::is("cancel-beats-link") => {
                 self.advance(ticket, TicketState::Cancelled)
             }
-            _ => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
+            _ => Ok(Ok(Outcome::Ticket(ticket.into()))),
         }
     }
 
@@ -280,7 +283,7 @@ impl Tx<'_> {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
         match settled_state(&ticket.state, outcome) {
             Some(settled) => self.advance(ticket, settled),
-            None => Ok(Ok(Outcome::Ticket(Box::new(ticket)))),
+            None => Ok(Ok(Outcome::Ticket(ticket.into()))),
         }
     }
 }

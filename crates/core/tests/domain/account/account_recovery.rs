@@ -109,7 +109,7 @@ fn completes_exactly_when_the_period_ends_and_only_once() {
     assert_eq!((set_version, auth_epoch), (before.set_version + 1, before.auth_epoch + 1));
     assert_eq!((after.record_version, &after.account_recovery), (before.record_version + 1, &None));
     let [laptop, new] = &after.sessions[..] else { panic!("{after:?}") };
-    assert_eq!((laptop, new.id, new.seq, new.role), (&f.laptop, session, 3, Role::Primary));
+    assert_eq!((laptop.as_ref(), new.id, new.seq, new.role), (&f.laptop, session, 3, Role::Primary));
     assert_eq!((new.device_key, &new.device), (key(NEW), &recovery.device));
     let tombstone = f.shard.tombstone(&f.id, &f.primary.id).unwrap();
     assert_eq!((tombstone.reason, &tombstone.actor), (EndReason::PrimaryReplaced, &Actor::Session(session)));

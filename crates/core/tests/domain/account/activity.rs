@@ -40,7 +40,7 @@ impl Fixture {
     }
 
     fn current(&self, session: &Session) -> Session {
-        self.shard.account(&self.id).sessions.into_iter().find(|s| s.id == session.id).expect("live")
+        self.shard.account(&self.id).sessions.into_iter().find(|s| s.id == session.id).expect("live").to_session()
     }
 }
 

@@ -59,7 +59,7 @@ fn normalized(bundle: &Bundle) -> Bundle {
             until_ms => (1 << 50) + until_ms - now_ms,
         };
     };
-    bundle.account.sessions.iter_mut().for_each(session);
+    bundle.account.sessions.iter_mut().for_each(|shared| session(shared));
     for tombstone in &mut bundle.tombstones {
         session(&mut tombstone.session);
         tombstone.at_ms = now_ms - tombstone.at_ms;

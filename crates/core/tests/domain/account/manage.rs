@@ -30,7 +30,7 @@ impl Fixture {
 
     fn principal(&self, session: &Session) -> Principal {
         let now = self.account();
-        let session = now.sessions.iter().find(|s| s.id == session.id).unwrap_or(session).clone();
+        let session = now.session(&session.id).unwrap_or(session).clone();
         session_principal(&now, &session)
     }
 
@@ -83,7 +83,7 @@ fn lock_suspends_sessions_and_voids_approvals() {
     let locked = fixture.account();
     assert_eq!((&locked.sessions, locked.set_version), (&before.sessions, before.set_version));
     assert_eq!((locked.locked_at_ms, locked.record_version), (Some(since_ms), before.record_version + 1));
-    let session = Box::new(fixture.laptop.clone());
+    let session = fixture.laptop.clone().into();
     assert_eq!(fixture.status(&fixture.laptop.id), SessionStatus::Suspended { session, since_ms });
 
     // An approval from before the lock is void, and one under the new epoch is refused too.
@@ -103,7 +103,7 @@ fn lock_suspends_sessions_and_voids_approvals() {
 
     let version = fixture.account().set_version;
     assert_eq!(fixture.lock(false), Ok(Outcome::Locked { locked: false, auth_epoch: 3, set_version: version }));
-    assert_eq!(fixture.status(&fixture.primary.id), SessionStatus::Active(Box::new(fixture.primary.clone())));
+    assert_eq!(fixture.status(&fixture.primary.id), SessionStatus::Active(fixture.primary.clone().into()));
     fixture.shard.linked(&id, &primary, 52);
 }
 
@@ -230,7 +230,7 @@ fn replace_primary_can_end_companions() {
     };
     assert_eq!(set_version, before.set_version + 1, "one change");
     let named: Vec<_> = tombstones.iter().map(|t| (t.session.clone(), t.reason)).collect();
-    let expected: Vec<_> = before.sessions.iter().map(|s| (s.clone(), EndReason::PrimaryReplaced)).collect();
+    let expected: Vec<_> = before.sessions.iter().map(|s| (s.to_session(), EndReason::PrimaryReplaced)).collect();
     assert_eq!(named, expected);
     for tombstone in tombstones {
         assert_eq!(fixture.status(&tombstone.session.id), SessionStatus::Ended(Box::new(tombstone)));

@@ -71,7 +71,7 @@ impl History {
             panic!("no answer");
         };
         assert_eq!(self.shard.memory, before);
-        assert_eq!(compared.account, self.account());
+        assert_eq!(compared.account, self.account().into());
         compared.verdict
     }
 

@@ -38,7 +38,7 @@ impl World {
         let primary = home.account(&id).sessions[0].clone();
         let [laptop, tablet] = [10, 11].map(|n| home.linked(&id, &primary, n));
         home.pass_quarantine();
-        Self { home, remote: Shard::default(), id, primary, laptop, tablet }
+        Self { home, remote: Shard::default(), id, primary: primary.into(), laptop, tablet }
     }
 
     fn home_account(&self) -> Account {

@@ -1,6 +1,7 @@
 //! Account migration: at most one region serves the account, even if steps are delayed, repeated or lost.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use crate::support::*;
 use kindred_core::account::suspension::SignedUnlink;
@@ -68,7 +69,7 @@ impl World {
 
     fn served(&self, at: usize) -> Option<Account> {
         match self.query(at) {
-            Answer::Account(Some(account)) => Some(*account),
+            Answer::Account(Some(account)) => Some(Arc::unwrap_or_clone(account)),
             _ => None,
         }
     }
@@ -76,7 +77,7 @@ impl World {
     /// The stored account, whether or not the shard serves it.
     fn stored(&self, at: usize) -> Option<Account> {
         match self.shards[at].0.get(&Key::Account(self.ann.clone())).unwrap() {
-            Some(Record::Account(account)) => Some(account),
+            Some(Record::Account(account)) => Some(account.as_ref().clone()),
             _ => None,
         }
     }
@@ -144,7 +145,7 @@ impl World {
     fn primary(&self, at: usize) -> (Account, Session) {
         let account = self.stored(at).unwrap();
         let primary = account.sessions[0].clone();
-        (account, primary)
+        (account, primary.to_session())
     }
 
     /// A Link for the device with `key(n)`, approved by the primary against the state in shard `at`.
@@ -222,6 +223,7 @@ fn every_account_record_migrates() {
         for (_, record) in &mut all {
             match record {
                 Record::Account(account) => {
+                    let account = Arc::make_mut(account);
                     (account.home, account.home_epoch, account.record_version) = (RegionIndex(0), 0, 0);
                     account.migration = Default::default();
                     account.sessions.iter_mut().for_each(|session| session.status_index = 0);
@@ -424,7 +426,7 @@ fn former_home_status_list_is_updated() {
     // Once the old region's tokens have expired, its status list is no longer updated.
     let mut account = world.stored(NEW).unwrap();
     account.migration.former_indexes.iter_mut().for_each(|former| former.until_ms = 0);
-    world.shards[NEW].0.write(&[(Key::Account(world.ann.clone()), Some(Record::Account(account)))]);
+    world.shards[NEW].0.write(&[(Key::Account(world.ann.clone()), Some(Record::Account(account.into())))]);
     let (by, unlink) = world.unlink(NEW, second);
     world.submit(NEW, by, unlink).unwrap();
     assert_eq!(ended(&world).len(), 1);

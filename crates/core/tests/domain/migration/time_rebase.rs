@@ -42,8 +42,8 @@ fn records(now_ms: u64) -> Vec<(Key, Record)> {
         (Key::Change(ann(), 3), Record::Change(samples.change(3))),
         (Key::Change(ann(), 4), Record::Change(samples.change(4))),
         (Key::Codes(ann()), Record::Codes(Codes { attached: Some(code), over: Vec::new(), until_ms })),
-        (Key::Ticket(scanned.id), Record::Ticket(scanned)),
-        (Key::Ticket(ticket), Record::Ticket(samples.approved(Vec::new()))),
+        (Key::Ticket(scanned.id), Record::Ticket(scanned.into())),
+        (Key::Ticket(ticket), Record::Ticket(samples.approved(Vec::new()).into())),
         (Key::TicketReply(ticket, request(1)), stored_reply(Ok(Outcome::Done))),
         (Key::Outcome(ann(), ticket), Record::Outcome(TicketOutcome::Expired)),
         (Key::Deleted(account(2)), Record::Deleted(Deletion { set_version: 2, log_index: 1, at_ms: now_ms })),
@@ -135,7 +135,7 @@ fn account_migration_restarts_unless_fenced() {
             is_fenced,
             operator: "ops".into(),
         });
-        let shard = destination_with(vec![(Key::Account(account(1)), Record::Account(ann))]);
+        let shard = destination_with(vec![(Key::Account(account(1)), Record::Account(ann.into()))]);
         assert_eq!(move_effects(&shard), [(DESTINATION_MS, expected_epoch)]);
     }
 }
@@ -144,7 +144,7 @@ fn account_migration_restarts_unless_fenced() {
 fn staged_payload_is_resolved_only_by_its_own_epoch() {
     let (samples, mut shard, ann) = (Samples::at(SOURCE_MS), destination(), || account(1));
     let before = Account { home: OTHER_REGION, ..samples.account.clone() };
-    let payload = samples.payload(vec![(Key::Account(ann()), Record::Account(before.clone()))]);
+    let payload = samples.payload(vec![(Key::Account(ann()), Record::Account(before.clone().into()))]);
     shard.by_cluster(Command::Move(MoveStep::Stage(Box::new(payload)))).unwrap();
     let Record::StagedPayload(staged) = &shard.memory.records[&Key::StagedPayload(ann())] else {
         panic!("no staged payload")

@@ -34,7 +34,7 @@ impl Fixture {
         let open =
             Command::Open { ticket, device_key: public_key(2), method, requester, key, terms: None, code_digest: None };
         shard.run(envelope(request(1), Principal::Key(public_key(2)), open)).unwrap();
-        Self { shard, primary, ticket }
+        Self { shard, primary: primary.into(), ticket }
     }
 
     fn code(&self) -> Code {

@@ -264,7 +264,8 @@ fn ticket_does_not_reveal_whether_account_exists() {
     let (known, unknown) = (open(101, 5, &account(1)), open(101, 6, &absent));
     let known = pairing.shard.run(known).unwrap();
     let unknown = pairing.shard.run(unknown).unwrap();
-    let (Outcome::Ticket(mut a), Outcome::Ticket(mut b)) = (known, unknown) else { panic!("no tickets") };
+    let (Outcome::Ticket(a), Outcome::Ticket(b)) = (known, unknown) else { panic!("no tickets") };
+    let (mut a, mut b) = (a.as_ref().clone(), b.as_ref().clone());
     (a.id, a.opened_by, a.method) = (b.id, b.opened_by, b.method.clone());
     assert_eq!(a, b);
     b.state = TicketState::Open;

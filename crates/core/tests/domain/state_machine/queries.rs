@@ -44,7 +44,7 @@ fn account_with_history() -> (Shard, AccountId, Session) {
 fn session_status_is_active_ended_or_unknown() {
     let (shard, id, primary) = account_with_history();
     let version = Some(shard.account(&id).set_version);
-    assert_eq!(status(&shard, &id, primary.id), (SessionStatus::Active(Box::new(primary)), version));
+    assert_eq!(status(&shard, &id, primary.id), (SessionStatus::Active(primary.into()), version));
     assert_eq!(status(&shard, &id, unknown_session(1)), (SessionStatus::Unknown, version));
     assert_eq!(status(&shard, &account(9), unknown_session(1)), (SessionStatus::Unknown, None), "unknown account");
     let ended = changes(&shard, &id, 0).into_iter().flat_map(|change| change.ended);
@@ -69,7 +69,7 @@ fn lookup_by_key_finds_live_or_latest_session() {
     let mut last = None;
     for _ in 0..2 {
         let session = shard.linked(&id, &primary, 10);
-        assert_eq!(by_key(&shard, &id), SessionStatus::Active(Box::new(session.clone())));
+        assert_eq!(by_key(&shard, &id), SessionStatus::Active(session.clone().into()));
         let unlink = unlink(&id, session.id);
         last = Some(ended(&shard.submit(shard.principal(&id, &primary), unlink)));
     }
@@ -110,7 +110,11 @@ fn changes_rebuild_the_set_from_any_version() {
         all[..at].iter().for_each(|change| client.follow(change));
         changes(&shard, &id, from).iter().for_each(|change| client.follow(change));
         let found = (client.version, client.digest, client.sessions);
-        assert_eq!(found, (account.set_version, account.set_digest, account.sessions.clone()), "from {from}");
+        assert_eq!(
+            found,
+            (account.set_version, account.set_digest, account.live_sessions().cloned().collect()),
+            "from {from}"
+        );
     }
 }
 
@@ -282,7 +286,7 @@ fn invalid_link_change_is_detected() {
     let after = shard.account(&id);
     let change = changes(&shard, &id, after.set_version - 1).remove(0);
     let before = Account {
-        sessions: vec![primary],
+        sessions: vec![primary.into()],
         set_version: after.set_version - 1,
         set_digest: changes(&shard, &id, after.set_version - 2)[0].digest,
         next_session_seq: after.next_session_seq - 1,
@@ -338,7 +342,7 @@ fn missing_or_wrong_tombstone_is_detected() {
         ("I2", |_, c| c.ended.clear()),
         ("I3", |_, c| c.ended[0].session.seq = 9),
         ("I3", |_, c| c.ended.push(c.ended[0].clone())),
-        ("I3", |a, c| a.sessions.push(c.ended[0].session.clone())),
+        ("I3", |a, c| a.sessions.push(c.ended[0].session.clone().into())),
     ];
     for (invariant, corrupt) in corruptions {
         let (mut after, mut change) = (after.clone(), change.clone());

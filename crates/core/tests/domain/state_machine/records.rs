@@ -15,7 +15,7 @@ fn session_records_its_device() {
     let (mut shard, ann) = (Shard::default(), account(1));
     let device = |platform: &str| Device { platform: platform.into(), ..Device::default() };
     let platforms =
-        |shard: &Shard| shard.account(&ann).sessions.into_iter().map(|s| s.device.platform).collect::<Vec<_>>();
+        |shard: &Shard| shard.account(&ann).sessions.into_iter().map(|s| s.device.platform.clone()).collect::<Vec<_>>();
     let register = Command::Register {
         account: ann.clone(),
         claim: claim(1),

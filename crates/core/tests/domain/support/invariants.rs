@@ -50,7 +50,12 @@ impl InvariantChecker {
             return self.check_installed(account, after);
         }
         let (mut live, from, epoch, limit) = match old {
-            Some(old) => (old.sessions.clone(), old.set_version, old.auth_epoch, limit.max(old.companion_limit)),
+            Some(old) => (
+                old.live_sessions().cloned().collect(),
+                old.set_version,
+                old.auth_epoch,
+                limit.max(old.companion_limit),
+            ),
             None => (Vec::new(), 0, 0, limit),
         };
         assert!(account.set_version >= from, "I5: set_version decreased");
@@ -84,7 +89,7 @@ impl InvariantChecker {
             _ => None,
         });
         let mut numbers = BTreeSet::new();
-        for session in account.sessions.iter().chain(ended) {
+        for session in account.live_sessions().chain(ended) {
             assert!(numbers.insert(session.seq), "I4: duplicate seq {}", session.seq);
             let known = self.numbers.insert(session.id, (account.id.clone(), session.seq));
             assert!(known.is_none(), "I4: session id reused");
@@ -281,7 +286,7 @@ fn check_deleted(account: &Account, after: &Memory) {
 
 fn accounts(memory: &Memory) -> impl Iterator<Item = &Account> {
     memory.records.values().filter_map(|record| match record {
-        Record::Account(account) => Some(account),
+        Record::Account(account) => Some(account.as_ref()),
         _ => None,
     })
 }

@@ -132,7 +132,7 @@ impl Shard {
 
     pub fn account(&self, id: &AccountId) -> Account {
         match self.memory.get(&Key::Account(id.clone())).unwrap() {
-            Some(Record::Account(account)) => account,
+            Some(Record::Account(account)) => account.as_ref().clone(),
             _ => panic!("no account {id}"),
         }
     }
@@ -151,7 +151,7 @@ impl Shard {
 
     pub fn ticket(&self, id: &TicketId) -> Ticket {
         match self.memory.get(&Key::Ticket(*id)).unwrap() {
-            Some(Record::Ticket(ticket)) => ticket,
+            Some(Record::Ticket(ticket)) => ticket.as_ref().clone(),
             _ => panic!("no ticket {id}"),
         }
     }
@@ -200,7 +200,7 @@ impl Shard {
         let id = account(n);
         let reply = self.submit(Principal::Key(key(n)), register(&id, key(n)));
         assert!(matches!(reply, Ok(Outcome::Registered { .. })), "{reply:?}");
-        (id.clone(), self.account(&id).sessions[0].clone())
+        (id.clone(), self.account(&id).sessions[0].to_session())
     }
 
     /// A companion with `key(n)`, linked by `approver`.
@@ -209,7 +209,7 @@ impl Shard {
             Ok(Outcome::Decided(TicketOutcome::Linked(receipt))) => receipt,
             other => panic!("not linked: {other:?}"),
         };
-        self.account(account).sessions.into_iter().find(|s| s.id == receipt.session).unwrap()
+        self.account(account).sessions.into_iter().find(|s| s.id == receipt.session).unwrap().to_session()
     }
 
     /// Submits a Link with a valid approval: the account's half of a pairing.

@@ -203,7 +203,9 @@ impl Groups {
             };
             for record in memory.records.values_mut() {
                 match record {
-                    Record::Account(account) => *account = incarnation::account(account.clone(), is_repairing),
+                    Record::Account(account) => {
+                        *account = incarnation::account(account.as_ref().clone(), is_repairing).into()
+                    }
                     Record::Shard(shard) => {
                         *shard = incarnation::shard(shard.clone());
                         group.time_ms = shard.time_ms;

@@ -149,6 +149,6 @@ struct_codec! {
 
 struct_codec! {
     HandoffsAnswer = shard_pb::HandoffsAnswer {
-        account: required("account of a handoff answer"), handoffs: repeated, is_read_only, committed_ms
+        account: shared("account of a handoff answer"), handoffs: repeated, is_read_only, committed_ms
     }
 }

@@ -1,19 +1,22 @@
 //! Accounts, sessions, tombstones, directory entries and the shard record.
 
+use std::mem::take;
+
 use bytes::Bytes;
 use kindred_core::model::{
     Account, Activity, Actor, Deletion, Device, DirectoryEntry, DirectoryState, EndReason, Role, Session, SetChange,
-    Stub, Tombstone,
+    SharedSession, Stub, Tombstone,
 };
 use kindred_core::state_machine::state::Shard;
+use prost::Message as _;
 
 use super::account_recovery::recovery_from_proto;
-use crate::codec::Malformed;
 use crate::codec::cluster::account_migration::moves_from_proto;
 use crate::codec::convert::{
     UNIT, account, decode_all, decode_required, encode_all, enum_codec, id, optional_id, raw, raw_account, region,
     required, struct_codec,
 };
+use crate::codec::{FORMAT, Kind, Malformed, begin_record, finish_record};
 use crate::proto::storage::v1 as pb;
 
 impl From<&Shard> for pb::Shard {
@@ -160,29 +163,66 @@ impl TryFrom<pb::Session> for Session {
     }
 }
 
+impl TryFrom<pb::Session> for SharedSession {
+    type Error = Malformed;
+    fn try_from(session: pb::Session) -> Result<Self, Malformed> {
+        Session::try_from(session).map(Into::into)
+    }
+}
+
 impl From<&Account> for pb::Account {
     fn from(account: &Account) -> Self {
-        Self {
-            id: raw_account(&account.id),
-            home: account.home.0.into(),
-            home_epoch: account.home_epoch,
-            auth_epoch: account.auth_epoch,
-            set_version: account.set_version,
-            set_digest: raw(&account.set_digest),
-            next_session_seq: account.next_session_seq,
-            companion_limit: account.companion_limit,
-            claim: raw(&account.claim),
-            registered_at_ms: account.registered_at_ms,
-            sessions: encode_all(&account.sessions),
-            locked_at_ms: account.locked_at_ms,
-            record_version: account.record_version,
-            past: encode_all(&account.audit_trail),
-            account_recovery: account.account_recovery.as_deref().map(Into::into),
-            leaving: account.migration.outbound.as_ref().map(Into::into),
-            came: account.migration.last_move.as_ref().map(Into::into),
-            listed: encode_all(&account.migration.former_indexes),
-        }
+        Self { sessions: account.live_sessions().map(Into::into).collect(), ..without_sessions(account) }
     }
+}
+
+fn without_sessions(account: &Account) -> pb::Account {
+    pb::Account {
+        id: raw_account(&account.id),
+        home: account.home.0.into(),
+        home_epoch: account.home_epoch,
+        auth_epoch: account.auth_epoch,
+        set_version: account.set_version,
+        set_digest: raw(&account.set_digest),
+        next_session_seq: account.next_session_seq,
+        companion_limit: account.companion_limit,
+        claim: raw(&account.claim),
+        registered_at_ms: account.registered_at_ms,
+        sessions: Vec::new(),
+        locked_at_ms: account.locked_at_ms,
+        record_version: account.record_version,
+        past: encode_all(&account.audit_trail),
+        account_recovery: account.account_recovery.as_deref().map(Into::into),
+        leaving: account.migration.outbound.as_ref().map(Into::into),
+        came: account.migration.last_move.as_ref().map(Into::into),
+        listed: encode_all(&account.migration.former_indexes),
+    }
+}
+
+/// Encodes the account's record. The bytes are those of `pb::Account::from(account)`, but a session that has not
+/// changed since it was last stored is not encoded again.
+pub(crate) fn encode_account(account: &Account) -> Bytes {
+    // Replicas must write the same bytes (I14), so the fields stay in the order of their numbers.
+    let mut head = without_sessions(account);
+    let tail = pb::Account {
+        locked_at_ms: take(&mut head.locked_at_ms),
+        record_version: take(&mut head.record_version),
+        past: take(&mut head.past),
+        leaving: take(&mut head.leaving),
+        came: take(&mut head.came),
+        listed: take(&mut head.listed),
+        account_recovery: take(&mut head.account_recovery),
+        ..Default::default()
+    };
+    let as_field =
+        |session: &Session| pb::Account { sessions: vec![session.into()], ..Default::default() }.encode_to_vec();
+    let sessions = account.sessions.iter().map(|session| session.encoded(as_field));
+    let length = head.encoded_len() + sessions.clone().map(<[u8]>::len).sum::<usize>() + tail.encoded_len();
+    let mut out = begin_record(FORMAT, Kind::Account, length);
+    head.encode_raw(&mut out);
+    sessions.for_each(|session| out.extend_from_slice(session));
+    tail.encode_raw(&mut out);
+    finish_record(out)
 }
 
 impl TryFrom<pb::Account> for Account {

@@ -1,5 +1,7 @@
 //! Reconcile queries and their results.
 
+use std::sync::Arc;
+
 use kindred_core::id::AccountId;
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
 use kindred_core::state_machine::query::Comparison;
@@ -52,7 +54,7 @@ impl From<&Comparison> for pb::ReconcileAnswer {
                     .map(|(set_version, digest)| pb::OtherDigest { set_version, digest: raw(&digest) }),
             }),
         };
-        Self { account: Some((&compared.account).into()), verdict: Some(verdict) }
+        Self { account: Some(compared.account.as_ref().into()), verdict: Some(verdict) }
     }
 }
 
@@ -73,7 +75,7 @@ impl TryFrom<pb::ReconcileAnswer> for Comparison {
                 digest: differences.digest.map(|d| Ok((d.set_version, id(&d.digest)?))).transpose()?,
             }),
         };
-        Ok(Self { account: decode_required(answer.account, "account of a verdict")?, verdict })
+        Ok(Self { account: Arc::new(decode_required(answer.account, "account of a verdict")?), verdict })
     }
 }
 

@@ -69,7 +69,7 @@ impl Fixture {
         let primary = shard.account(&account(1)).sessions[0].clone();
         shard.run(envelope(request(OPENED_BY), Principal::Key(public_key(2)), open_command())).unwrap();
         let Command::Open { ticket, .. } = open_command() else { panic!() };
-        Self { shard, id: account(1), primary, ticket }
+        Self { shard, id: account(1), primary: primary.into(), ticket }
     }
 
     fn scanned() -> Self {
