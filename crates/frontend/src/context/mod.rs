@@ -302,7 +302,7 @@ impl ServiceContext {
             self.note_ticket_for_admission(ticket);
         }
         match &committed.reply {
-            Ok(Outcome::Ticket(ticket)) => Ok((Ticket::clone(ticket), committed)),
+            Ok(Outcome::Ticket(ticket)) => Ok((ticket.clone(), committed)),
             Ok(_) => Err(unexpected()),
             Err(rejection) => Err(Failure::rejected(rejection, caller.as_ref())),
         }
