@@ -11,6 +11,13 @@ export const COMPANION_LIMIT_MAX = 64;
 export const PASTED_QR_CHARS_MAX = 64 * 1024;
 /** Entries in each cache of nonces. A miss costs one round trip. */
 export const NONCES_MAX = 64;
+/** Age at which a nonce is replaced before it is used: 10 s less than the cluster accepts. */
+export const NONCE_AGE_MS_MAX = 290_000;
+export const OPEN_NONCE_AGE_MS_MAX = 35_000;
+/** Deadline of GetNonce. The call is optional, so it gets one short attempt. */
+export const NONCE_TIMEOUT_MS = 2_000;
+/** How long no nonce is requested after the server did not offer GetNonce. */
+export const NONCES_UNSUPPORTED_MS = 60_000;
 
 export const CALL_TIMEOUT_MS = 30_000;
 /** Deadline of one attempt of a call, and for a stream to start. */

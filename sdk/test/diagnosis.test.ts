@@ -111,8 +111,8 @@ test('a rate limit is waited out, and shows as busy meanwhile', async () => {
   laptop.on('change', ({ busy }) => busy && scopes.add(`${busy.reason} ${busy.scope}`));
   const { qr, outcome } = await offer(laptop);
   expect([[...scopes], laptop.state.busy]).toEqual([['RATE_LIMITED address'], undefined]);
-  // At most one refusal before each of the two admitted attempts, of which the first fetches a nonce.
-  expect(proxy.requests(Pairing.method.openTicket).length).toBeLessThanOrEqual(4);
+  // At most one refusal before the admitted attempt.
+  expect(proxy.requests(Pairing.method.openTicket).length).toBeLessThanOrEqual(2);
   await (await phone.scan(qr)).approve();
   await outcome;
 });

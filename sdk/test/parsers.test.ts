@@ -64,6 +64,16 @@ test('escaping and wrapping preserve a payload', () => {
   );
 });
 
+test('a nonce is read from a payload, and a damaged one is ignored', () => {
+  fc.assert(
+    fc.property(payloads, sized(24), manglers, ({ qr, text }, nonce, mangle) => {
+      const withNonce = (bytes: Uint8Array) => mangle(text.replace('&g=', () => `&n=${base64url(bytes)}&g=`));
+      expect(parseQr(withNonce(nonce))).toEqual({ ...qr, nonce, region: 'eu-west.1' });
+      expect(parseQr(withNonce(nonce.subarray(1)))).toEqual({ ...qr, region: 'eu-west.1' });
+    }),
+  );
+});
+
 test('escaping, wrapping and case preserve a code', () => {
   fc.assert(
     fc.property(codes, manglers, fc.mixedCase(fc.constant('abcdefgh')), (code, mangle, cases) => {

@@ -6,6 +6,7 @@ import { clean, trim } from './pasted.js';
 const QR_PREFIX = /kindred:\/\/link\/1\?/i;
 const REFERENCE_BYTES = 34;
 const TICKET_BYTES = 16;
+const NONCE_BYTES = 24;
 const CODE_ALPHABET = 'BCDFGHJKLMNPQRSTVWXZ';
 const CODE = new RegExp(`^[${CODE_ALPHABET}]{8}$`, 'i');
 
@@ -14,6 +15,8 @@ export interface Qr {
   ticket: string;
   deviceKey: Uint8Array;
   region: string;
+  /** For the proof of the scan. Absent if the payload has none, or a damaged one. */
+  nonce?: Uint8Array;
 }
 
 function invalidQr(advice: string): KindredError {
@@ -49,7 +52,11 @@ function parseQuery(query: string): Qr {
   };
   const reference = only('r', 'reference', (bytes) => bytes.length === REFERENCE_BYTES);
   const deviceKey = only('k', 'device key', (key) => key.length === 32 || isCompressedPoint(key));
-  return { reference, ticket: hex(reference.subarray(0, TICKET_BYTES)), deviceKey, region: values('g')[0] ?? '' };
+  const qr = { reference, ticket: hex(reference.subarray(0, TICKET_BYTES)), deviceKey, region: values('g')[0] ?? '' };
+  const nonce = values('n')
+    .map(fromBase64url)
+    .find((bytes) => bytes?.length === NONCE_BYTES);
+  return nonce ? { ...qr, nonce } : qr;
 }
 
 function isCompressedPoint(key: Uint8Array): boolean {

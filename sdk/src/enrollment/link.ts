@@ -100,6 +100,7 @@ export async function cancelPairing(ctx: Context, { phase }: DeviceRecord, signa
 
 async function isLinkedDespiteCancel(ctx: Context, ticket: Uint8Array, signal: AbortSignal): Promise<boolean> {
   const call = companionCall(ctx, PairingService.method.cancelTicket, {
+    ticket,
     args: argumentsOf.ticket(ticket),
     message: (proof) => ({ proof, ticket }),
   });

@@ -8,6 +8,7 @@ import { matchNumber } from '../encoding/canonical.js';
 import { parseQr } from '../encoding/scan-input.js';
 import { hasReason, KindredError } from '../errors.js';
 import * as pb from '../gen/kindred/pairing/v1/pairing_pb.js';
+import { OPEN_NONCE_AGE_MS_MAX } from '../limits.js';
 import type { CallObserver } from '../rpc/gateway.js';
 import type { SignedRequest } from '../rpc/proofs.js';
 import { fromRefusal } from '../rpc/status.js';
@@ -18,11 +19,13 @@ import type { Pairing } from '../types.js';
 import { attemptOf } from './attempt.js';
 import { fail, linked } from './common.js';
 
+const TICKET_VERSION_HEADER = 'kindred-ticket-version';
+
 /** Signs a call as a device without a session. All its tickets are in one shard, so they share a nonce. */
 export function companionCall<M extends DescMethod>(
   ctx: Context,
   method: M,
-  request: Pick<SignedRequest<M>, 'args' | 'message'>,
+  request: Pick<SignedRequest<M>, 'args' | 'message' | 'ticket' | 'nonceAgeMsMax' | 'headers'>,
   requestId = randomId(),
 ) {
   const { key } = ctx;
@@ -42,11 +45,12 @@ export async function runPairing(
   signal: AbortSignal,
 ): Promise<void> {
   try {
-    if (!phase.ticket) phase = await openTicket(ctx, phase, observer, signal);
+    const isNew = !phase.ticket;
+    if (isNew) phase = await openTicket(ctx, phase, observer, signal);
     const { ticket = '' } = phase;
     const { account, session, envelope, receipt } = await watchTicket(
       ctx,
-      { ...phase, ticket },
+      { ...phase, ticket, isNew },
       publish,
       observer,
       signal,
@@ -96,7 +100,7 @@ async function openTicket(ctx: Context, phase: PairingPhase, observer: CallObser
   const call = companionCall(
     ctx,
     pb.Pairing.method.openTicket,
-    { args, message: (proof) => ({ proof, method, ...fields }) },
+    { args, nonceAgeMsMax: OPEN_NONCE_AGE_MS_MAX, message: (proof) => ({ proof, method, ...fields }) },
     fromHex(phase.requestId),
   );
   const { ticket, qrPayload, policyVersion } = await ctx.gateway.unary(call, signal, observer);
@@ -108,19 +112,24 @@ async function openTicket(ctx: Context, phase: PairingPhase, observer: CallObser
 
 async function watchTicket(
   ctx: Context,
-  phase: PairingPhase & { ticket: string },
+  phase: PairingPhase & { ticket: string; isNew: boolean },
   publish: Publish,
   observer: CallObserver,
   signal: AbortSignal,
 ): Promise<pb.Linked> {
   const ticket = fromHex(phase.ticket);
   const match = await matchNumber(publicKeyOf(ctx.key), ticket);
+  // With the version that this tab has seen, the node may answer from its own replica.
+  const headers = new Headers(phase.isNew ? { [TICKET_VERSION_HEADER]: '1' } : {});
   const call = companionCall(ctx, pb.Pairing.method.watchTicket, {
+    ticket,
+    headers,
     args: argumentsOf.ticket(ticket),
     message: (proof) => ({ ticket, access: { case: 'proof' as const, value: proof } }),
   });
   let pairing: Pairing = { ...openingPairing(phase), ticket: phase.ticket };
-  for await (const { event, ticketTtlMs } of ctx.gateway.watch(call, signal, observer)) {
+  for await (const { event, ticketTtlMs, ticketVersion } of ctx.gateway.watch(call, signal, observer)) {
+    headers.set(TICKET_VERSION_HEADER, String(ticketVersion));
     if (event.case === 'linked') return event.value;
     if (event.case === 'refused') throw fromRefusal(event.value);
     // The ticket is past its deadline, and its refusal follows.

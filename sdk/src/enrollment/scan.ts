@@ -2,7 +2,7 @@
 import { firstOf, sleep } from '../concurrency/abort.js';
 import { type DeviceKey, sign } from '../crypto/keys.js';
 import { argumentsOf } from '../encoding/arguments.js';
-import { EMPTY, hex, parseId, randomId, sha256 } from '../encoding/bytes.js';
+import { EMPTY, fromHex, hex, parseId, randomId, sha256 } from '../encoding/bytes.js';
 import { approvalBytes, type ApprovalFields, matchNumber } from '../encoding/canonical.js';
 import { parseScanInput } from '../encoding/scan-input.js';
 import { invalid, KindredError } from '../errors.js';
@@ -34,8 +34,11 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
   const failedAt = (attempt: Attempt) => (error: unknown) => {
     throw withDiagnosis(ctx, error, { region, ...attempt });
   };
+  if (!isCode) ctx.proofs.keepNonce(topic, input.nonce);
   const reply = await callAs(me, Pairing.method.scanTicket, signal, {
     topic,
+    // Only the cluster knows a code's ticket. The account's shard is the likeliest to hold it.
+    ticket: isCode ? undefined : fromHex(input.ticket),
     args: isCode ? argumentsOf.scanCode(input) : argumentsOf.scanReference(input.reference),
     message: (proof) => ({ proof, homeRegion, ...(isCode ? { code: input } : { reference: input.reference }) }),
   })
@@ -99,7 +102,7 @@ class Decision {
     const approval = { ...fields, signature: await signature };
     try {
       const reply = await callAs(me, Pairing.method.approveTicket, signal, {
-        ...{ topic, requestId, authEpoch, key: this.#key },
+        ...{ topic, ticket, requestId, authEpoch, key: this.#key },
         args: argumentsOf.approveTicket(approval, this.#key.algorithm, number),
         message: (proof) => ({ proof, approval, envelope, number }),
       });
@@ -114,7 +117,7 @@ class Decision {
   async deny(signal: AbortSignal): Promise<void> {
     const { ticket, authEpoch } = this.scanned;
     await callAs(this.me, Pairing.method.denyTicket, signal, {
-      ...{ topic: this.topic, requestId: this.#denialId, authEpoch, key: this.#key },
+      ...{ topic: this.topic, ticket, requestId: this.#denialId, authEpoch, key: this.#key },
       args: argumentsOf.ticket(ticket),
       message: (proof) => ({ proof, ticket }),
     });

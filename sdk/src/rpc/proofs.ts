@@ -1,11 +1,14 @@
 import { create, type DescMethod, type MessageInitShape } from '@bufbuild/protobuf';
 import { decodeBinaryHeader } from '@connectrpc/connect';
+import { Scope } from '../concurrency/abort.js';
 import { type DeviceKey, publicKeyOf, sign } from '../crypto/keys.js';
 import { type Bytes, fromBase64url, fromHex, hex } from '../encoding/bytes.js';
 import { type Field, proofBytes, type ProofFields } from '../encoding/canonical.js';
 import { hasReason, KindredError } from '../errors.js';
 import { Account } from '../gen/kindred/account/v1/account_pb.js';
 import { type DeviceProof, DeviceProofSchema } from '../gen/kindred/session/v1/model_pb.js';
+import { Nonces as NonceService } from '../gen/kindred/session/v1/nonces_pb.js';
+import { NONCE_AGE_MS_MAX, NONCE_TIMEOUT_MS, NONCES_UNSUPPORTED_MS } from '../limits.js';
 import type { Store } from '../storage/store.js';
 import { type Call, type Gateway, methodName } from './gateway.js';
 import { Nonces } from './nonces.js';
@@ -15,6 +18,11 @@ export type Signer = Omit<ProofFields, 'nonce'> & { key: DeviceKey };
 export interface SignedRequest<M extends DescMethod> {
   /** Whose nonce the proof needs: an account's or a ticket's. */
   topic: string;
+  /** The ticket that the call is about. Otherwise it is about the signer's account, or else opens a ticket. */
+  ticket?: Uint8Array;
+  /** The account's home region, if known. */
+  homeRegion?: string;
+  nonceAgeMsMax?: number;
   /** Asked for each attempt. */
   signer(): Signer;
   args: Field[];
@@ -33,7 +41,8 @@ export function clusterMismatch(pinned: string, other: string): KindredError {
 
 /** Signs device proofs, for one cluster only and with its latest nonces. */
 export class Proofs {
-  readonly #nonces = new Nonces<Uint8Array>();
+  readonly #nonces = new Nonces<{ nonce: Uint8Array; receivedAt: number }>();
+  #unsupportedUntil = 0;
 
   constructor(
     private readonly gateway: Gateway,
@@ -55,12 +64,43 @@ export class Proofs {
     return hex((await this.gateway.unary(call, signal)).cluster);
   }
 
+  /** Keeps a nonce for the next proof about `topic`. Returns whether there was one. */
+  keepNonce(topic: string, nonce: Uint8Array | undefined): boolean {
+    return !!nonce?.length && this.#nonces.set(topic, { nonce, receivedAt: Date.now() });
+  }
+
+  /** Fetches a nonce unless there is a recent one. Returns false on failure; NONCE_STALE then brings the nonce. */
+  async #prepareNonce(request: Omit<SignedRequest<DescMethod>, 'message'>, signal: AbortSignal): Promise<boolean> {
+    const { topic, ticket, homeRegion, nonceAgeMsMax = NONCE_AGE_MS_MAX } = request;
+    const ageMs = Date.now() - (this.#nonces.get(topic)?.receivedAt ?? -Infinity);
+    if (ageMs < nonceAgeMsMax || performance.now() < this.#unsupportedUntil) return true;
+    const { account, key } = request.signer();
+    const subject = ticket
+      ? { case: 'ticket' as const, value: ticket }
+      : { case: account ? ('account' as const) : ('deviceKey' as const), value: account ?? publicKeyOf(key) };
+    try {
+      const { nonce } = await new Scope([signal], NONCE_TIMEOUT_MS).run((signal) =>
+        this.gateway.once(NonceService.method.getNonce, { subject, homeRegion }, signal),
+      );
+      return this.keepNonce(topic, nonce);
+    } catch (error) {
+      // The nodes are too old, or the gateway's allow list omits the method.
+      if (hasReason(error, 'INVALID_REQUEST', 'CALLER_NOT_ALLOWED')) {
+        this.#unsupportedUntil = performance.now() + NONCES_UNSUPPORTED_MS;
+      }
+      return false;
+    }
+  }
+
   call<M extends DescMethod>(method: M, request: SignedRequest<M>): Call<M> {
+    // After a failure, the retries of this call must not double the load on a gateway that is in trouble.
+    let mayFetchNonce = true;
     return {
       method,
       prepare: async (signal) => {
         const cluster = await this.cluster(signal);
-        const nonce = this.#nonces.get(request.topic);
+        mayFetchNonce &&= await this.#prepareNonce(request, signal);
+        const nonce = this.#nonces.get(request.topic)?.nonce;
         const prove = async ({ key, ...fields }: Signer) => {
           const bytes = await proofBytes(cluster, methodName(method), { ...fields, nonce }, request.args);
           const signature = await sign(key, bytes);
@@ -70,11 +110,12 @@ export class Proofs {
       },
       onHeaders: (headers) => {
         const nonce = headers.get('kindred-nonce-bin');
-        if (nonce) this.#nonces.set(request.topic, decodeBinaryHeader(nonce));
+        if (nonce) this.keepNonce(request.topic, decodeBinaryHeader(nonce));
+        mayFetchNonce = true;
       },
       repair: async (error, signal) => {
         if (error.reason === 'NONCE_STALE') {
-          return this.#nonces.set(request.topic, fromBase64url(error.metadata.nonce ?? ''));
+          return this.keepNonce(request.topic, fromBase64url(error.metadata.nonce ?? ''));
         }
         await this.#explainIfOtherCluster(error, signal);
         return false;

@@ -52,7 +52,7 @@ export class Identity {
     let requestId = request.requestId ?? randomId();
     let authEpoch = request.authEpoch ?? BigInt(this.phase.authEpoch ?? 0);
     const signer = () => ({ key: request.key ?? this.key, account, session, requestId, authEpoch });
-    const call = this.ctx.proofs.call(method, { topic: 'account', ...request, signer });
+    const call = this.ctx.proofs.call(method, { topic: 'account', homeRegion: this.homeRegion, ...request, signer });
     const repair = async (error: KindredError, signal: AbortSignal) => {
       if (error.reason === 'SIGNED_OUT') await applyTombstone(this.ctx, error.tombstone);
       const epoch = error.metadata.auth_epoch ?? '';

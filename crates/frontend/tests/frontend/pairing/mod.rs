@@ -3,6 +3,8 @@
 mod admission;
 mod approve_stream;
 mod codes;
+mod local_state;
 mod location;
+mod nonces;
 mod policy;
 mod region_outage;

@@ -35,6 +35,8 @@ pub const REGIONS: [&str; 3] = ["north", "east", "west"];
 pub const NODES: [&str; 4] = ["a", "b", "c", "d"];
 /// A node in the east region without secret keys or account recovery. It treats every caller as the operator `root`.
 pub const OPS: &str = "ops";
+/// The node in the north region as a server that does not know `GetNonce`.
+pub const OLD: &str = "old";
 pub const RECOVERY_WAIT_MS: u64 = 60_000;
 
 /// A manual clock and deterministic entropy.
@@ -174,6 +176,17 @@ impl Cluster {
                 *counted.lock().entry(method).or_default() += 1;
                 request
             });
+            if region == "north" {
+                let renaming = tower::util::MapRequestLayer::new(|mut request: http::Request<_>| {
+                    if request.uri().path().ends_with("/GetNonce") {
+                        *request.uri_mut() = http::Uri::from_static("/kindred.session.v1.Unknown/Method");
+                    }
+                    request
+                });
+                let old = Routes::from(routes.clone().into_axum_router().layer(renaming).layer(counting.clone()));
+                let connections = incoming(net.listen(OLD.to_owned()).await.unwrap());
+                tokio::spawn(tonic::transport::Server::builder().add_routes(old).serve_with_incoming(connections));
+            }
             let routes = Routes::from(routes.into_axum_router().layer(counting));
             let listener = net.listen(region.to_owned()).await.unwrap();
             let server = tonic::transport::Server::builder().add_routes(routes);

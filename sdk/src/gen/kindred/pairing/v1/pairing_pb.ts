@@ -126,7 +126,7 @@ export type OpenTicketReply = Message<"kindred.pairing.v1.OpenTicketReply"> & {
   reference: Uint8Array;
 
   /**
-   * Text to encode in the QR code: the reference and the device key. Empty with CODE.
+   * Text to encode in the QR code: the reference, the device key and a nonce for the scan. Empty with CODE.
    *
    * @generated from field: string qr_payload = 4;
    */
@@ -309,7 +309,7 @@ export type Offered = Message<"kindred.pairing.v1.Offered"> & {
   reference: Uint8Array;
 
   /**
-   * Text to encode in the QR code: the reference and the device key. Empty for a CODE ticket.
+   * Text to encode in the QR code: the reference, the device key and a nonce for the scan. Empty for a CODE ticket.
    *
    * @generated from field: string qr_payload = 2;
    */
@@ -1100,7 +1100,9 @@ export const Pairing: GenService<{
   /**
    * Streams a ticket's state changes, starting with its current state. Short-lived states may be skipped. The stream
    * ends after the terminal event; resume by calling again. A ticket that ended without a scan is removed after a
-   * minute, and a later watch fails with TICKET_NOT_FOUND.
+   * minute, and a later watch fails with TICKET_NOT_FOUND. A caller may send the latest `ticket_version` that it has
+   * seen, or 1 after OpenTicket, in the request metadata `kindred-ticket-version`. The stream then starts sooner, with
+   * a state that may lag but is not older than that version.
    *
    * @generated from rpc kindred.pairing.v1.Pairing.WatchTicket
    */
