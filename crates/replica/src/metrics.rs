@@ -30,7 +30,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (SNAPSHOTS_INSTALLED, "counter", "", "Snapshots received and installed"),
     (ENTRY_COMMANDS, "histogram", "", "Commands per proposed entry"),
     (PROPOSAL_SECONDS, "histogram", "", "Time from proposing an entry to its result"),
-    (APPENDS_SENT, "counter", "contents", "Appends sent, with `entries` or `empty`; excludes heartbeats"),
+    (APPENDS_SENT, "counter", "contents: entries, empty", "Appends sent to other replicas, without heartbeats"),
     (EARLY_ELECTIONS, "counter", "", "Elections started because the leader's process ended"),
     (PROPOSALS_SHED, "counter", "", "Proposals refused because the queue was full or they expired in it"),
     (REPLICAS_REBUILT, "counter", "", "Replicas rebuilt from their peers after corruption or divergence"),
