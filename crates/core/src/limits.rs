@@ -75,6 +75,8 @@ pub const OUTCOME_TTL_MS: u64 = 90 * DAY_MS;
 pub const TICKET_KEPT_MS: u64 = 24 * HOUR_MS;
 /// Retention of a ticket that ended without a scan or a typed code, and of its stored replies. From cluster version 2.
 pub const UNSCANNED_TICKET_KEPT_MS: u64 = 60_000;
+/// Most stored replies in a ticket's own record: those of its Open, Scan and Approve, and one more.
+pub const TICKET_REPLIES_MAX: usize = 4;
 /// Retention of a tombstone before it is reduced to a stub.
 pub const TOMBSTONE_TTL_MS: u64 = 90 * DAY_MS;
 /// Token lifetime for gateways that follow the revocation feed.

@@ -110,7 +110,8 @@ impl Replica {
         let raft: Raft = started.map_err(|error| Error::Raft(error.to_string()))?;
         let _ = raft_cell.set(raft.clone());
         let (proposals, queue) = mpsc::channel(PROPOSALS_QUEUED_MAX);
-        let proposer = Proposer::new(raft.clone(), parts.state.clone(), parts.env.clone(), is_proposing);
+        let proposer =
+            Proposer::new(raft.clone(), parts.state.clone(), parts.env.clone(), parts.identity.clone(), is_proposing);
         Ok(Self {
             id: parts.id,
             read_index: ReadIndex::of(raft.clone()),

@@ -12,13 +12,13 @@ use crate::crypto::canonical::Canonical;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use crate::limits::{
     BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_DEFAULT, COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN,
-    COUNTER_MAX, EXPORT_ACCOUNTS_MAX, INCARNATION_NUMBERS, QUARANTINE_MS,
+    COUNTER_MAX, EXPORT_ACCOUNTS_MAX, INCARNATION_NUMBERS, QUARANTINE_MS, TICKET_KEPT_MS,
 };
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::{Account, Deletion, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
 use crate::recovery::incarnation::is_complete_sequence;
 use crate::state_machine::invariants::check_account;
-use crate::state_machine::state::{ReadError, Shard, View};
+use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
 
 /// A snapshot of one account.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -132,7 +132,18 @@ fn read_deleted(
 fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Result<Option<Bundle>, ReadError> {
     let mut tombstones = view.tombstones(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     let mut stubs = view.stubs(&account.id, BUNDLE_RECORDS_MAX + 1)?;
-    let outcomes = view.outcomes(&account.id, BUNDLE_RECORDS_MAX + 1)?;
+    let mut outcomes: BTreeMap<_, _> = view.outcomes(&account.id, BUNDLE_RECORDS_MAX + 1)?.into_iter().collect();
+    // The receipt of a link within one shard is only in its ticket, for as long as that is kept.
+    let sessions = account.live_sessions().chain(tombstones.iter().map(|tombstone| &tombstone.session));
+    for session in sessions.filter(|session| time_ms.saturating_sub(session.linked_at_ms) <= TICKET_KEPT_MS) {
+        if let Some(id) = session.ticket.filter(|id| !outcomes.contains_key(id))
+            && let Some(Record::Ticket(ticket)) = view.get(&Key::Ticket(id))?
+            && let Some(TicketOutcome::Linked(receipt)) = ticket.outcome_at(&account.id)
+            && receipt.session == session.id
+        {
+            outcomes.insert(id, TicketOutcome::Linked(receipt));
+        }
+    }
     // At most one per ended session.
     let key_hashes_max = if stubs.is_empty() { 0 } else { 2 * BUNDLE_RECORDS_MAX };
     let mut key_hashes = view.key_hashes(&account.id, key_hashes_max)?;

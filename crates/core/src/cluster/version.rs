@@ -27,6 +27,8 @@ impl ClusterVersion {
     pub const ACCOUNT_LISTING: Self = Self(2);
     /// Lets a leader send a new commit index with its next append instead of at once.
     pub const DEFERRED_COMMITS: Self = Self(2);
+    /// Adds compact entries, whose tickets carry their stored replies and need fewer keys.
+    pub const COMPACT_TICKETS: Self = Self(2);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::RECORDED_SETTINGS;
 }

@@ -23,7 +23,8 @@ pub struct Canonical(Vec<u8>);
 impl Canonical {
     /// Starts an encoding with the domain tag as its first field.
     pub fn new(tag: &str) -> Self {
-        Self(Vec::with_capacity(256)).bytes(tag.as_bytes())
+        // Large enough for a proof or an approval, so that the buffer does not grow.
+        Self(Vec::with_capacity(384)).bytes(tag.as_bytes())
     }
 
     /// Appends a byte field. Input limits keep every field far below 4 GiB.

@@ -48,11 +48,13 @@ pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'stat
         }
         Command::SetLimit { account, limit } => (METHOD_SET_LIMIT, set_limit(account, *limit)),
         Command::Open { device_key, requester, method, .. } => {
-            let location = reference.map_or(requester.location.as_str().into(), String::from_utf8_lossy).into_owned();
-            let signed = Requester { device: requester.device.clone(), location };
+            let replaced = reference.map(String::from_utf8_lossy).filter(|signed| *signed != requester.location);
+            let replaced =
+                replaced.map(|signed| Requester { device: requester.device.clone(), location: signed.into() });
+            let signed = replaced.as_ref().unwrap_or(requester);
             match method {
-                Method::Qr => (METHOD_OPEN, open(device_key, &signed)),
-                Method::Code { account, .. } => (METHOD_OPEN, open_code(device_key, &signed, account)),
+                Method::Qr => (METHOD_OPEN, open(device_key, signed)),
+                Method::Code { account, .. } => (METHOD_OPEN, open_code(device_key, signed, account)),
             }
         }
         Command::Scan { .. } => (METHOD_SCAN, scan(reference?)),

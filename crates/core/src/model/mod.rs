@@ -6,6 +6,7 @@ mod rejection;
 mod session;
 mod shared_session;
 mod ticket;
+mod ticket_replies;
 
 pub use account::*;
 pub use migration::*;
@@ -13,3 +14,4 @@ pub use rejection::*;
 pub use session::*;
 pub use shared_session::SharedSession;
 pub use ticket::*;
+pub use ticket_replies::*;

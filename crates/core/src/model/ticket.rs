@@ -1,6 +1,6 @@
 //! Pairing tickets, approvals and their outcomes.
 
-use super::{Device, Rejection};
+use super::{Device, Rejection, TicketReplies};
 use crate::id::{AccountId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Signature, TicketId};
 use crate::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, QR_TICKET_TTL_MS};
 use crate::linking::terms::{StepUp, TicketTerms};
@@ -51,9 +51,30 @@ pub struct Ticket {
     /// The ticket's version, which starts at 1 and rises with every change.
     pub version: u64,
     pub state: TicketState,
+    /// `None` if the ticket was opened at cluster version 1. Changing them does not raise `version`.
+    pub replies: Option<TicketReplies>,
 }
 
 impl Ticket {
+    /// Whether the ticket was opened by a compact entry ([`crate::state_machine::command::Entry::is_compact`]).
+    pub fn is_compact(&self) -> bool {
+        self.replies.is_some()
+    }
+
+    /// The decision of `account`, if this ticket may be its only record.
+    pub fn outcome_at(&self, account: &AccountId) -> Option<TicketOutcome> {
+        match &self.state {
+            _ if !self.is_compact() => None,
+            TicketState::Linked { account: at, receipt, .. } if at == account => {
+                Some(TicketOutcome::Linked(receipt.clone()))
+            }
+            TicketState::Refused { account: at, reason } if at == account => {
+                Some(TicketOutcome::Refused(reason.clone()))
+            }
+            _ => None,
+        }
+    }
+
     /// The version of the linking policy that the ticket was opened under; 0 if it has no terms.
     pub fn policy_version(&self) -> u64 {
         self.terms.as_ref().map_or(0, |terms| terms.policy_version)
@@ -140,6 +161,11 @@ pub enum TicketState {
 }
 
 impl TicketState {
+    /// Whether the ticket is OPEN or SCANNED, and so expires at its deadline.
+    pub fn is_waiting(&self) -> bool {
+        matches!(self, Self::Open | Self::Scanned(_))
+    }
+
     pub fn is_terminal(&self) -> bool {
         !matches!(self, Self::Open | Self::Scanned(_) | Self::Approved { .. })
     }

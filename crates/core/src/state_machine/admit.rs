@@ -18,7 +18,7 @@ use crate::id::{AccountId, ClusterId, Digest, PublicKey, ShardId, Signature, Tic
 use crate::limits::OPEN_NONCE_TTL_MS;
 use crate::migration::account::redirect_for;
 use crate::model::{Method, Rejection, Ticket, TicketState};
-use crate::state_machine::apply::{fingerprint, rejection_for, reply_key, stored_reply};
+use crate::state_machine::apply::{rejection_for, reply_key, stored_reply, ticket_of};
 use crate::state_machine::command::{Command, Envelope, Principal, Submission};
 use crate::state_machine::outcome::{CommitResult, Outcome};
 use crate::state_machine::query::window;
@@ -123,17 +123,17 @@ pub fn examine(
     if !Shard::of(view)?.accepts_writes(|| submission.envelope.command.slot()) {
         return Ok(Err(answer(Err(Rejection::WrongShard), 0)));
     }
-    let completed = match fill_leader_fields(view, context, submission)? {
-        Ok(completed) => completed,
-        Err(rejection) => return Ok(Err(answer(Err(rejection), 0))),
-    };
-    let submission = completed.as_ref().unwrap_or(submission);
-    let envelope = &submission.envelope;
-    if let Some((key, _)) = reply_key(envelope)
-        && let Some(Record::Reply(stored)) = view.get(&key)?
-    {
-        let (reply, log_index) = stored_reply(&stored, &fingerprint(envelope), &envelope.command, |k| view.get(k))?;
-        return Ok(Err(CommitResult { shard: stored.shard, ..answer(reply, log_index) }));
+    let mut envelope = submission.envelope.clone();
+    if let Err(rejection) = fill_leader_fields(view, context, &mut envelope.command, submission.reference.as_deref())? {
+        return Ok(Err(answer(Err(rejection), 0)));
+    }
+    if let Some(key) = reply_key(&envelope) {
+        let ticket = ticket_of(&key, |key| view.get(key))?;
+        // At cluster version 2, an Open that left no ticket has no stored reply.
+        let is_new = ticket.is_none() && matches!(envelope.command, Command::Open { terms: Some(_), .. });
+        if !is_new && let Some(stored) = stored_reply(&envelope, (&key, ticket), |key| view.get(key))? {
+            return Ok(Err(CommitResult { shard: stored.shard, ..answer(stored.reply, stored.log_index) }));
+        }
     }
     if let Some(account) = envelope.command.home_account()
         && let Some(redirect) = redirect_for(view, account, true)?
@@ -143,7 +143,7 @@ pub fn examine(
     let mut checks = SignatureChecks::default();
     let result = authenticate(view, context, submission, &mut checks)?;
     Ok(Ok(PendingAdmission {
-        envelope: envelope.clone(),
+        envelope,
         signatures: checks.signatures,
         rejections: checks.rejections,
         result,
@@ -166,39 +166,33 @@ impl SignatureChecks {
 }
 
 /// Fills in the fields that only a leader can compute: the ticket key and code digest of an Open, and the code check
-/// of a ScanCode. `None` for other commands, and for a ScanCode without a code, which is rejected later.
+/// of a ScanCode. No proof covers them. A ScanCode without a code is left as it is, and rejected later.
 fn fill_leader_fields(
     view: &dyn View,
     context: &AdmissionContext<'_>,
-    submission: &Submission,
-) -> Result<Result<Option<Submission>, Rejection>, ReadError> {
-    let command = match &submission.envelope.command {
-        Command::Open { ticket, device_key, method, requester, terms, .. } => Command::Open {
-            ticket: *ticket,
-            device_key: *device_key,
-            method: method.clone(),
-            requester: requester.clone(),
-            key: context.keys.active(),
-            terms: terms.clone(),
-            code_digest: match (method, terms, context.keys.active_key()) {
+    command: &mut Command,
+    reference: Option<&[u8]>,
+) -> Result<Result<(), Rejection>, ReadError> {
+    match command {
+        Command::Open { ticket, method, key, terms, code_digest, .. } => {
+            *key = context.keys.active();
+            *code_digest = match (&*method, &*terms, context.keys.active_key()) {
                 (Method::Code { account, .. }, Some(_), Some(key)) => Some(key.code(ticket).lookup_digest(account)),
                 _ => None,
-            },
-        },
-        Command::ScanCode { ticket: id, scan, .. } => {
-            let Some(typed) = submission.reference.as_deref().and_then(Code::from_letters) else { return Ok(Ok(None)) };
+            };
+        }
+        Command::ScanCode { ticket: id, attempt_digest, is_correct, .. } => {
+            let Some(typed) = reference.and_then(Code::from_letters) else { return Ok(Ok(())) };
             let ticket = ticket(view, id)?;
             // Without the key, the code can be neither checked nor recognized as a retry.
             let Some(key) = ticket.as_ref().and_then(|ticket| context.keys.of(ticket)) else {
                 return Ok(Err(Rejection::TicketNotFound));
             };
-            let (attempt_digest, is_correct) = (key.attempt_digest(id, &typed), key.code(id).matches(&typed));
-            Command::ScanCode { ticket: *id, scan: scan.clone(), attempt_digest, is_correct }
+            (*attempt_digest, *is_correct) = (key.attempt_digest(id, &typed), key.code(id).matches(&typed));
         }
-        _ => return Ok(Ok(None)),
-    };
-    let envelope = Envelope { command, ..submission.envelope.clone() };
-    Ok(Ok(Some(Submission { envelope, ..submission.clone() })))
+        _ => {}
+    }
+    Ok(Ok(()))
 }
 
 /// The command's principal, provided that every signature added to `checks` is valid.

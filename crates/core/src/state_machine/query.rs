@@ -65,7 +65,10 @@ pub fn answer(view: &dyn View, keys: &TicketKeys, now_ms: u64, query: &Query) ->
             _ => None,
         }),
         Query::Directory(id) => Answer::Directory(record!(Directory, view.get(&Key::Directory(id.clone()))?)),
-        Query::Outcome(id, ticket) => Answer::Outcome(record!(Outcome, view.get(&Key::Outcome(id.clone(), *ticket))?)),
+        Query::Outcome(id, ticket) => Answer::Outcome(match view.get(&Key::Outcome(id.clone(), *ticket))? {
+            Some(Record::Outcome(outcome)) => Some(outcome),
+            _ => record!(Ticket, view.get(&Key::Ticket(*ticket))?).and_then(|ticket| ticket.outcome_at(id)),
+        }),
         Query::HasReply(id, request) => Answer::HasReply(view.get(&Key::AccountReply(id.clone(), *request))?.is_some()),
         Query::Export(after) => Answer::Export(Box::new(export_page(view, after.as_ref(), now_ms)?)),
         Query::ListAccounts(selection) => Answer::ListAccounts(Box::new(listing::page(view, &shard, selection)?)),
@@ -237,7 +240,7 @@ pub enum Query {
     Changes(AccountId, u64),
     Ticket(TicketId),
     Directory(AccountId),
-    /// A ticket's outcome, as recorded at the account.
+    /// A ticket's outcome, as recorded in the account's shard.
     Outcome(AccountId, TicketId),
     /// Whether the account has a stored reply for this request id. Needs cluster version 2.
     HasReply(AccountId, RequestId),

@@ -123,6 +123,9 @@ pub enum Timer {
     /// All removals that the entry with this log index scheduled for the same time. They share one record because a
     /// busy shard would otherwise write as many timers as all other records combined.
     Removals(u64),
+    /// The deadline of a compact ticket. It is batched like a removal and never deleted, so it usually finds the ticket
+    /// finished.
+    TicketExpiry(TicketId),
     /// Reduces a tombstone to a stub.
     TombstoneAgeing(AccountId, SessionId),
     /// Reduces a deleted account's tombstones to stubs, one batch per Tick.
@@ -144,13 +147,13 @@ impl Timer {
     pub fn is_removal(&self) -> bool {
         let is_more =
             matches!(self, Self::Removals(_) | Self::TombstoneAgeing(..) | Self::Erasure(_) | Self::Suspension(..));
-        is_more || matches!(self, Self::Handoff(..)) || self.removes().is_some()
+        is_more || matches!(self, Self::Handoff(..) | Self::TicketExpiry(_)) || self.removes().is_some()
     }
 
     /// Whether the timer can be batched into [`Self::Removals`]. `CodesRemoval` cannot: it is rescheduled when the
     /// codes change, so it needs its own key.
     pub fn is_batchable(&self) -> bool {
-        self.removes().is_some() && !matches!(self, Self::CodesRemoval(_))
+        matches!(self, Self::TicketExpiry(_)) || (self.removes().is_some() && !matches!(self, Self::CodesRemoval(_)))
     }
 
     /// The record that this timer deletes. `None` if the timer does anything other than delete one record.
@@ -159,6 +162,7 @@ impl Timer {
             Self::TicketDeadline(_)
             | Self::Saga(_)
             | Self::Removals(_)
+            | Self::TicketExpiry(_)
             | Self::TombstoneAgeing(..)
             | Self::Erasure(_)
             | Self::Handoff(..)
@@ -194,6 +198,8 @@ pub struct Shard {
     pub recovered_ms: u64,
     /// Number of accounts with suspensions stored here.
     pub suspended_accounts: u64,
+    /// Number of compact tickets that are OPEN or SCANNED. Only a metric reads it.
+    pub waiting_tickets: u64,
     /// The slots that this shard serves; `None` until a split or merge has involved it.
     pub ownership: Option<SlotOwnership>,
 }
@@ -214,7 +220,7 @@ pub enum Record {
     Reply(IdempotencyRecord),
     /// A timer. It has no value, because its key holds all the data.
     Timer,
-    /// The timers batched under a [`Timer::Removals`] key; each removes one record.
+    /// The timers batched under a [`Timer::Removals`] key; each removes one record or expires one ticket.
     Removals(Vec<Timer>),
     Outbox(OutboxItem),
     KeyIndex(SessionId),
@@ -288,6 +294,11 @@ pub trait View {
     /// override this to use a faster index.
     fn validation_view(&self, id: &AccountId, session: SessionId) -> Result<Option<ValidationView>, ReadError> {
         Ok(self.account(id)?.and_then(|account| ValidationView::of(&account, session)))
+    }
+
+    /// Whether the ticket exists and is OPEN or SCANNED. Implementations can override this to use a faster index.
+    fn is_ticket_waiting(&self, id: &TicketId) -> Result<bool, ReadError> {
+        Ok(record!(Ticket, self.get(&Key::Ticket(*id))?).is_some_and(|ticket| ticket.state.is_waiting()))
     }
 
     /// Timers due at or before `until_ms`, earliest first, at most `limit`.

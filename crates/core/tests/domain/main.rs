@@ -12,3 +12,6 @@ mod recovery;
 mod rollouts;
 mod state_machine;
 mod support;
+
+/// Entries are those of cluster version 2. `domain_version_1.rs` repeats the tests that involve tickets.
+const IS_COMPACT: bool = true;

@@ -3,7 +3,7 @@
 
 use kindred_core::limits::CODE_TICKET_TTL_MS;
 use kindred_core::recovery::incarnation;
-use kindred_core::state_machine::state::Timer;
+use kindred_core::state_machine::state::{Shard, Timer};
 use kindred_store::state::StateView;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
@@ -38,14 +38,16 @@ impl Replicas {
         set(names::OPEN_TICKETS, led.iter().map(|replica| self.open_tickets(replica)).sum());
     }
 
-    /// Counts the tickets without an outcome. Each has one timer, which is due within the longest ticket lifetime.
+    /// Counts the tickets without an outcome. The shard counts the compact ones that are waiting. Each of the others
+    /// has one timer, which is due within the longest ticket lifetime.
     fn open_tickets(&self, replica: &Replica) -> u64 {
         // The scan runs outside the state's lock, so that it does not delay commits.
         let (generation, from_ms, now_ms) =
             replica.state.read(|_, live| (live.generation, live.timer_floor.get(), live.time_ms));
         let view = StateView::new(self.engine.as_ref(), replica.shard(), generation);
         let timers = view.timers_between(from_ms, now_ms + CODE_TICKET_TTL_MS, TIMERS_SCANNED_MAX).unwrap_or_default();
-        timers.iter().filter(|(_, timer)| matches!(timer, Timer::TicketDeadline(_) | Timer::Saga(_))).count() as u64
+        let others = timers.iter().filter(|(_, timer)| matches!(timer, Timer::TicketDeadline(_) | Timer::Saga(_)));
+        Shard::of(&view).map_or(0, |shard| shard.waiting_tickets) + others.count() as u64
     }
 }
 

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, HANDOFF_REFERENCE_BYTES_MAX};
 use kindred_core::migration::account::MoveStep;
@@ -17,6 +18,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+use crate::cluster::identity::Identity;
 use crate::error::{NO_LEADER, RequestError};
 use crate::failpoints::{ANSWERED, PROPOSED};
 use crate::raft::network::leader_age_ms;
@@ -44,6 +46,7 @@ pub struct Proposer {
     raft: Raft,
     state: Arc<State>,
     env: Env,
+    identity: Arc<Identity>,
     /// True from taking a command until the queue is found empty.
     is_proposing: Arc<AtomicBool>,
     entry_commands: Histogram,
@@ -55,11 +58,18 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(raft: Raft, state: Arc<State>, env: Env, is_proposing: Arc<AtomicBool>) -> Self {
+    pub fn new(
+        raft: Raft,
+        state: Arc<State>,
+        env: Env,
+        identity: Arc<Identity>,
+        is_proposing: Arc<AtomicBool>,
+    ) -> Self {
         Self {
             raft,
             state,
             env,
+            identity,
             is_proposing,
             entry_commands: metrics::histogram!(crate::metrics::ENTRY_COMMANDS),
             proposal_seconds: metrics::histogram!(crate::metrics::PROPOSAL_SECONDS),
@@ -164,6 +174,7 @@ impl Proposer {
             wall_ms: self.env.clock.wall_ms(),
             entropy: self.env.random(),
             assigns_status_indexes: true,
+            is_compact: self.identity.cluster_version() >= ClusterVersion::COMPACT_TICKETS,
             commands,
         })
     }

@@ -182,7 +182,10 @@ impl Rebuild<'_> {
         };
         let commands = commands.into_iter().map(envelope).collect();
         let (wall_ms, entropy) = (env.clock.wall_ms(), env.random());
-        self.propose(shard, &Entry { elapsed_ms: 0, wall_ms, entropy, assigns_status_indexes: true, commands })
+        self.propose(
+            shard,
+            &Entry { elapsed_ms: 0, wall_ms, entropy, assigns_status_indexes: true, is_compact: false, commands },
+        )
     }
 
     fn mark_deleted(&mut self, map: &ShardMap, account: &AccountId, home: RegionIndex) -> Result<(), Error> {

@@ -96,7 +96,14 @@ fn announce_command(name: &str) -> Envelope {
 
 fn entry(index: u64, command: Envelope) -> Entry {
     let (elapsed_ms, entropy) = (10, [index as u8; 32]);
-    Entry { elapsed_ms, wall_ms: 1_000 * index, entropy, assigns_status_indexes: true, commands: vec![command] }
+    Entry {
+        elapsed_ms,
+        wall_ms: 1_000 * index,
+        entropy,
+        assigns_status_indexes: true,
+        is_compact: true,
+        commands: vec![command],
+    }
 }
 
 /// The data directory of one of three nodes. Its replica ids are 10 × shard + node index.

@@ -15,8 +15,8 @@ use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, Ticket, Tick
 use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, ValidationView, View};
 use kindred_store::state::StateView;
-use quick_cache::Weighter;
 use quick_cache::sync::{Cache, DefaultLifecycle};
+use quick_cache::{UnitWeighter, Weighter};
 use smallvec::SmallVec;
 
 use crate::state::timer_floor::TimerFloor;
@@ -25,6 +25,8 @@ use crate::state::timer_floor::TimerFloor;
 const BYTES_MAX: u64 = 256 << 20;
 /// Memory budget for session indexes: about 260,000 accounts.
 const INDEX_BYTES_MAX: u64 = 64 << 20;
+/// Most remembered ids of finished tickets, of about 64 bytes each. An id is dropped at the ticket's deadline.
+const FINISHED_TICKETS_MAX: u64 = 1 << 20;
 /// Initial capacity; the cache can grow beyond it.
 const EXPECTED_RECORDS: usize = 64 * 1024;
 
@@ -88,6 +90,8 @@ impl From<Cached> for Record {
 pub struct RecordCache {
     cache: Cache<CacheKey, Cached, Weight, Hasher>,
     indexes: Cache<(Namespace, AccountId), SessionIndex, Weight, Hasher>,
+    /// Compact tickets that are known not to be waiting. By its deadline a busy node has evicted the ticket itself.
+    finished: Cache<(Namespace, TicketId), (), UnitWeighter, Hasher>,
     next_namespace: AtomicU64,
 }
 
@@ -96,7 +100,9 @@ impl Default for RecordCache {
         let cache = Cache::with(EXPECTED_RECORDS, BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
         let indexes =
             Cache::with(EXPECTED_RECORDS, INDEX_BYTES_MAX, Weight, Hasher::default(), DefaultLifecycle::default());
-        Self { cache, indexes, next_namespace: AtomicU64::new(0) }
+        let (hasher, lifecycle) = (Hasher::default(), DefaultLifecycle::default());
+        let finished = Cache::with(EXPECTED_RECORDS, FINISHED_TICKETS_MAX, UnitWeighter, hasher, lifecycle);
+        Self { cache, indexes, finished, next_namespace: AtomicU64::new(0) }
     }
 }
 
@@ -110,6 +116,14 @@ impl RecordCache {
         for (key, record) in changes {
             if let Key::Account(id) = &key {
                 self.evict_index(namespace, id);
+            }
+            if let Some(Record::Ticket(ticket)) = &record {
+                if ticket.state.is_waiting() {
+                    // The id of a removed ticket can be opened again.
+                    self.finished.remove(&(namespace, ticket.id));
+                } else if ticket.is_compact() && !matches!(ticket.state, TicketState::Expired) {
+                    self.finished.insert((namespace, ticket.id), ());
+                }
             }
             match record {
                 Some(record) if is_cacheable(&key) => self.cache.insert((namespace, key), record.into()),
@@ -212,6 +226,13 @@ impl View for CachedView<'_> {
         let Some(account) = self.account(id)? else { return Ok(None) };
         let found = ValidationView::of(&account, session);
         Ok(found.inspect(|_| self.records.indexes.insert(cache_key, SessionIndex::of(&account))))
+    }
+
+    fn is_ticket_waiting(&self, id: &TicketId) -> Result<bool, ReadError> {
+        if self.records.finished.remove(&(self.namespace, *id)).is_some() {
+            return Ok(false);
+        }
+        Ok(matches!(self.get(&Key::Ticket(*id))?, Some(Record::Ticket(ticket)) if ticket.state.is_waiting()))
     }
 
     fn timers(&self, until_ms: u64, limit: usize) -> Result<Vec<(u64, Timer)>, ReadError> {

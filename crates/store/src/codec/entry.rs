@@ -29,6 +29,7 @@ impl From<&Entry> for pb::Entry {
             entropy: Bytes::copy_from_slice(&entry.entropy),
             commands: encode_all(&entry.commands),
             gives_places: entry.assigns_status_indexes,
+            is_compact: entry.is_compact,
         }
     }
 }
@@ -42,6 +43,7 @@ impl TryFrom<pb::Entry> for Entry {
             entropy: entry.entropy.as_ref().try_into().map_err(|_| Malformed("width of an entry's entropy"))?,
             commands: decode_all(entry.commands)?,
             assigns_status_indexes: entry.gives_places,
+            is_compact: entry.is_compact,
         })
     }
 }

@@ -18,10 +18,10 @@
 //! | 3 Account | account | account | account commands, Approve in the home region |
 //! | 4 Tombstone | account, session | ended session, for `TOMBSTONE_TTL_MS` | sign-outs, Install, Tick |
 //! | 5 Change | account, set_version (u64) | change; the last `CHANGES_KEPT` | as Account |
-//! | 6 Outcome | account, ticket | decided ticket, for `OUTCOME_TTL_MS` | Link, Approve, DecideTicket, Install, Tick |
+//! | 6 Outcome | account, ticket | ticket decided in a saga, for `OUTCOME_TTL_MS` | Link, DecideTicket, Install, Tick |
 //! | 7 Ticket | ticket | ticket, until a day or (unscanned) a minute after its end | ticket commands, Tick |
 //! | 8 AccountReply | account, request | request, for `RESULT_TTL_MS` | account commands, Tick |
-//! | 9 TicketReply | ticket, request | request, about as long as its ticket | ticket commands, Tick |
+//! | 9 TicketReply | ticket, request | reply that its ticket does not carry | ticket commands, Tick |
 //! | 10 Timer | due ms (u64), timer tag (u8), ids | ticket, reply, outcome or tombstone, roughly | as those records |
 //! | 11 Outbox | id (u64) | pending effect | Link, DecideTicket, Register, Install, Delete, code tickets, AckEffects |
 //! | 32 KeyIndex | account, device key hash | ended device key, permanent | as Tombstone, Delete; holds a session id |
@@ -95,6 +95,7 @@ const ACCOUNT_REPLY_REMOVAL: u8 = 4;
 const TICKET_REPLY_REMOVAL: u8 = 5;
 const OUTCOME_REMOVAL: u8 = 6;
 const REMOVALS: u8 = 7;
+const TICKET_EXPIRY: u8 = 8;
 const TOMBSTONE_AGEING: u8 = 40;
 const ERASURE: u8 = 41;
 const CODES_REMOVAL: u8 = 60;
@@ -336,6 +337,7 @@ fn push_timer(out: &mut Vec<u8>, timer: &Timer) {
         Timer::Handoff(account, companion) => push_fields(out, HANDOFF_DUE, Some(account), &[companion.as_bytes()]),
         Timer::Erasure(account) => push_fields(out, ERASURE, Some(account), &[]),
         Timer::Removals(log_index) => push_fields(out, REMOVALS, None, &[&log_index.to_be_bytes()]),
+        Timer::TicketExpiry(ticket) => push_fields(out, TICKET_EXPIRY, None, &[ticket.as_bytes()]),
         Timer::CodesRemoval(account) => push_fields(out, CODES_REMOVAL, Some(account), &[]),
         Timer::CodeIndexRemoval(account, digest) => {
             push_fields(out, CODE_INDEX_REMOVAL, Some(account), &[digest.as_bytes()])
@@ -432,6 +434,7 @@ impl KeyReader<'_> {
             HANDOFF_DUE => Timer::Handoff(self.account()?, SessionId(self.array()?)),
             ERASURE => Timer::Erasure(self.account()?),
             REMOVALS => Timer::Removals(self.u64()?),
+            TICKET_EXPIRY => Timer::TicketExpiry(TicketId(self.array()?)),
             CODES_REMOVAL => Timer::CodesRemoval(self.account()?),
             CODE_INDEX_REMOVAL => Timer::CodeIndexRemoval(self.account()?, Digest(self.array()?)),
             REVOKED_REMOVAL => Timer::RevokedRemoval(self.u64()?),

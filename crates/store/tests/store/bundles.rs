@@ -126,8 +126,14 @@ fn stubs_round_trip() {
         home: RegionIndex(3),
     };
     let envelope = Envelope { request: RequestId([1; 16]), policy_version: 0, principal: Principal::Cluster, command };
-    let entry =
-        Entry { elapsed_ms: 1, wall_ms: 2, entropy: [3; 32], assigns_status_indexes: false, commands: vec![envelope] };
+    let entry = Entry {
+        elapsed_ms: 1,
+        wall_ms: 2,
+        entropy: [3; 32],
+        assigns_status_indexes: false,
+        is_compact: false,
+        commands: vec![envelope],
+    };
     check_entry(entry);
     let before = UnexpectedSession { session: stub.session, seq: stub.seq, state: StoredState::EndedBefore(stub) };
     for verdict in [

@@ -34,6 +34,7 @@ fn entry() -> Entry {
     let command = Command::Connect { account, session, gateway: "east".into(), continues: 2 };
     Entry {
         assigns_status_indexes: true,
+        is_compact: false,
         ..samples::entry(vec![samples::envelope(Principal::Token(session), command)])
     }
 }

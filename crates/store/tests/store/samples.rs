@@ -155,6 +155,7 @@ pub fn ticket(state: TicketState) -> Ticket {
         opened_at_ms: 4,
         deadline_ms: 5,
         version: 6,
+        replies: None,
         state,
     }
 }
@@ -452,7 +453,14 @@ pub fn envelope(principal: Principal, command: Command) -> Envelope {
 }
 
 pub fn entry(commands: Vec<Envelope>) -> Entry {
-    Entry { elapsed_ms: 1, wall_ms: 1_700_000_000_000, entropy: [2; 32], assigns_status_indexes: false, commands }
+    Entry {
+        elapsed_ms: 1,
+        wall_ms: 1_700_000_000_000,
+        entropy: [2; 32],
+        assigns_status_indexes: false,
+        is_compact: false,
+        commands,
+    }
 }
 
 /// One entry per command, cycling through the principals; then one with all commands; then an empty one.

@@ -3,19 +3,17 @@
 
 use std::sync::Arc;
 
-use super::ticket::check_policy_limit;
-use super::{StepResult, Tx};
+use super::{Origin, StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
 use crate::account::set_digest;
 use crate::crypto::canonical::sha256;
-use crate::id::{AccountId, PublicKey, RequestId, SessionId, TicketId};
+use crate::id::{AccountId, PublicKey, RequestId, SessionId};
 use crate::limits;
 use crate::model::{
-    Account, Actor, Approval, ApprovalKind, EndReason, Receipt, Rejection, Role, Session, SetChange, SharedSession,
-    TicketOutcome, Tombstone, oversized_field,
+    Account, Actor, EndReason, Rejection, Role, Session, SetChange, SharedSession, Tombstone, oversized_field,
 };
 use crate::recovery::incarnation;
-use crate::state_machine::command::{Command, Decision, Envelope, Principal};
+use crate::state_machine::command::{Command, Envelope, Principal};
 use crate::state_machine::events::Event;
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
@@ -81,129 +79,6 @@ impl Tx<'_> {
         self.emit(Effect::ConfirmClaim { account: account.id.clone(), claim: *claim, home_epoch: account.home_epoch });
         let account = self.commit_set(&before, account, vec![session], Vec::new(), envelope.request);
         Ok(Ok(Outcome::Registered { session: id, set_version: account.set_version }))
-    }
-
-    /// Links an approved ticket's device, or refuses to, and records the outcome. A repeat returns that outcome.
-    pub(super) fn link(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::Link { ticket, approval, .. } = &envelope.command else {
-            return Ok(Err(Rejection::InvalidRequest("command")));
-        };
-        let decided = self.ticket_outcome(&approval.account, ticket)?;
-        #[cfg(kindred_mutants)]
-        let decided = decided.filter(|_| !crate::mutants::is("link-twice"));
-        if let Some(outcome) = decided {
-            return Ok(Ok(Outcome::Decided(outcome)));
-        }
-        let account = self.shared_account(&approval.account)?;
-        let outcome = self.link_undecided(envelope, ticket, account);
-        self.emit(Effect::Settle { ticket: *ticket, outcome: outcome.clone() });
-        Ok(Ok(Outcome::Decided(outcome)))
-    }
-
-    /// Attempts the link of an undecided ticket and records the outcome. The caller must settle the ticket.
-    pub(super) fn link_undecided(
-        &mut self,
-        envelope: &Envelope,
-        ticket: &TicketId,
-        account: Option<Arc<Account>>,
-    ) -> TicketOutcome {
-        let Command::Link { approval, .. } = &envelope.command else {
-            return TicketOutcome::Refused(Rejection::InvalidRequest("command"));
-        };
-        let linked = account.ok_or(Rejection::AccountNotFound);
-        let outcome = match linked.and_then(|account| self.try_link(envelope, approval, &account)) {
-            Ok(receipt) => TicketOutcome::Linked(receipt),
-            Err(reason) => TicketOutcome::Refused(reason),
-        };
-        self.record_outcome(&approval.account, ticket, &outcome);
-        outcome
-    }
-
-    pub(super) fn decide(&mut self, account: &AccountId, ticket: &TicketId, decision: Decision) -> StepResult {
-        let decided = self.ticket_outcome(account, ticket)?;
-        #[cfg(kindred_mutants)]
-        let decided =
-            decided.filter(|_| !crate::mutants::is("decide-overwrites-link") && !crate::mutants::is("sweep-unchecked"));
-        if let Some(outcome) = decided {
-            return Ok(Ok(Outcome::Decided(outcome)));
-        }
-        let outcome = match decision {
-            Decision::Cancelled => TicketOutcome::Cancelled,
-            Decision::Expired => TicketOutcome::Expired,
-        };
-        self.record_outcome(account, ticket, &outcome);
-        self.emit(Effect::Settle { ticket: *ticket, outcome: outcome.clone() });
-        Ok(Ok(Outcome::Decided(outcome)))
-    }
-
-    pub(super) fn ticket_outcome(
-        &self,
-        account: &AccountId,
-        ticket: &TicketId,
-    ) -> Result<Option<TicketOutcome>, ReadError> {
-        Ok(record!(Outcome, self.get(&Key::Outcome(account.clone(), *ticket))?))
-    }
-
-    fn record_outcome(&mut self, account: &AccountId, ticket: &TicketId, outcome: &TicketOutcome) {
-        #[cfg(kindred_mutants)]
-        if match outcome {
-            TicketOutcome::Linked(_) => crate::mutants::is("link-outcome-lost"),
-            TicketOutcome::Cancelled | TicketOutcome::Expired => crate::mutants::is("ghost-link"),
-            TicketOutcome::Refused(_) => false,
-        } {
-            return;
-        }
-        self.put(Key::Outcome(account.clone(), *ticket), Record::Outcome(outcome.clone()));
-        self.set_timer(self.now() + limits::OUTCOME_TTL_MS, Timer::OutcomeRemoval(account.clone(), *ticket));
-    }
-
-    fn try_link(&mut self, envelope: &Envelope, approval: &Approval, before: &Account) -> Result<Receipt, Rejection> {
-        let Command::Link { ticket, device_key, device, approver_key, companions_max, .. } = &envelope.command else {
-            return Err(Rejection::InvalidRequest("command"));
-        };
-        let victim = check_link(before, approval, ticket, (device_key, approver_key.as_ref()), self.now())?;
-        #[cfg(kindred_mutants)]
-        let victim = victim.or(super::ticket::mutant_victim(before, *companions_max));
-        check_policy_limit(before, victim.map(|(victim, _)| victim), *companions_max)?;
-        let mut account = before.clone();
-        let mut ended = Vec::new();
-        if let Some((victim, reason)) = victim
-            && let Some(position) = account.sessions.iter().position(|s| s.id == victim)
-        {
-            let actor = Actor::Session(approval.approver);
-            let session = account.sessions.remove(position);
-            ended.push(self.new_tombstone(&account, session, reason, actor, envelope));
-        }
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("relink-ends-platform") {
-            let is_same = |s: &SharedSession| s.role == Role::Companion && s.device.platform == device.platform;
-            let (gone, kept) = std::mem::take(&mut account.sessions).into_iter().partition::<Vec<_>, _>(is_same);
-            account.sessions = kept;
-            let by = || Actor::Session(approval.approver);
-            let tomb = |s: SharedSession| self.new_tombstone(&account, s, EndReason::ReplacedByLink, by(), envelope);
-            ended.extend(gone.into_iter().map(tomb));
-        }
-        let session = self.new_session(&mut account, envelope, Role::Companion, *device_key);
-        let session = Session {
-            device: device.clone(),
-            linked_by: Some(approval.approver),
-            ticket: Some(*ticket),
-            quarantine_until_ms: self.now() + limits::QUARANTINE_MS,
-            ..session
-        };
-        account.sessions.push(session.clone().into());
-        let (id, seq) = (session.id, session.seq);
-        let account = self.commit_set(before, account, vec![session], ended, envelope.request);
-        Ok(Receipt {
-            session: id,
-            seq,
-            version_before: before.set_version,
-            version_after: account.set_version,
-            digest_after: account.set_digest,
-            sessions_before: before.sessions.iter().map(|s| s.id).collect(),
-            sessions_after: account.sessions.iter().map(|s| s.id).collect(),
-            log_index: self.log_index,
-        })
     }
 
     pub(super) fn unlink(&mut self, envelope: &Envelope, id: &AccountId, target: &SessionId) -> StepResult {
@@ -366,7 +241,7 @@ impl Tx<'_> {
     pub(super) fn new_session(
         &mut self,
         account: &mut Account,
-        envelope: &Envelope,
+        origin: impl Into<Origin>,
         role: Role,
         device_key: PublicKey,
     ) -> Session {
@@ -395,7 +270,7 @@ impl Tx<'_> {
             linked_wall_ms: self.wall_ms,
             linked_by: None,
             ticket: None,
-            policy_version: envelope.policy_version,
+            policy_version: origin.into().policy_version,
             key_generation: 1,
             record_version: 1,
             quarantine_until_ms: 0,
@@ -421,19 +296,20 @@ impl Tx<'_> {
         session: impl Into<Session>,
         reason: EndReason,
         actor: Actor,
-        envelope: &Envelope,
+        origin: impl Into<Origin>,
     ) -> Tombstone {
+        let Origin { request, policy_version } = origin.into();
         Tombstone {
             session: session.into(),
             reason,
             actor,
-            command: envelope.request,
+            command: request,
             log_index: self.log_index,
             set_version: account.set_version + 1,
             at_ms: self.now(),
             wall_ms: self.wall_ms,
             region: account.home,
-            policy_version: envelope.policy_version,
+            policy_version,
         }
     }
 
@@ -533,65 +409,6 @@ impl Tx<'_> {
         self.put(Key::Account(account.id.clone()), Record::Account(account.clone()));
         account
     }
-}
-
-/// Validates a link. Returns the session that it replaces, if any.
-fn check_link(
-    account: &Account,
-    approval: &Approval,
-    ticket: &TicketId,
-    (device_key, approver_key): (&PublicKey, Option<&PublicKey>),
-    now_ms: u64,
-) -> Result<Option<(SessionId, EndReason)>, Rejection> {
-    let is_current = approval.auth_epoch == account.auth_epoch;
-    #[cfg(kindred_mutants)]
-    let is_current = is_current || crate::mutants::is("link-ignores-epoch");
-    if !is_current {
-        return Err(Rejection::EpochChanged { auth_epoch: account.auth_epoch });
-    }
-    let approver = account.sessions.iter().find(|s| s.id == approval.approver).ok_or(Rejection::ApprovalInvalid)?;
-    // The approver has rotated its key since signing, which voids the approval.
-    if approver_key.is_some_and(|key| *key != approver.device_key) {
-        return Err(Rejection::ApprovalInvalid);
-    }
-    let is_for_key = approval.device_key_hash == sha256(&[device_key.as_bytes()]);
-    #[cfg(kindred_mutants)]
-    let is_for_key = is_for_key || crate::mutants::is("approval-key-unchecked");
-    if approval.ticket != *ticket || !is_for_key {
-        return Err(Rejection::ApprovalInvalid);
-    }
-    permissions::authorize(account, Action::Link, Some(approver), None, now_ms)?;
-    let victim = match approval.kind {
-        ApprovalKind::Link => None,
-        ApprovalKind::LinkReplacing(id) => {
-            let victim = account.sessions.iter().find(|s| s.id == id).ok_or(Rejection::SessionUnknown)?;
-            match permissions::authorize(account, Action::LinkReplacing, Some(approver), Some(victim), now_ms)? {
-                Permission::Ends(reason) => Some((id, reason)),
-                Permission::Allow | Permission::Skip => return Err(Rejection::CallerNotAllowed),
-            }
-        }
-    };
-    let stays = |s: &&SharedSession| victim.is_none_or(|(victim, _)| victim != s.id);
-    let same = account.sessions.iter().filter(stays).find(|s| s.device_key == *device_key);
-    #[cfg(kindred_mutants)]
-    let same = same.filter(|_| !crate::mutants::is("link-twice"));
-    if let Some(same) = same {
-        return Err(Rejection::DeviceKeyAlreadyLinked { session: same.id });
-    }
-    let companions = account.sessions.iter().filter(stays).filter(|s| s.role == Role::Companion).count();
-    let now = u32::try_from(companions).unwrap_or(u32::MAX);
-    if now >= account.companion_limit {
-        #[cfg(kindred_mutants)]
-        if let (true, None, Some(oldest)) = (
-            crate::mutants::is("limit-evicts-oldest") && now == account.companion_limit,
-            victim,
-            account.sessions.iter().find(|s| s.role == Role::Companion),
-        ) {
-            return Ok(Some((oldest.id, EndReason::ReplacedByLink)));
-        }
-        return Err(Rejection::CompanionLimitReached { now, max: account.companion_limit });
-    }
-    Ok(victim)
 }
 
 pub(super) fn actor_of(principal: &Principal) -> Actor {

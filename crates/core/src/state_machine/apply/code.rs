@@ -37,7 +37,7 @@ impl Tx<'_> {
         if !matches!(&ticket.method, Method::Code { account, .. } if *account == scan.account) {
             return Ok(Err(Rejection::TicketNotFound));
         }
-        let is_waiting = matches!(ticket.state, TicketState::Open | TicketState::Scanned(_));
+        let is_waiting = ticket.state.is_waiting();
         let is_late = self.now() >= ticket.deadline_ms;
         // A wrong code reaches the account's latest ticket, which may be a stranger's. How that ended is no answer.
         if ticket.terms.is_some() && !is_correct && (!is_waiting || is_late) && ticket.state != TicketState::Locked {

@@ -10,28 +10,30 @@ mod directory;
 mod erase;
 mod handoff;
 mod import;
+mod link;
 mod manage;
 mod recovery;
 mod region_keys;
 mod registry;
+mod replies;
 mod revocations;
 mod slot_migration;
 mod suspensions;
 mod ticket;
 
+pub(crate) use replies::{reply_key, stored_reply, ticket_of};
 pub(crate) use ticket::rejection_for;
 
 use std::collections::BTreeMap;
 
-use crate::crypto::canonical::{Canonical, sha256};
-use crate::crypto::request_hash;
-use crate::id::{AccountId, Digest, KeyType, PublicKey, RegionIndex, RequestId, SessionId};
+use crate::crypto::canonical::sha256;
+use crate::id::{AccountId, Digest, RegionIndex, RequestId, SessionId};
 use crate::limits;
-use crate::model::{Method, Rejection, Stub, SuspensionNotice, Ticket, TicketState};
+use crate::model::{Rejection, Stub, SuspensionNotice, Ticket, TicketState};
 use crate::state_machine::command::{Command, Entry, Envelope, Principal};
 use crate::state_machine::events::Event;
-use crate::state_machine::outcome::{Aggregate, Effect, IdempotencyRecord, OutboxItem, Outcome, Reply};
-use crate::state_machine::state::{self, ApplyResult, Key, ReadError, Record, Shard, Timer, View};
+use crate::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
+use crate::state_machine::state::{self, ApplyResult, Key, ReadError, Record, Shard, Timer, View, record};
 
 /// Result of one command: a reply, unless the state could not be read.
 type StepResult = Result<Reply, ReadError>;
@@ -68,6 +70,7 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         region,
         entropy: Digest(entry.entropy),
         assigns_status_indexes: entry.assigns_status_indexes,
+        is_compact: entry.is_compact,
     };
     let mut replies = Vec::with_capacity(entry.commands.len());
     for (position, envelope) in (0u64..).zip(&entry.commands) {
@@ -133,6 +136,20 @@ struct Tx<'a> {
     region: RegionIndex,
     entropy: Digest,
     assigns_status_indexes: bool,
+    is_compact: bool,
+}
+
+/// What a session or a tombstone records about the command that made it.
+#[derive(Clone, Copy)]
+struct Origin {
+    request: RequestId,
+    policy_version: u64,
+}
+
+impl From<&Envelope> for Origin {
+    fn from(envelope: &Envelope) -> Self {
+        Self { request: envelope.request, policy_version: envelope.policy_version }
+    }
 }
 
 impl Tx<'_> {
@@ -186,47 +203,6 @@ impl Tx<'_> {
         self.effects = true;
     }
 
-    /// Runs the command and stores its reply, unless a reply is already stored under its request id.
-    fn run_once(&mut self, envelope: &Envelope) -> Result<(Reply, u64), ReadError> {
-        if !self.shard.accepts_writes(|| envelope.command.slot()) {
-            return Ok((Err(Rejection::WrongShard), self.log_index));
-        }
-        let Some((key, removal)) = reply_key(envelope) else {
-            return Ok((self.run(envelope)?, self.log_index));
-        };
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("replies-not-kept")
-            || (crate::mutants::is("unlink-follows-device") && matches!(envelope.command, Command::Unlink { .. }))
-        {
-            return Ok((self.run(envelope)?, self.log_index));
-        }
-        let command_hash = fingerprint(envelope);
-        if let Some(Record::Reply(stored)) = self.get(&key)? {
-            return stored_reply(&stored, &command_hash, &envelope.command, |key| self.get(key));
-        }
-        let reply = self.run(envelope)?;
-        if matches!(reply, Err(Rejection::AccountElsewhere(_))) {
-            return Ok((reply, self.log_index));
-        }
-        let stored = match &reply {
-            // Do not copy the ticket and its envelope into the stored reply; a retry reads the ticket itself.
-            Ok(Outcome::Ticket(_)) => Ok(Outcome::Done),
-            other => other.clone(),
-        };
-        let due_ms = match &key {
-            Key::TicketReply(ticket, request) => self.ticket_reply_due_ms(ticket, request)?,
-            _ => Some(self.now() + limits::RESULT_TTL_MS),
-        };
-        self.put(
-            key,
-            Record::Reply(IdempotencyRecord { command_hash, log_index: self.log_index, reply: stored, shard: None }),
-        );
-        if let Some(due_ms) = due_ms {
-            self.set_timer(due_ms, removal);
-        }
-        Ok((reply, self.log_index))
-    }
-
     fn run(&mut self, envelope: &Envelope) -> StepResult {
         if let Some(account) = envelope.command.home_account()
             && let Some(redirect) = self.redirect_for(account)?
@@ -255,7 +231,7 @@ impl Tx<'_> {
             Command::MarkDeleted { account, claim } => self.mark_deleted(account, claim),
             Command::Link { .. } => self.link(envelope),
             Command::DecideTicket { account, ticket, decision } => self.decide(account, ticket, *decision),
-            Command::Open { .. } => self.open(envelope),
+            Command::Open { ticket, .. } => self.open(envelope, self.shared_ticket(ticket)?),
             Command::Scan { ticket, scan } => self.scan(envelope, ticket, scan),
             Command::Approve { .. } => self.approve(envelope),
             Command::Deny { ticket } => self.deny(envelope, ticket),
@@ -293,7 +269,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Removes expired records. Ticket deadlines are not handled here: the leader proposes Expire for them.
+    /// Removes expired records and expires compact tickets. For other tickets, the leader proposes Expire.
     fn tick(&mut self) -> StepResult {
         // The view still contains timers that this entry deleted. Firing one again could remove a record written since
         // under the same key, such as a new reply to a request whose old reply just expired.
@@ -327,12 +303,16 @@ impl Tx<'_> {
                     is_last
                 }
                 other => {
-                    let keys: Vec<_> = match self.get(&at)? {
-                        Some(Record::Removals(timers)) => timers.iter().filter_map(Timer::removes).collect(),
-                        _ => other.removes().into_iter().collect(),
-                    };
-                    removed += keys.len();
-                    keys.into_iter().for_each(|key| self.delete(key));
+                    let timers = record!(Removals, self.get(&at)?).unwrap_or_else(|| vec![other.clone()]);
+                    for timer in timers {
+                        if let Timer::TicketExpiry(ticket) = timer {
+                            removed += 1;
+                            self.on_ticket_expiry(&ticket)?;
+                        } else if let Some(key) = timer.removes() {
+                            removed += 1;
+                            self.delete(key);
+                        }
+                    }
                     true
                 }
             };
@@ -348,146 +328,5 @@ impl Tx<'_> {
             self.delete(Key::Outbox(*id));
         }
         Ok(Ok(Outcome::Done))
-    }
-}
-
-/// The key under which the reply to `envelope` is stored, and the timer that removes it.
-pub(crate) fn reply_key(envelope: &Envelope) -> Option<(Key, Timer)> {
-    let request = envelope.request;
-    match envelope.command.aggregate()? {
-        Aggregate::Account(account) => {
-            Some((Key::AccountReply(account.clone(), request), Timer::AccountReplyRemoval(account, request)))
-        }
-        Aggregate::Ticket(ticket) => {
-            Some((Key::TicketReply(ticket, request), Timer::TicketReplyRemoval(ticket, request)))
-        }
-        Aggregate::Revoked | Aggregate::Moves => None,
-    }
-}
-
-/// The reply to a retry: the stored one, or the ticket's current state for commands that return a ticket.
-pub(crate) fn stored_reply(
-    stored: &IdempotencyRecord,
-    command_hash: &Digest,
-    command: &Command,
-    get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
-) -> Result<(Reply, u64), ReadError> {
-    if stored.command_hash != *command_hash {
-        return Ok((Err(Rejection::RequestIdReused), stored.log_index));
-    }
-    if let (Ok(Outcome::Done), Some(Aggregate::Ticket(ticket))) = (&stored.reply, command.aggregate()) {
-        let reply = match get(&Key::Ticket(ticket))? {
-            Some(Record::Ticket(ticket)) => match &ticket.state {
-                TicketState::Refused { reason, .. } if matches!(command, Command::Approve { .. }) => {
-                    Err(reason.clone())
-                }
-                _ => Ok(Outcome::Ticket(ticket)),
-            },
-            _ => Err(Rejection::TicketNotFound),
-        };
-        return Ok((reply, stored.log_index));
-    }
-    Ok((stored.reply.clone(), stored.log_index))
-}
-
-/// Hashes what the caller requested. Fields added by frontends, gateways and leaders (a fresh read, a version, a
-/// location, a key) are excluded, so that a retry through another node counts as the same request.
-pub(crate) fn fingerprint(envelope: &Envelope) -> Digest {
-    let c = |name: &str| Canonical::new("kindred/command/v1").bytes(name.as_bytes());
-    let signer = envelope.principal.key().map_or(KeyType::Ed25519, PublicKey::key_type);
-    match &envelope.command {
-        // The home region is excluded: it comes from the claim and may change before a retry.
-        Command::Register { account, claim, device_key, device, .. } => c("register")
-            .bytes(request_hash::register(account, device_key, device).as_bytes())
-            .bytes(claim.as_bytes())
-            .digest(),
-        Command::SetLimit { account, limit } => c("set-limit").bytes(account.as_bytes()).u64((*limit).into()).digest(),
-        Command::Open { ticket, device_key, requester, method, .. } => {
-            let bytes = c("open")
-                .bytes(ticket.as_bytes())
-                .bytes(device_key.as_bytes())
-                .bytes(requester.device.platform.as_bytes())
-                .bytes(requester.device.app_version.as_bytes())
-                .bytes(&requester.device.display_name);
-            match method {
-                Method::Qr => bytes.digest(),
-                Method::Code { account, .. } => bytes.bytes(account.as_bytes()).digest(),
-            }
-        }
-        Command::Scan { ticket, scan } => {
-            c("scan").bytes(ticket.as_bytes()).bytes(scan.account.as_bytes()).bytes(scan.approver.as_bytes()).digest()
-        }
-        Command::ScanCode { ticket, scan, attempt_digest, .. } => c("scan-code")
-            .bytes(ticket.as_bytes())
-            .bytes(scan.account.as_bytes())
-            .bytes(scan.approver.as_bytes())
-            .bytes(attempt_digest.as_bytes())
-            .digest(),
-        // The approval's hash covers the envelope; a mismatch is rejected as ApprovalInvalid.
-        Command::Approve { ticket, approval, number, .. } => c("approve")
-            .bytes(ticket.as_bytes())
-            .bytes(request_hash::approve_by(signer, approval, *number).as_bytes())
-            .digest(),
-        Command::Deny { ticket } => c("deny").bytes(ticket.as_bytes()).digest(),
-        Command::Cancel { ticket } => c("cancel").bytes(ticket.as_bytes()).digest(),
-        Command::Unlink { account, session } => {
-            c("unlink").bytes(account.as_bytes()).bytes(session.as_bytes()).digest()
-        }
-        Command::UnlinkOthers { account, keep, .. } => {
-            c("unlink-others").bytes(account.as_bytes()).bytes(keep.as_bytes()).digest()
-        }
-        Command::Revoke { account, session } => {
-            c("revoke").bytes(account.as_bytes()).bytes(session.as_bytes()).digest()
-        }
-        Command::Lock { account, locked } => c("lock").bytes(account.as_bytes()).u64((*locked).into()).digest(),
-        Command::Pin { account, session, pinned } => {
-            c("pin").bytes(request_hash::pin(account, session, *pinned).as_bytes()).digest()
-        }
-        Command::RotateDeviceKey { account, session, device_key } => {
-            c("rotate").bytes(request_hash::rotate(account, session, device_key).as_bytes()).digest()
-        }
-        Command::ReplacePrimary { account, device_key, device, keep_companions, .. } => c("replace-primary")
-            .bytes(request_hash::replace_primary(account, device_key, device, *keep_companions).as_bytes())
-            .digest(),
-        Command::AccountRecovery { account, step } => {
-            let (method, arguments) = step.signed_request(account);
-            c(method).bytes(arguments.as_bytes()).digest()
-        }
-        Command::Delete { account, .. } => c("delete").bytes(account.as_bytes()).digest(),
-        Command::MoveHome { account, to } => c("move-home").bytes(account.as_bytes()).u64(to.0.into()).digest(),
-        Command::Connect { account, session, gateway, continues } => c("connect")
-            .bytes(account.as_bytes())
-            .bytes(session.as_bytes())
-            .bytes(gateway.as_bytes())
-            .u64(*continues)
-            .digest(),
-        Command::Handoff { account, companion, step } => {
-            let (method, arguments) = crate::handoff::request_hash::of_step(account, companion, step);
-            c(method).bytes(arguments.as_bytes()).digest()
-        }
-        // Inherently idempotent; no reply is stored.
-        Command::Claim { .. }
-        | Command::ConfirmClaim { .. }
-        | Command::MarkDeleted { .. }
-        | Command::Expire { .. }
-        | Command::Settle { .. }
-        | Command::Link { .. }
-        | Command::DecideTicket { .. }
-        | Command::Tick
-        | Command::AckEffects { .. }
-        | Command::AttachCode { .. }
-        | Command::HoldCode { .. }
-        | Command::DetachCode { .. }
-        | Command::Install { .. }
-        | Command::RegionKeys(_)
-        | Command::Registry(_)
-        | Command::Move(_)
-        | Command::Transfer(_)
-        | Command::Repair(_)
-        | Command::Touch { .. }
-        | Command::ReportHandoffs(_)
-        | Command::Sweep { .. }
-        | Command::Suspend { .. }
-        | Command::Lift { .. } => c("none").digest(),
     }
 }

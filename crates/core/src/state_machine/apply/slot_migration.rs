@@ -132,8 +132,13 @@ impl Tx<'_> {
             // Records arrive in key order, so the ticket is already here.
             (Key::TicketReply(ticket, request), Record::Reply(stored)) => {
                 stored.shard = stored.shard.or(Some(from));
-                if let Some(due_ms) = self.ticket_reply_due_ms(ticket, request)? {
-                    self.set_timer(due_ms, Timer::TicketReplyRemoval(*ticket, *request));
+                self.schedule_ticket_reply_removal(ticket, request)?;
+            }
+            (_, Record::Ticket(ticket)) => {
+                let ticket = Arc::make_mut(ticket);
+                if let Some(replies) = &mut ticket.replies {
+                    replies.inline.iter_mut().for_each(|inline| inline.shard = inline.shard.or(Some(from)));
+                    self.shard.waiting_tickets += u64::from(ticket.state.is_waiting());
                 }
             }
             (_, Record::Reply(stored)) => stored.shard = stored.shard.or(Some(from)),
@@ -161,6 +166,9 @@ impl Tx<'_> {
             return self.release_suspensions(id);
         }
         let timer = self.get(key)?.and_then(|record| self.timer_for(key, &record));
+        if let Some((_, Timer::TicketExpiry(_))) = timer {
+            self.shard.waiting_tickets = self.shard.waiting_tickets.saturating_sub(1);
+        }
         if let Some((due_ms, timer)) = timer.filter(|(_, timer)| !timer.is_batchable()) {
             self.delete(Key::Timer(due_ms, timer));
         }

@@ -14,8 +14,13 @@ use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::{events, invariants};
 
 impl Tx<'_> {
+    /// A copy of the ticket to change.
     pub(super) fn ticket(&self, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
-        Ok(record!(Ticket, self.get(&Key::Ticket(*id))?).map(Arc::unwrap_or_clone))
+        Ok(self.shared_ticket(id)?.map(Arc::unwrap_or_clone))
+    }
+
+    pub(super) fn shared_ticket(&self, id: &TicketId) -> Result<Option<Arc<Ticket>>, ReadError> {
+        Ok(record!(Ticket, self.get(&Key::Ticket(*id))?))
     }
 
     /// Moves the ticket to state `to`, updates its timers and returns it.
@@ -30,6 +35,10 @@ impl Tx<'_> {
         self.notify_home(&before, &ticket);
         self.events.extend(events::of_ticket(&before, &ticket, self.shard.time_ms));
         match &before {
+            TicketState::Open | TicketState::Scanned(_) if ticket.is_compact() => {
+                let (opened, finished) = (u64::from(ticket.version == 1), u64::from(!ticket.state.is_waiting()));
+                self.shard.waiting_tickets = (self.shard.waiting_tickets + opened).saturating_sub(finished);
+            }
             TicketState::Open | TicketState::Scanned(_) => {
                 self.delete(Key::Timer(ticket.deadline_ms, Timer::TicketDeadline(ticket.id)));
             }
@@ -39,8 +48,11 @@ impl Tx<'_> {
             _ => {}
         }
         let (due_ms, timer) = self.ticket_timer(&ticket);
-        self.set_timer(due_ms, timer);
-        if ticket.terms.is_some() && ticket.state.is_terminal() {
+        // A compact ticket keeps the timer that it got when it was opened.
+        if !matches!(timer, Timer::TicketExpiry(_)) || ticket.version == 1 {
+            self.set_timer(due_ms, timer);
+        }
+        if ticket.terms.is_some() && !ticket.is_compact() && ticket.state.is_terminal() {
             self.set_timer(due_ms, Timer::TicketReplyRemoval(ticket.id, ticket.opened_by));
         }
         self.touched.push(Aggregate::Ticket(ticket.id));
@@ -52,6 +64,7 @@ impl Tx<'_> {
     /// The timer for a ticket that has just entered its state.
     pub(super) fn ticket_timer(&self, ticket: &Ticket) -> (u64, Timer) {
         match &ticket.state {
+            state if state.is_waiting() && ticket.is_compact() => (ticket.deadline_ms, Timer::TicketExpiry(ticket.id)),
             TicketState::Open | TicketState::Scanned(_) => (ticket.deadline_ms, Timer::TicketDeadline(ticket.id)),
             TicketState::Approved { approved_at_ms, .. } => {
                 (approved_at_ms + limits::SAGA_TAKEOVER_MS, Timer::Saga(ticket.id))
@@ -60,21 +73,26 @@ impl Tx<'_> {
         }
     }
 
-    /// When the stored reply to a request about this ticket is removed. `None` for the request that opened a live
-    /// ticket with terms: [`Self::advance`] schedules that removal when the ticket ends.
-    pub(super) fn ticket_reply_due_ms(&self, id: &TicketId, request: &RequestId) -> Result<Option<u64>, ReadError> {
-        Ok(match self.ticket(id)?.filter(|ticket| ticket.terms.is_some()) {
-            Some(ticket) if ticket.state.is_terminal() => Some(self.now() + retention_ms(&ticket)),
-            Some(ticket) if ticket.opened_by == *request => None,
+    /// Schedules the removal of a stored reply that has its own key. For the request that opened a live ticket with
+    /// terms, [`Self::advance`] does so when the ticket ends.
+    pub(super) fn schedule_ticket_reply_removal(
+        &mut self,
+        id: &TicketId,
+        request: &RequestId,
+    ) -> Result<(), ReadError> {
+        let kept_ms = match self.shared_ticket(id)?.filter(|ticket| ticket.terms.is_some()) {
+            Some(ticket) if ticket.state.is_terminal() => retention_ms(&ticket),
+            Some(ticket) if ticket.opened_by == *request => return Ok(()),
             // A scan that came too late.
-            Some(ticket) if ticket.is_unscanned() && self.now() >= ticket.deadline_ms => {
-                Some(self.now() + retention_ms(&ticket))
-            }
-            _ => Some(self.now() + limits::RESULT_TTL_MS),
-        })
+            Some(ticket) if ticket.is_unscanned() && self.now() >= ticket.deadline_ms => retention_ms(&ticket),
+            _ => limits::RESULT_TTL_MS,
+        };
+        self.set_timer(self.now() + kept_ms, Timer::TicketReplyRemoval(*id, *request));
+        Ok(())
     }
 
-    pub(super) fn open(&mut self, envelope: &Envelope) -> StepResult {
+    /// Opens a ticket. `existing` is the stored ticket with the same id.
+    pub(super) fn open(&mut self, envelope: &Envelope, existing: Option<Arc<Ticket>>) -> StepResult {
         let Command::Open { ticket: id, device_key, method, requester, key, terms, code_digest } = &envelope.command
         else {
             return Ok(Err(Rejection::InvalidRequest("command")));
@@ -91,8 +109,8 @@ impl Tx<'_> {
         if requester.location.len() > limits::LABEL_BYTES_MAX {
             return Ok(Err(Rejection::InvalidRequest("location")));
         }
-        if let Some(ticket) = self.ticket(id)? {
-            return Ok(Ok(Outcome::Ticket(ticket.into())));
+        if let Some(ticket) = existing {
+            return Ok(Ok(Outcome::Ticket(ticket)));
         }
         let ttl_ms = terms.as_ref().map_or(method.default_ttl_ms(), |terms| terms.ttl_ms);
         let method = match method {
@@ -121,6 +139,7 @@ impl Tx<'_> {
             deadline_ms: self.now().saturating_add(ttl_ms),
             version: 0,
             state: TicketState::Open,
+            replies: self.is_compact.then(Default::default),
         };
         self.advance(ticket, TicketState::Open)
     }
@@ -161,7 +180,7 @@ impl Tx<'_> {
         };
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
         let scan = match &ticket.state {
-            TicketState::Scanned(scan) => scan.clone(),
+            TicketState::Scanned(scan) => scan,
             TicketState::Open => return Ok(Err(Rejection::TicketNotReady)),
             // The same approval under a new request id. A different approval (another replaced session or envelope) is
             // too late and must not be reported as accepted.
@@ -201,37 +220,18 @@ impl Tx<'_> {
         if must_match && *number != Some(MatchNumber::of(&ticket.device_key, &ticket.id)) {
             return Ok(Err(Rejection::StepUpRequired));
         }
-        let approved = TicketState::Approved {
-            scan,
-            approval: approval.clone(),
-            envelope: bytes.clone(),
-            approved_at_ms: self.now(),
-            approved_by: envelope.request,
+        let envelope_bytes = bytes.clone();
+        let state = match self.link_locally(&ticket, scan, approval)? {
+            Some(outcome) => settled_state(scan, envelope_bytes, outcome),
+            None => TicketState::Approved {
+                scan: scan.clone(),
+                approval: approval.clone(),
+                envelope: envelope_bytes,
+                approved_at_ms: self.now(),
+                approved_by: envelope.request,
+            },
         };
-        let approved = Ticket { state: approved, ..ticket.clone() };
-        match self.settle_locally(&approved)? {
-            Some(settled) => self.advance(ticket, settled),
-            None => self.advance(ticket, approved.state),
-        }
-    }
-
-    /// If the ticket and its account are in the same shard, links and settles the ticket in the entry that approves it.
-    /// Otherwise returns `None`.
-    fn settle_locally(&mut self, ticket: &Ticket) -> Result<Option<TicketState>, ReadError> {
-        let (TicketState::Approved { scan, .. }, Some(link)) = (&ticket.state, super::link_command(ticket)) else {
-            return Ok(None);
-        };
-        if ticket.id.region() != self.region || scan.home != self.region {
-            return Ok(None);
-        }
-        let Some(account) = self.shared_account(&scan.account)?.filter(|account| self.is_writable(account)) else {
-            return Ok(None);
-        };
-        let outcome = match self.ticket_outcome(&scan.account, &ticket.id)? {
-            Some(outcome) => outcome,
-            None => self.link_undecided(&link, &ticket.id, Some(account)),
-        };
-        Ok(settled_state(&ticket.state, &outcome))
+        self.advance(ticket, state)
     }
 
     pub(super) fn deny(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
@@ -270,21 +270,43 @@ impl Tx<'_> {
     pub(super) fn expire(&mut self, tickets: &[TicketId]) -> StepResult {
         for id in tickets.iter().take(limits::EXPIRE_TICKETS_MAX) {
             let Some(ticket) = self.ticket(id)? else { continue };
-            let waiting = matches!(ticket.state, TicketState::Open | TicketState::Scanned(_));
-            if waiting && ticket.deadline_ms <= self.now() && self.shard.accepts_writes(|| Some(id.slot())) {
+            if ticket.state.is_waiting()
+                && ticket.deadline_ms <= self.now()
+                && self.shard.accepts_writes(|| Some(id.slot()))
+            {
                 let _ = self.advance(ticket, TicketState::Expired)?;
             }
         }
         Ok(Ok(Outcome::Done))
     }
 
+    /// Expires a compact ticket that is still waiting at its deadline.
+    pub(super) fn on_ticket_expiry(&mut self, id: &TicketId) -> Result<(), ReadError> {
+        if !self.writes.contains_key(&Key::Ticket(*id)) && !self.view.is_ticket_waiting(id)? {
+            return Ok(());
+        }
+        #[cfg(kindred_mutants)]
+        if crate::mutants::is("scan-cancels-deadline") && self.ticket(id)?.is_some_and(|ticket| ticket.version > 1) {
+            return Ok(());
+        }
+        if self.shard.accepts_writes(|| Some(id.slot())) {
+            // A ticket that was opened again or migrated back has a later deadline, with a timer of its own.
+            let _ = self.expire(&[*id])?;
+        } else {
+            // The slot is migrating. Afterwards the ticket is either writable or gone.
+            self.set_timer(self.now() + limits::TICK_INTERVAL_MS, Timer::TicketExpiry(*id));
+        }
+        Ok(())
+    }
+
     /// Records the account's decision. An already settled ticket is returned unchanged.
     pub(super) fn settle(&mut self, id: &TicketId, outcome: &TicketOutcome) -> StepResult {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
-        match settled_state(&ticket.state, outcome) {
-            Some(settled) => self.advance(ticket, settled),
-            None => Ok(Ok(Outcome::Ticket(ticket.into()))),
-        }
+        let TicketState::Approved { scan, envelope, .. } = &ticket.state else {
+            return Ok(Ok(Outcome::Ticket(ticket.into())));
+        };
+        let settled = settled_state(scan, envelope.clone(), outcome.clone());
+        self.advance(ticket, settled)
     }
 }
 
@@ -320,18 +342,15 @@ pub(super) fn mutant_victim(account: &Account, max: Option<u32>) -> Option<(Sess
     Some((oldest.id, crate::model::EndReason::ReplacedByLink))
 }
 
-/// The state of an APPROVED ticket after `outcome`; `None` in any other state.
-fn settled_state(state: &TicketState, outcome: &TicketOutcome) -> Option<TicketState> {
-    let TicketState::Approved { scan, envelope, .. } = state else { return None };
+/// The state of an approved ticket after `outcome`.
+fn settled_state(scan: &Scan, envelope: Vec<u8>, outcome: TicketOutcome) -> TicketState {
     let account = scan.account.clone();
-    Some(match outcome {
-        TicketOutcome::Linked(receipt) => {
-            TicketState::Linked { account, receipt: receipt.clone(), envelope: envelope.clone() }
-        }
-        TicketOutcome::Refused(reason) => TicketState::Refused { account, reason: reason.clone() },
+    match outcome {
+        TicketOutcome::Linked(receipt) => TicketState::Linked { account, receipt, envelope },
+        TicketOutcome::Refused(reason) => TicketState::Refused { account, reason },
         TicketOutcome::Cancelled => TicketState::Cancelled,
         TicketOutcome::Expired => TicketState::Expired,
-    })
+    }
 }
 
 /// The rejection for a step that the ticket's state does not allow.

@@ -559,6 +559,7 @@ fn apply_reports_touched_aggregates_and_effects() {
             wall_ms: 0,
             entropy: [1; 32],
             assigns_status_indexes: true,
+            is_compact: crate::IS_COMPACT,
             commands: vec![envelope(request(1), Principal::Cluster, command)],
         };
         let applied = apply(&shard.memory, &entry, shard.index + 1, REGION).unwrap();

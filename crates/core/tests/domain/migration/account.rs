@@ -45,8 +45,14 @@ impl World {
         *index += 1;
         let mut entropy = [u8::try_from(at).unwrap(); 32];
         entropy[..8].copy_from_slice(&index.to_be_bytes());
-        let entry =
-            Entry { elapsed_ms, wall_ms: *index, entropy, assigns_status_indexes: true, commands: vec![envelope] };
+        let entry = Entry {
+            elapsed_ms,
+            wall_ms: *index,
+            entropy,
+            assigns_status_indexes: true,
+            is_compact: crate::IS_COMPACT,
+            commands: vec![envelope],
+        };
         let applied = apply(memory, &entry, *index, region(at)).unwrap();
         assert_eq!(applied, apply(memory, &entry, *index, region(at)).unwrap(), "I14");
         memory.write(&applied.changes);

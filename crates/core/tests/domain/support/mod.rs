@@ -69,6 +69,7 @@ impl Shard {
             wall_ms: 1_700_000_000_000 + self.index,
             entropy,
             assigns_status_indexes: true,
+            is_compact: crate::IS_COMPACT,
             commands,
         };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();

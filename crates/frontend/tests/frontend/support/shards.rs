@@ -302,11 +302,18 @@ impl Groups {
 
     fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<CommitResult> {
         let region = self.region_of(shard);
+        let is_compact = *self.cluster_version.lock() >= ClusterVersion::COMPACT_TICKETS;
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
         group.index += 1;
-        let entry =
-            Entry { elapsed_ms, wall_ms: 1_700_000_000_000, entropy: [7; 32], assigns_status_indexes: true, commands };
+        let entry = Entry {
+            elapsed_ms,
+            wall_ms: 1_700_000_000_000,
+            entropy: [7; 32],
+            assigns_status_indexes: true,
+            is_compact,
+            commands,
+        };
         let applied = apply(&group.memory, &entry, group.index, region).unwrap();
         group.memory.write(&applied.changes);
         group.time_ms = applied.time_ms;

@@ -30,6 +30,7 @@ impl From<&Shard> for pb::Shard {
             last_status_index: shard.last_status_index,
             recovered_ms: shard.recovered_ms,
             suspending: shard.suspended_accounts,
+            waiting_tickets: shard.waiting_tickets,
             holding: shard.ownership.as_ref().map(Into::into),
         }
     }
@@ -47,6 +48,7 @@ impl TryFrom<pb::Shard> for Shard {
             last_status_index: shard.last_status_index,
             recovered_ms: shard.recovered_ms,
             suspended_accounts: shard.suspending,
+            waiting_tickets: shard.waiting_tickets,
             ownership: shard.holding.map(TryInto::try_into).transpose()?,
         })
     }

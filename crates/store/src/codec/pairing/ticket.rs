@@ -1,10 +1,12 @@
-//! Tickets, approvals, receipts and rejections.
+//! Tickets, approvals and rejections.
 
 use bytes::Bytes;
+use kindred_core::id::AccountId;
 use kindred_core::model::{
-    Approval, ApprovalKind, Method, Receipt, Rejection, Requester, Scan, Ticket, TicketOutcome, TicketState,
+    Approval, ApprovalKind, Method, Rejection, Requester, Scan, Ticket, TicketOutcome, TicketState,
 };
 
+use super::receipt::packed_receipt;
 use crate::codec::Malformed;
 use crate::codec::convert::{
     UNIT, account, decode_required, id, optional_id, raw, raw_account, required, struct_codec,
@@ -81,13 +83,6 @@ impl TryFrom<pb::Approval> for Approval {
     }
 }
 
-struct_codec! {
-    Receipt = pb::Receipt {
-        session: id, seq, version_before, version_after, digest_after: id, sessions_before: ids, sessions_after: ids,
-        log_index
-    }
-}
-
 impl From<&TicketOutcome> for pb::TicketOutcome {
     fn from(outcome: &TicketOutcome) -> Self {
         use pb::ticket_outcome::Outcome;
@@ -130,7 +125,13 @@ impl From<&Ticket> for pb::Ticket {
             opened_at_ms: ticket.opened_at_ms,
             deadline_ms: ticket.deadline_ms,
             version: ticket.version,
-            state: Some((&ticket.state).into()),
+            state: Some(match &ticket.state {
+                TicketState::Linked { account, receipt, envelope } if ticket.is_compact() => {
+                    linked_to_proto(account, packed_receipt(receipt), envelope)
+                }
+                state => state.into(),
+            }),
+            replies: ticket.replies.as_ref().map(Into::into),
         }
     }
 }
@@ -151,8 +152,14 @@ impl TryFrom<pb::Ticket> for Ticket {
             deadline_ms: ticket.deadline_ms,
             version: ticket.version,
             state: decode_required(ticket.state, "state of a ticket")?,
+            replies: ticket.replies.map(TryInto::try_into).transpose()?,
         })
     }
+}
+
+fn linked_to_proto(account: &AccountId, receipt: pb::Receipt, envelope: &[u8]) -> pb::ticket::State {
+    let (account, envelope) = (raw_account(account), Bytes::copy_from_slice(envelope));
+    pb::ticket::State::Linked(pb::Linked { account, receipt: Some(receipt), envelope })
 }
 
 impl From<&TicketState> for pb::ticket::State {
@@ -169,11 +176,7 @@ impl From<&TicketState> for pb::ticket::State {
                     approved_by: raw(approved_by),
                 })
             }
-            TicketState::Linked { account, receipt, envelope } => Self::Linked(pb::Linked {
-                account: raw_account(account),
-                receipt: Some(receipt.into()),
-                envelope: Bytes::copy_from_slice(envelope),
-            }),
+            TicketState::Linked { account, receipt, envelope } => linked_to_proto(account, receipt.into(), envelope),
             TicketState::Refused { account, reason } => {
                 Self::Refused(pb::Refused { account: raw_account(account), reason: Some(reason.into()) })
             }

@@ -1,0 +1,262 @@
+//! Stored replies, which make a retried request idempotent. A compact ticket carries its own
+//! ([`crate::model::TicketReplies`]); all others have a key each.
+
+use std::sync::Arc;
+
+use super::Tx;
+use crate::crypto::canonical::Canonical;
+use crate::crypto::request_hash;
+use crate::id::{Digest, KeyType, PublicKey, ShardId};
+use crate::limits::{RESULT_TTL_MS, TICKET_REPLIES_MAX};
+use crate::model::{InlineReply, Method, Rejection, Ticket, TicketReplies, TicketState};
+use crate::state_machine::command::{Command, Envelope};
+use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, Outcome, Reply};
+use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
+
+/// The reply to a retry, with the log position of the first attempt.
+pub(crate) struct StoredReply {
+    pub reply: Reply,
+    pub log_index: u64,
+    pub shard: Option<ShardId>,
+}
+
+impl Tx<'_> {
+    /// Runs the command and stores its reply, unless a reply is already stored under its request id.
+    pub(super) fn run_once(&mut self, envelope: &Envelope) -> Result<(Reply, u64), ReadError> {
+        if !self.shard.accepts_writes(|| envelope.command.slot()) {
+            return Ok((Err(Rejection::WrongShard), self.log_index));
+        }
+        let Some(key) = reply_key(envelope) else {
+            return Ok((self.run(envelope)?, self.log_index));
+        };
+        #[cfg(kindred_mutants)]
+        if crate::mutants::is("replies-not-kept")
+            || (crate::mutants::is("unlink-follows-device") && matches!(envelope.command, Command::Unlink { .. }))
+        {
+            return Ok((self.run(envelope)?, self.log_index));
+        }
+        let ticket = ticket_of(&key, |key| self.get(key))?;
+        let reply = if self.is_compact && ticket.is_none() && matches!(envelope.command, Command::Open { .. }) {
+            // A successful Open would have left its ticket, and one that fails does so again.
+            match self.open(envelope, None)? {
+                Err(rejection) => return Ok((Err(rejection), self.log_index)),
+                opened => opened,
+            }
+        } else if let Some(stored) = stored_reply(envelope, (&key, ticket), |key| self.get(key))? {
+            return Ok((stored.reply, stored.log_index));
+        } else {
+            self.run(envelope)?
+        };
+        Ok((self.store_reply(envelope, key, reply)?, self.log_index))
+    }
+
+    /// Stores `reply` and returns it. A ticket in it is replaced by the one that is now stored.
+    fn store_reply(&mut self, envelope: &Envelope, key: Key, reply: Reply) -> Result<Reply, ReadError> {
+        let (request, command_hash, log_index) = (envelope.request, fingerprint(envelope), self.log_index);
+        let has_room = |replies: &TicketReplies| replies.inline.len() < TICKET_REPLIES_MAX;
+        let mut reply = match reply {
+            Err(Rejection::AccountElsewhere(_)) => return Ok(reply),
+            #[cfg(kindred_mutants)]
+            Ok(Outcome::Ticket(ref ticket))
+                if crate::mutants::is("linked-ticket-forgets-reply") && ticket.state.is_terminal() =>
+            {
+                return Ok(reply);
+            }
+            Ok(Outcome::Ticket(ticket)) if ticket.replies.as_ref().is_some_and(has_room) => {
+                let inline = InlineReply { request, command_hash: first_half(&command_hash), log_index, shard: None };
+                return Ok(Ok(Outcome::Ticket(self.update_replies(ticket, |replies| replies.inline.push(inline)))));
+            }
+            other => other,
+        };
+        let stored = match &reply {
+            // Do not copy the ticket and its envelope into the stored reply; a retry reads the ticket itself.
+            Ok(Outcome::Ticket(_)) => Ok(Outcome::Done),
+            other => other.clone(),
+        };
+        let ticket = ticket_of(&key, |key| self.get(key))?;
+        let ticket = ticket.filter(|ticket| ticket.replies.as_ref().is_some_and(|replies| !replies.has_overflow));
+        #[cfg(kindred_mutants)]
+        let ticket = ticket.filter(|_| !crate::mutants::is("ticket-overflow-unmarked"));
+        if let Some(ticket) = ticket {
+            let marked = self.update_replies(ticket, |replies| replies.has_overflow = true);
+            if let Ok(Outcome::Ticket(ticket)) = &mut reply {
+                *ticket = marked;
+            }
+        }
+        match &key {
+            Key::TicketReply(ticket, request) => self.schedule_ticket_reply_removal(ticket, request)?,
+            Key::AccountReply(account, _) => {
+                self.set_timer(self.now() + RESULT_TTL_MS, Timer::AccountReplyRemoval(account.clone(), request));
+            }
+            _ => {}
+        }
+        self.put(key, Record::Reply(IdempotencyRecord { command_hash, log_index, reply: stored, shard: None }));
+        Ok(reply)
+    }
+
+    fn update_replies(&mut self, mut ticket: Arc<Ticket>, update: impl FnOnce(&mut TicketReplies)) -> Arc<Ticket> {
+        // Dropping the pointer that the command has just written avoids a copy.
+        self.delete(Key::Ticket(ticket.id));
+        if let Some(replies) = &mut Arc::make_mut(&mut ticket).replies {
+            update(replies);
+        }
+        self.put(Key::Ticket(ticket.id), Record::Ticket(ticket.clone()));
+        ticket
+    }
+}
+
+/// The key for the reply to `envelope`, unless a ticket carries it; `None` if the reply is not stored.
+pub(crate) fn reply_key(envelope: &Envelope) -> Option<Key> {
+    match envelope.command.aggregate()? {
+        Aggregate::Account(account) => Some(Key::AccountReply(account, envelope.request)),
+        Aggregate::Ticket(ticket) => Some(Key::TicketReply(ticket, envelope.request)),
+        Aggregate::Revoked | Aggregate::Moves => None,
+    }
+}
+
+/// The ticket that a [`reply_key`] is about, if it exists.
+pub(crate) fn ticket_of(
+    key: &Key,
+    get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
+) -> Result<Option<Arc<Ticket>>, ReadError> {
+    let Key::TicketReply(id, _) = key else { return Ok(None) };
+    Ok(record!(Ticket, get(&Key::Ticket(*id))?))
+}
+
+/// The reply to `envelope` if it is a retry: the stored one, or the current ticket for commands that return a ticket.
+/// `key` and `ticket` come from [`reply_key`] and [`ticket_of`].
+pub(crate) fn stored_reply(
+    envelope: &Envelope,
+    (key, ticket): (&Key, Option<Arc<Ticket>>),
+    get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
+) -> Result<Option<StoredReply>, ReadError> {
+    let replies = ticket.as_ref().and_then(|ticket| ticket.replies.as_ref());
+    let inline = replies.and_then(|replies| replies.inline.iter().find(|inline| inline.request == envelope.request));
+    let (is_same, reply, log_index, shard) = match inline {
+        Some(inline) => {
+            let is_same = inline.command_hash == first_half(&fingerprint(envelope));
+            (is_same, Ok(Outcome::Done), inline.log_index, inline.shard)
+        }
+        None if replies.is_some_and(|replies| !replies.has_overflow) => return Ok(None),
+        None => {
+            let Some(Record::Reply(stored)) = get(key)? else { return Ok(None) };
+            (stored.command_hash == fingerprint(envelope), stored.reply, stored.log_index, stored.shard)
+        }
+    };
+    let reply = match (reply, ticket) {
+        _ if !is_same => Err(Rejection::RequestIdReused),
+        (Ok(Outcome::Done), Some(ticket)) => match (&ticket.state, &envelope.command) {
+            (TicketState::Refused { reason, .. }, Command::Approve { .. }) => Err(reason.clone()),
+            _ => Ok(Outcome::Ticket(ticket)),
+        },
+        (Ok(Outcome::Done), None) if matches!(key, Key::TicketReply(..)) => Err(Rejection::TicketNotFound),
+        (reply, _) => reply,
+    };
+    Ok(Some(StoredReply { reply, log_index, shard }))
+}
+
+fn first_half(hash: &Digest) -> [u8; 16] {
+    std::array::from_fn(|at| hash.0[at])
+}
+
+/// Hashes what the caller requested. Fields added by frontends, gateways and leaders (a fresh read, a version, a
+/// location, a key) are excluded, so that a retry through another node counts as the same request.
+fn fingerprint(envelope: &Envelope) -> Digest {
+    let c = |name: &str| Canonical::new("kindred/command/v1").bytes(name.as_bytes());
+    let signer = envelope.principal.key().map_or(KeyType::Ed25519, PublicKey::key_type);
+    match &envelope.command {
+        // The home region is excluded: it comes from the claim and may change before a retry.
+        Command::Register { account, claim, device_key, device, .. } => c("register")
+            .bytes(request_hash::register(account, device_key, device).as_bytes())
+            .bytes(claim.as_bytes())
+            .digest(),
+        Command::SetLimit { account, limit } => c("set-limit").bytes(account.as_bytes()).u64((*limit).into()).digest(),
+        Command::Open { ticket, device_key, requester, method, .. } => {
+            let bytes = c("open")
+                .bytes(ticket.as_bytes())
+                .bytes(device_key.as_bytes())
+                .bytes(requester.device.platform.as_bytes())
+                .bytes(requester.device.app_version.as_bytes())
+                .bytes(&requester.device.display_name);
+            match method {
+                Method::Qr => bytes.digest(),
+                Method::Code { account, .. } => bytes.bytes(account.as_bytes()).digest(),
+            }
+        }
+        Command::Scan { ticket, scan } => {
+            c("scan").bytes(ticket.as_bytes()).bytes(scan.account.as_bytes()).bytes(scan.approver.as_bytes()).digest()
+        }
+        Command::ScanCode { ticket, scan, attempt_digest, .. } => c("scan-code")
+            .bytes(ticket.as_bytes())
+            .bytes(scan.account.as_bytes())
+            .bytes(scan.approver.as_bytes())
+            .bytes(attempt_digest.as_bytes())
+            .digest(),
+        // The approval's hash covers the envelope; a mismatch is rejected as ApprovalInvalid.
+        Command::Approve { ticket, approval, number, .. } => c("approve")
+            .bytes(ticket.as_bytes())
+            .bytes(request_hash::approve_by(signer, approval, *number).as_bytes())
+            .digest(),
+        Command::Deny { ticket } => c("deny").bytes(ticket.as_bytes()).digest(),
+        Command::Cancel { ticket } => c("cancel").bytes(ticket.as_bytes()).digest(),
+        Command::Unlink { account, session } => {
+            c("unlink").bytes(account.as_bytes()).bytes(session.as_bytes()).digest()
+        }
+        Command::UnlinkOthers { account, keep, .. } => {
+            c("unlink-others").bytes(account.as_bytes()).bytes(keep.as_bytes()).digest()
+        }
+        Command::Revoke { account, session } => {
+            c("revoke").bytes(account.as_bytes()).bytes(session.as_bytes()).digest()
+        }
+        Command::Lock { account, locked } => c("lock").bytes(account.as_bytes()).u64((*locked).into()).digest(),
+        Command::Pin { account, session, pinned } => {
+            c("pin").bytes(request_hash::pin(account, session, *pinned).as_bytes()).digest()
+        }
+        Command::RotateDeviceKey { account, session, device_key } => {
+            c("rotate").bytes(request_hash::rotate(account, session, device_key).as_bytes()).digest()
+        }
+        Command::ReplacePrimary { account, device_key, device, keep_companions, .. } => c("replace-primary")
+            .bytes(request_hash::replace_primary(account, device_key, device, *keep_companions).as_bytes())
+            .digest(),
+        Command::AccountRecovery { account, step } => {
+            let (method, arguments) = step.signed_request(account);
+            c(method).bytes(arguments.as_bytes()).digest()
+        }
+        Command::Delete { account, .. } => c("delete").bytes(account.as_bytes()).digest(),
+        Command::MoveHome { account, to } => c("move-home").bytes(account.as_bytes()).u64(to.0.into()).digest(),
+        Command::Connect { account, session, gateway, continues } => c("connect")
+            .bytes(account.as_bytes())
+            .bytes(session.as_bytes())
+            .bytes(gateway.as_bytes())
+            .u64(*continues)
+            .digest(),
+        Command::Handoff { account, companion, step } => {
+            let (method, arguments) = crate::handoff::request_hash::of_step(account, companion, step);
+            c(method).bytes(arguments.as_bytes()).digest()
+        }
+        // Inherently idempotent; no reply is stored.
+        Command::Claim { .. }
+        | Command::ConfirmClaim { .. }
+        | Command::MarkDeleted { .. }
+        | Command::Expire { .. }
+        | Command::Settle { .. }
+        | Command::Link { .. }
+        | Command::DecideTicket { .. }
+        | Command::Tick
+        | Command::AckEffects { .. }
+        | Command::AttachCode { .. }
+        | Command::HoldCode { .. }
+        | Command::DetachCode { .. }
+        | Command::Install { .. }
+        | Command::RegionKeys(_)
+        | Command::Registry(_)
+        | Command::Move(_)
+        | Command::Transfer(_)
+        | Command::Repair(_)
+        | Command::Touch { .. }
+        | Command::ReportHandoffs(_)
+        | Command::Sweep { .. }
+        | Command::Suspend { .. }
+        | Command::Lift { .. } => c("none").digest(),
+    }
+}

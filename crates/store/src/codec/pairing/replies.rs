@@ -1,0 +1,45 @@
+//! The stored replies that a compact ticket carries.
+
+use bytes::{Buf as _, BufMut as _};
+use kindred_core::id::{RequestId, ShardId};
+use kindred_core::limits::TICKET_REPLIES_MAX;
+use kindred_core::model::{InlineReply, TicketReplies};
+
+use crate::codec::Malformed;
+use crate::proto::storage::v1 as pb;
+
+const REPLY_BYTES: usize = 44;
+/// Stands for the ticket's own shard. No shard has this id.
+const OWN_SHARD: u32 = crate::keys::NODE.0;
+
+impl From<&TicketReplies> for pb::TicketReplies {
+    fn from(replies: &TicketReplies) -> Self {
+        let mut inline = Vec::with_capacity(replies.inline.len() * REPLY_BYTES);
+        for reply in &replies.inline {
+            inline.put_slice(reply.request.as_bytes());
+            inline.put_slice(&reply.command_hash);
+            inline.put_u64(reply.log_index);
+            inline.put_u32(reply.shard.map_or(OWN_SHARD, |shard| shard.0));
+        }
+        Self { inline: inline.into(), has_overflow: replies.has_overflow }
+    }
+}
+
+impl TryFrom<pb::TicketReplies> for TicketReplies {
+    type Error = Malformed;
+    fn try_from(replies: pb::TicketReplies) -> Result<Self, Malformed> {
+        match replies.inline.as_chunks() {
+            (all, []) if all.len() <= TICKET_REPLIES_MAX => {
+                Ok(Self { inline: all.iter().map(read_reply).collect(), has_overflow: replies.has_overflow })
+            }
+            _ => Err(Malformed("replies of a ticket")),
+        }
+    }
+}
+
+fn read_reply(bytes: &[u8; REPLY_BYTES]) -> InlineReply {
+    let mut rest = bytes.as_slice();
+    let (request, command_hash) = (RequestId(rest.get_u128().to_be_bytes()), rest.get_u128().to_be_bytes());
+    let (log_index, shard) = (rest.get_u64(), rest.get_u32());
+    InlineReply { request, command_hash, log_index, shard: (shard != OWN_SHARD).then_some(ShardId(shard)) }
+}
