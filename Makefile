@@ -38,6 +38,9 @@ LINTED_PYTHON := $(wildcard tests/deploy tests/kubernetes)
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json
 # Release 0.1.0, with which every later commit stays compatible.
 FIRST_RELEASE := f484e6e
+# The build that the performance targets compare with.
+BENCH_BASELINE := 14fa4dde
+COMPARISON := docs/reference/benchmark-comparison
 RUNS ?= 20
 KILLS ?= 1000
 LOSSES ?= 20
@@ -50,7 +53,7 @@ SCENARIO ?= default
 
 .PHONY: help setup env demo kindred programs build release dist package test test-crate test-deploy test-web \
 	check check-dependencies check-python check-web web kubernetes-test \
-	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare
+	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare bench-page
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 22
@@ -185,10 +188,14 @@ fuzz-guided: ## run cargo fuzz for FUZZ_SECONDS (60) on each of FUZZ_TARGETS (al
 bench: release ## measure throughput and latency of links, validations, pairings and watches (BENCH=flags)
 	@"$(RELEASE_DIR)/kindred" bench $(BENCH)
 
-bench-compare: release ## compare with etcd, PostgreSQL and Redis; writes the comparison page (COMPARE=flags)
+bench-compare: release ## compare with etcd, PostgreSQL and Redis; writes the page (COMPARE=flags, BASELINE=binary)
 	@scripts/bench-peers
-	@"$(RELEASE_DIR)/kindred" bench compare --plaintext --threads 2 --round 8000 \
-		--report docs/reference/benchmark-comparison.md $(COMPARE)
+	@baseline="$(BASELINE)"; baseline=$${baseline:-$$(scripts/build-previous --release $(BENCH_BASELINE))}; \
+		"$(RELEASE_DIR)/kindred" bench compare --baseline "$$baseline" \
+		--save $(COMPARISON).json --report $(COMPARISON).md $(COMPARE)
+
+bench-page: programs ## generate the comparison page and its plot from the saved results, without measuring
+	@"$(KINDRED)" bench compare --from $(COMPARISON).json --report $(COMPARISON).md
 
 mutants-core: ## run cargo-mutants on the core crate (CORE="--shard 0/8")
 	@scripts/mutants-core $(CORE)

@@ -106,6 +106,35 @@ fn compare_lists_missing_packages() {
     assert!(stderr.contains("apt-get install etcd-server redis-server") && stderr.lines().count() == 1, "{stderr}");
 }
 
+/// Without the other systems, which need not be installed.
+#[test]
+fn compare_runs_every_section_and_regenerates_its_page() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).to_str().unwrap().to_owned();
+    let (saved, page, again) = (path("saved.json"), path("page.md"), path("again.md"));
+    let sizes = "compare --quick --systems kindred --no-trial --rounds 1 --round 200 --store 0 --large-store 6000 \
+                 --accounts 100 --kill-writes 1000";
+    let output = bench(&sizes.split(' ').chain(["--save", &saved, "--report", &page]).collect::<Vec<_>>(), None);
+    let (report, stderr) = parse(&output);
+    assert_eq!((output.status.code(), &report["complete"]), (Some(0), &Value::from(true)), "{stderr}");
+    let points = report["points"].as_array().unwrap();
+    assert_eq!(points.len(), 11, "one for each workload: {stderr}");
+    for point in points {
+        assert!(point["server_us"].as_f64() > Some(0.0) && point["generator_us"].as_f64() > Some(0.0), "{point}");
+    }
+    assert!(report["gaps_ms"]["kindred"][0].as_f64() > Some(0.0), "{stderr}");
+    assert!(report["disk_bytes_per_account"]["Kindred"].as_f64() > Some(3.0 * 32.0), "three device keys: {stderr}");
+    let targets = report["targets"].as_array().unwrap();
+    let decided = targets.iter().filter(|target| target["verdict"] == "PASS" || target["verdict"] == "MISS");
+    assert_eq!((targets.len(), decided.count()), (10, 3), "the others need etcd or the baseline: {targets:?}");
+
+    assert!(bench(&["compare", "--from", &saved, "--report", &again], None).status.success());
+    let read = |name: &str| std::fs::read_to_string(path(name)).unwrap();
+    assert_eq!(read("again.md").replace("again.svg", "page.svg"), read("page.md"));
+    assert!(read("page.md").contains("quick run") && read("again.svg").starts_with("<svg"));
+    assert_eq!(bench(&["compare", "--from", &page], None).status.code(), Some(2), "a page is not a result");
+}
+
 #[test]
 fn backup_bench_finds_every_account_after_the_restore() {
     let output = bench(&["backup", "--accounts", "200", "--output", "json"], None);
