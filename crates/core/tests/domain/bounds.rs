@@ -36,6 +36,7 @@ fn documented_limits_match_the_constants() {
         CODES_KEPT_MS,
         TICKET_KEPT_MS,
         OUTCOME_TTL_MS,
+        TICKET_REPLIES_MAX,
         QUARANTINE_MS,
         ACCOUNT_RECOVERY_WAIT_MS_DEFAULT,
         ACCOUNT_RECOVERY_WAIT_MS_MIN,

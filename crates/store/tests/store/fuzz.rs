@@ -14,7 +14,7 @@ use kindred_test_support::allocation::bounded;
 use kindred_test_support::fuzz;
 
 use crate::support::entry_of;
-use crate::{registry, samples, slot_migration};
+use crate::{compact_tickets, registry, samples, slot_migration};
 
 const ROUNDS: usize = 3_000;
 
@@ -36,7 +36,7 @@ fn fuzz_codec<T: PartialEq + Debug>(
 
 #[test]
 fn records() {
-    let records = samples::records();
+    let records = [samples::records(), compact_tickets::records()].concat();
     let payloads: Vec<_> = records
         .iter()
         .map(|(_, record)| codec::encode_record(record))

@@ -30,7 +30,8 @@ fn key(random: &mut Random) -> Key {
         8 => Key::TicketReply(ticket, request),
         9 => Key::Timer(
             number,
-            match random.below(13) {
+            match random.below(14) {
+                13 => Timer::TicketExpiry(ticket),
                 0 => Timer::TicketDeadline(ticket),
                 1 => Timer::Saga(ticket),
                 2 => Timer::TicketRemoval(ticket),

@@ -9,6 +9,7 @@ mod audit;
 mod bundles;
 mod codec;
 mod codes;
+mod compact_tickets;
 mod connections;
 mod fuzz;
 mod golden;

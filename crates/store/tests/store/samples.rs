@@ -160,6 +160,24 @@ pub fn ticket(state: TicketState) -> Ticket {
     }
 }
 
+/// A linked compact ticket. Its receipt lists `sessions` sessions before the link, of which one may be replaced.
+pub fn compact_ticket(sessions: u8, replaced: Option<u8>) -> Ticket {
+    let id = |n: u8| SessionId([10 + n; 16]);
+    let sessions_after = (0..sessions).filter(|n| Some(*n) != replaced).map(id).chain([receipt().session]).collect();
+    let receipt = Receipt { sessions_before: (0..sessions).map(id).collect(), sessions_after, ..receipt() };
+    let inline = [(3, Some(kindred_core::id::ShardId(100))), (4, None), (5, None)].map(|(n, shard)| {
+        kindred_core::model::InlineReply {
+            request: RequestId([n; 16]),
+            command_hash: [9; 16],
+            log_index: n.into(),
+            shard,
+        }
+    });
+    let replies =
+        Some(kindred_core::model::TicketReplies { inline: inline.to_vec(), has_overflow: replaced.is_some() });
+    Ticket { replies, ..ticket(TicketState::Linked { account: account_id(), receipt, envelope: b"sealed".to_vec() }) }
+}
+
 pub fn directory_entry(state: DirectoryState) -> DirectoryEntry {
     DirectoryEntry { account: account_id(), claim: ClaimId([1; 16]), home: RegionIndex(2), state }
 }

@@ -160,6 +160,7 @@ fn late_steps_change_nothing() {
 #[test]
 fn migrated_ticket_has_one_deadline_and_expires_at_its_owner() {
     let mut world = World::new();
+    world.source.is_compact = false;
     world.source.run(open(3, 9)).unwrap();
     let (id, stage_step) = (ticket_id(3, 9), world.copy());
     world.destination.sleep(1_000);
@@ -177,6 +178,33 @@ fn migrated_ticket_has_one_deadline_and_expires_at_its_owner() {
     run_step(&mut world.source, SlotMigrationStep::Clear { epoch, keys }).unwrap();
     assert_eq!((deadlines(&world.source), world.source.count(|key| key.slot().is_some())), (0, 0));
     assert_eq!(run_step(&mut world.source, SlotMigrationStep::Finish { epoch }), DONE);
+}
+
+#[test]
+fn compact_ticket_migrates_with_its_replies_and_deadline() {
+    let mut world = World::new();
+    world.source.is_compact = true;
+    world.source.run(open(3, 9)).unwrap();
+    let (id, opened_at) = (ticket_id(3, 9), world.source.index);
+    world.copy();
+    for shard in [&mut world.source, &mut world.destination] {
+        shard.sleep(QR_TICKET_TTL_MS);
+        shard.tick(1);
+        assert_eq!(shard.ticket(&id).state, TicketState::Open, "no shard may write the slot");
+        assert_eq!(shard.clock().waiting_tickets, 1);
+    }
+    world.fence();
+    world.send_map();
+    let (epoch, keys) = (world.epoch + 1, world.source.memory.records.keys().cloned().collect());
+    run_step(&mut world.source, SlotMigrationStep::Clear { epoch, keys }).unwrap();
+    for shard in [&mut world.source, &mut world.destination] {
+        shard.sleep(kindred_core::limits::TICK_INTERVAL_MS);
+        shard.tick(1);
+        assert_eq!((shard.due(&Timer::TicketExpiry(id)), shard.clock().waiting_tickets), (Vec::new(), 0));
+    }
+    let (reply, log_index) = world.destination.entry(0, vec![open(3, 9)]).remove(0);
+    assert_eq!((reply_name(&reply).as_str(), log_index), ("expired", opened_at));
+    assert_eq!(world.destination.ticket(&id).replies.unwrap().inline[0].shard, Some(SOURCE));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod code_admission;
 mod codes;
+mod compact;
 mod same_shard;
 mod terms;
 mod tickets;

@@ -20,6 +20,12 @@ struct Pairing {
 
 impl Pairing {
     /// The shard's timers as `(due_ms, timer)`. Timers that share one `Record::Removals` are listed individually.
+    /// The stored ticket, without the replies that any request may add.
+    fn without_replies(&self) -> Option<Ticket> {
+        let Record::Ticket(ticket) = self.shard.memory.records.get(&Key::Ticket(self.ticket))? else { return None };
+        Some(Ticket { replies: None, ..Ticket::clone(ticket) })
+    }
+
     fn timers(&self) -> Vec<(u64, Timer)> {
         let one_by_one = |(key, record): (&Key, &Record)| match (key, record) {
             (Key::Timer(due_ms, _), Record::Removals(timers)) => timers.iter().map(|t| (*due_ms, t.clone())).collect(),
@@ -146,11 +152,11 @@ fn transitions_match_the_table() {
     for (step, live, terminal) in TABLE {
         for (state, expected) in STATES.iter().zip(live.iter().chain(terminal)) {
             let mut pairing = Pairing::at(state);
-            let before = pairing.shard.memory.records.get(&Key::Ticket(pairing.ticket)).cloned();
+            let before = pairing.without_replies();
             let reply = pairing.step(step);
             let (replied, leads_to) = expected.split_once(" → ").unwrap_or((expected, state));
             assert_eq!((reply_name(&reply).as_str(), pairing.state()), (replied, leads_to), "{step} in {state}");
-            let after = pairing.shard.memory.records.get(&Key::Ticket(pairing.ticket)).cloned();
+            let after = pairing.without_replies();
             assert_eq!(before != after, expected.contains('→'), "{step} in {state} changes the ticket");
         }
     }
@@ -165,6 +171,10 @@ fn every_state_has_exactly_one_timer() {
             let _ = pairing.step(step);
             let of_ticket = pairing.timers().into_iter().filter_map(|(_, timer)| match timer {
                 Timer::TicketDeadline(t) if t == pairing.ticket => Some("deadline"),
+                // This timer is not deleted when the ticket stops waiting.
+                Timer::TicketExpiry(t) if t == pairing.ticket && matches!(pairing.state(), "open" | "scanned") => {
+                    Some("deadline")
+                }
                 Timer::Saga(t) if t == pairing.ticket => Some("saga"),
                 Timer::TicketRemoval(t) if t == pairing.ticket => Some("removal"),
                 _ => None,
@@ -330,6 +340,7 @@ fn removals_of_one_entry_share_a_timer() {
     let mut shard = Shard::default();
     let opened: Vec<_> = (1..=40).map(|n| open(n, OPENED_BY)).collect();
     let tickets: Vec<_> = (1..=40).map(|n| ticket_id(n, OPENED_BY)).collect();
+    shard.is_compact = false;
     shard.entry(0, opened);
     let stored = |shard: &Shard| shard.count(|key| matches!(key, Key::TicketReply(..)));
     let removals = |shard: &Shard| shard.count(|key| matches!(key, Key::Timer(_, timer) if timer.is_removal()));
@@ -385,7 +396,9 @@ fn removal_backlog_clears_in_one_round() {
         ticks += 1;
     }
     assert!(ticks <= limits::TICKS_AT_ONCE_MAX, "{ticks}");
-    assert_eq!(find(&pairing.shard, is_deadline), 1);
+    // Tick itself expires a compact ticket.
+    let expected = if crate::IS_COMPACT { (0, "expired") } else { (1, "open") };
+    assert_eq!((find(&pairing.shard, is_deadline), pairing.state()), expected);
 }
 
 #[test]
@@ -412,8 +425,8 @@ fn two_ticks_in_one_entry_do_not_remove_what_was_written_between_them() {
     let tick = || envelope(request(0), Principal::Cluster, Command::Tick);
     pairing.shard.entry(0, vec![tick(), open(NEW, OPENED_BY), tick()]);
     assert_eq!(pairing.state(), "open", "the reopened ticket survives");
-    let reply = Key::TicketReply(pairing.ticket, request(OPENED_BY));
-    assert!(pairing.shard.memory.records.contains_key(&reply), "its stored reply survives");
+    let reopened_at = pairing.shard.index;
+    assert_eq!(pairing.shard.entry(0, vec![open(NEW, OPENED_BY)])[0].1, reopened_at, "its stored reply survives");
 }
 
 #[test]

@@ -5,10 +5,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, Digest, SessionId, TicketId};
-use kindred_core::limits::REVOCATION_TTL_MS;
-use kindred_core::model::{Account, Actor, EndReason, Role, Session, SetChange, Stub, TicketOutcome, Tombstone};
+use kindred_core::limits::{REVOCATION_TTL_MS, TICKET_REPLIES_MAX};
+use kindred_core::model::{
+    Account, Actor, EndReason, Role, Session, SetChange, Stub, TicketOutcome, TicketState, Tombstone,
+};
 use kindred_core::state_machine::memory::Memory;
-use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_core::state_machine::state::{Key, Record, Shard, Timer};
 
 /// History accumulated over the whole run.
 #[derive(Clone, Default)]
@@ -32,6 +34,7 @@ impl InvariantChecker {
         }
         self.check_tombstones(after);
         check_revocations(before, after);
+        check_compact_tickets(before, after);
         for (key, record) in &before.records {
             // A ticket outcome may expire, but never changes (I6).
             if let (Key::Outcome(..), Record::Outcome(previous)) = (key, record) {
@@ -155,9 +158,11 @@ impl InvariantChecker {
             assert!(live.iter().all(|s| s.device_key != session.device_key), "I6: a device has two sessions");
             if let Some(ticket) = session.ticket {
                 assert!(self.tickets.insert((account.id.clone(), ticket)), "I6: ticket reused");
-                let outcome = after.records.get(&Key::Outcome(account.id.clone(), ticket));
-                let names_session =
-                    matches!(outcome, Some(Record::Outcome(TicketOutcome::Linked(r))) if r.session == session.id);
+                let outcome = match after.records.get(&Key::Outcome(account.id.clone(), ticket)) {
+                    Some(Record::Outcome(outcome)) => Some(outcome.clone()),
+                    _ => outcome_in_ticket(after, &account.id, &ticket),
+                };
+                let names_session = matches!(outcome, Some(TicketOutcome::Linked(r)) if r.session == session.id);
                 assert!(names_session, "I6: the ticket outcome does not name the session");
             }
             live.push(session.clone());
@@ -299,4 +304,47 @@ fn actor_of(tombstone: &Tombstone, live: &[Session], after: &Memory) -> Option<S
     });
     let actor = live.iter().find(|s| s.id == id).cloned().or(ended);
     Some(actor.expect("I3: the actor was never a session"))
+}
+
+/// The decision that a compact ticket records.
+pub fn outcome_in_ticket(memory: &Memory, id: &AccountId, ticket: &TicketId) -> Option<TicketOutcome> {
+    let Record::Ticket(ticket) = memory.records.get(&Key::Ticket(*ticket))? else { return None };
+    match (&ticket.replies, ticket.state.clone()) {
+        (Some(_), TicketState::Linked { account, receipt, .. }) if account == *id => {
+            Some(TicketOutcome::Linked(receipt))
+        }
+        (Some(_), TicketState::Refused { account, reason }) if account == *id => Some(TicketOutcome::Refused(reason)),
+        _ => None,
+    }
+}
+
+/// I36: a compact ticket leads to each of its stored replies. While it waits, it has a timer and is counted.
+fn check_compact_tickets(before: &Memory, after: &Memory) {
+    let timers = after.records.iter().flat_map(|pair| match pair {
+        (_, Record::Removals(timers)) => timers.as_slice(),
+        (Key::Timer(_, timer), _) => std::slice::from_ref(timer),
+        _ => &[],
+    });
+    let timers: BTreeSet<_> = timers.collect();
+    let mut waiting = 0;
+    for (key, record) in &after.records {
+        if let Record::Ticket(ticket) = record
+            && let Some(replies) = &ticket.replies
+        {
+            assert!(replies.inline.len() <= TICKET_REPLIES_MAX, "I36: too many replies");
+            assert_eq!(replies.inline[0].request, ticket.opened_by, "I36: the reply to Open is missing");
+            if matches!(ticket.state, TicketState::Open | TicketState::Scanned(_)) {
+                assert!(timers.contains(&Timer::TicketExpiry(ticket.id)), "I36: no deadline");
+                waiting += 1;
+            }
+        }
+        if let Key::TicketReply(id, _) = key
+            && !before.records.contains_key(key)
+            && [before, after].iter().all(|memory| memory.records.contains_key(&Key::Ticket(*id)))
+            && let Record::Ticket(ticket) = &after.records[&Key::Ticket(*id)]
+        {
+            assert!(ticket.replies.as_ref().is_none_or(|replies| replies.has_overflow), "I36: unreachable reply");
+        }
+    }
+    assert_eq!(Shard::of(after).unwrap().waiting_tickets, waiting, "I36: miscounted tickets");
 }

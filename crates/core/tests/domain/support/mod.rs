@@ -37,13 +37,22 @@ pub const TICKET_KEY: TicketKey = TicketKey([0x44; 32]);
 pub static TICKET_KEYS: LazyLock<TicketKeys> = LazyLock::new(|| TicketKeys::new(Some(TICKET_KEY.id()), [TICKET_KEY]));
 
 /// One shard that stores accounts, tickets and directory entries.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct Shard {
     pub memory: Memory,
     pub index: u64,
+    /// Whether its entries are those of cluster version 2.
+    pub is_compact: bool,
     counter: u64,
     skip_checks: bool,
     checker: invariants::InvariantChecker,
+}
+
+impl Default for Shard {
+    fn default() -> Self {
+        let (memory, checker) = Default::default();
+        Self { memory, index: 0, is_compact: crate::IS_COMPACT, counter: 0, skip_checks: false, checker }
+    }
 }
 
 impl Shard {
@@ -69,7 +78,7 @@ impl Shard {
             wall_ms: 1_700_000_000_000 + self.index,
             entropy,
             assigns_status_indexes: true,
-            is_compact: crate::IS_COMPACT,
+            is_compact: self.is_compact,
             commands,
         };
         let applied = apply(&self.memory, &entry, self.index, REGION).unwrap();
@@ -174,7 +183,7 @@ impl Shard {
     pub fn outcome(&self, account: &AccountId, ticket: &TicketId) -> Option<TicketOutcome> {
         match self.memory.get(&Key::Outcome(account.clone(), *ticket)).unwrap() {
             Some(Record::Outcome(outcome)) => Some(outcome),
-            _ => None,
+            _ => invariants::outcome_in_ticket(&self.memory, account, ticket),
         }
     }
 

@@ -188,7 +188,14 @@ impl Fixture {
             self.cluster.groups.snapshot().into_iter().flat_map(|(shard, memory)| {
                 memory.records.into_iter().map(move |(key, record)| ((shard, key), record))
             });
-        all.filter(|((_, key), _)| *key != Key::Shard).collect()
+        // A ticket's stored replies are not compared, like those under keys of their own.
+        let without_replies = |(key, mut record)| {
+            if let Record::Ticket(ticket) = &mut record {
+                std::sync::Arc::make_mut(ticket).replies = None;
+            }
+            (key, record)
+        };
+        all.filter(|((_, key), _)| *key != Key::Shard).map(without_replies).collect()
     }
 
     /// Describes the first difference from `before`. Ignores new stored replies and their removal timers, since a shard

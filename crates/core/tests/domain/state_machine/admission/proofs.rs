@@ -218,8 +218,11 @@ fn replayed_request_never_runs_twice() {
     for (name, mut fixture, submission) in valid_submissions() {
         let envelope = fixture.admit(&submission).unwrap();
         let first = fixture.shard.run(envelope);
-        let stored =
-            |fixture: &Fixture| fixture.shard.count(|key| matches!(key, Key::AccountReply(..) | Key::TicketReply(..)));
+        let is_stored = |key: &Key| match key {
+            Key::Ticket(_) => crate::IS_COMPACT,
+            _ => matches!(key, Key::AccountReply(..) | Key::TicketReply(..)),
+        };
+        let stored = |fixture: &Fixture| fixture.shard.count(is_stored);
         // Replay the request every minute, until after the stored reply has expired.
         let mut left_ms = limits::RESULT_TTL_MS + HOUR_MS;
         while left_ms > 0 {
