@@ -31,7 +31,7 @@ impl RocksEngine {
         if exists(path)? {
             wal::check(path)?;
         }
-        let db = DB::open_cf_descriptors(&options::database()?, path, options::columns()?);
+        let db = DB::open_cf_descriptors(&options::database()?, path, options::columns());
         let db = Arc::new(db.map_err(error::from_rocksdb)?);
         let reclaimer = Some(Reclaimer::start(db.clone())?);
         tracing::info!(path = %path.display(), "store opened");
@@ -43,7 +43,7 @@ impl RocksEngine {
         check_cpu()?;
         let open = || {
             wal::check(path)?;
-            let db = DB::open_cf_descriptors_read_only(&options::database()?, path, options::columns()?, false);
+            let db = DB::open_cf_descriptors_read_only(&options::database()?, path, options::columns(), false);
             Ok(Arc::new(Self {
                 db: Arc::new(db.map_err(error::from_rocksdb)?),
                 path: path.to_owned(),

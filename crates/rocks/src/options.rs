@@ -22,7 +22,9 @@ const BLOCK_CACHE_BYTES: usize = 128 * MIB;
 
 pub(crate) fn database() -> Result<Options, Error> {
     // Preallocation would reserve a whole memtable of disk space for each write-ahead log, however little is written.
-    let mut options = parse("allow_fallocate=false")?;
+    // The `rocksdb` crate has no method for this option.
+    let mut options =
+        Options::default().get_options_from_string("allow_fallocate=false").map_err(error::from_rocksdb)?;
     options.create_if_missing(true);
     options.create_missing_column_families(true);
     // The default point-in-time recovery would silently drop every synced vote and entry after the first corruption.
@@ -53,20 +55,19 @@ pub(crate) fn database() -> Result<Options, Error> {
 }
 
 /// Describes the column families, which share one block cache.
-pub(crate) fn columns() -> Result<Vec<ColumnFamilyDescriptor>, Error> {
+pub(crate) fn columns() -> Vec<ColumnFamilyDescriptor> {
     let cache = Cache::new_lru_cache(BLOCK_CACHE_BYTES);
-    let describe = |column: Column| Ok(ColumnFamilyDescriptor::new(column.name(), column_options(column, &cache)?));
-    Column::ALL.into_iter().map(describe).collect()
+    Column::ALL.map(|column| ColumnFamilyDescriptor::new(column.name(), column_options(column, &cache))).into()
 }
 
-fn column_options(column: Column, cache: &Cache) -> Result<Options, Error> {
+fn column_options(column: Column, cache: &Cache) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     // One whole filter and index per file, charged to the cache but never evicted, so that a miss reads nothing.
     blocks.set_cache_index_and_filter_blocks(true);
     blocks.set_unpartitioned_pinning_tier(BlockBasedTablePinningTier::All);
     let mut options = match column {
-        Column::State => state_options(&mut blocks)?,
+        Column::State => state_options(&mut blocks),
         Column::Log | Column::Meta => short_lived_options(&mut blocks),
     };
     options.set_block_based_table_factory(&blocks);
@@ -74,19 +75,22 @@ fn column_options(column: Column, cache: &Cache) -> Result<Options, Error> {
     options.set_max_write_buffer_number(8);
     options.set_level_zero_slowdown_writes_trigger(40);
     options.set_level_zero_stop_writes_trigger(60);
-    Ok(options)
+    options
 }
 
 /// For records with random keys, which are read by key and mostly kept.
-fn state_options(blocks: &mut BlockBasedOptions) -> Result<Options, Error> {
-    let mut options = parse("")?;
+fn state_options(blocks: &mut BlockBasedOptions) -> Options {
+    let mut options = Options::default();
+    // Ten bits per key answer 99% of misses from memory. The memtable has a filter as well.
     blocks.set_bloom_filter(10.0, false);
-    blocks.set_block_size(8 * 1024);
     options.set_memtable_whole_key_filtering(true);
     options.set_memtable_prefix_bloom_ratio(0.02);
+    // Flushes are compressed too, because level 0 can hold the whole of a small store. Larger blocks compress better.
     options.set_compression_type(DBCompressionType::Lz4);
+    blocks.set_block_size(8 * 1024);
+    // Every flush covers the whole key range, so each compaction of level 0 rewrites all of the next level.
     options.set_level_zero_file_num_compaction_trigger(16);
-    Ok(options)
+    options
 }
 
 /// For values that are purged or replaced within seconds. A compaction finds few of them alive, so it costs little and
@@ -97,9 +101,4 @@ fn short_lived_options(blocks: &mut BlockBasedOptions) -> Options {
     options.set_compression_type(DBCompressionType::None);
     options.set_level_zero_file_num_compaction_trigger(4);
     options
-}
-
-/// Sets options for which the `rocksdb` crate has no method.
-fn parse(text: &str) -> Result<Options, Error> {
-    Options::default().get_options_from_string(text).map_err(error::from_rocksdb)
 }
