@@ -21,6 +21,8 @@ use crate::harness::bulk_import::SESSIONS_PER_ACCOUNT;
 use crate::harness::{ClusterArgs, Harness, disk_bytes, print_status};
 use crate::loadgen::cpu::resident_bytes;
 
+/// Nodes free the disk space of an import's log within this time.
+const LOG_RECLAIM_WAIT: std::time::Duration = std::time::Duration::from_secs(5);
 /// Accounts per import. The benchmark holds the device keys of only this many.
 const BATCH_ACCOUNTS: usize = 10_000;
 const REJOIN_TIMEOUT: Duration = Duration::from_secs(3_600);
@@ -101,6 +103,7 @@ async fn load(harness: &Harness<'_>, accounts: usize) -> anyhow::Result<f64> {
 /// Saves a backup in `directory`, verifies it, and restores it to `directory/data`. The cluster keeps running.
 async fn measure(harness: &Harness<'_>, directory: &Path, accounts: usize) -> anyhow::Result<Sample> {
     print_status(&format!("{} accounts are loaded; saving, verifying and restoring", thousands(accounts as u64)));
+    tokio::time::sleep(LOG_RECLAIM_WAIT).await;
     let disks = harness.cluster.nodes.iter().map(|node| disk_bytes(&node.dir.join("data")));
     let node_disk_bytes = disks.collect::<anyhow::Result<Vec<_>>>()?.into_iter().max().unwrap_or_default();
     let node_memory_bytes = harness.pids().into_iter().filter_map(resident_bytes).max().context("no node runs")?;
