@@ -10,7 +10,7 @@ use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{AccountId, Digest, SessionId, ShardId, TicketId};
 use kindred_core::migration::slots::SlotMigrationStep;
-use kindred_core::model::{ApprovalKind, Session};
+use kindred_core::model::{ApprovalKind, Session, SharedSession};
 use kindred_core::recovery::repair::Repair;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::{Key, Record, Shard, View as _};
@@ -118,7 +118,7 @@ fn live_session(session: &Session) -> LiveSession {
 fn linked_and_named(
     command: &Command,
     id: &AccountId,
-    after: &[Session],
+    after: &[SharedSession],
     versions: &VecDeque<(u64, SessionIds)>,
 ) -> (SessionIds, SessionIds) {
     // A ticket creates at most one session (I6), even if the state shows more.

@@ -172,7 +172,7 @@ fn sample_bundle(id: AccountId) -> Bundle {
         companion_limit: 4,
         claim: ClaimId([4; 16]),
         registered_at_ms: 1,
-        sessions: vec![phone],
+        sessions: vec![phone.into()],
         locked_at_ms: None,
         record_version: 1,
         migration: Default::default(),
