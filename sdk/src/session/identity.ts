@@ -71,6 +71,7 @@ export class Identity {
 export interface SessionRequest<M extends DescMethod> extends Pick<SignedRequest<M>, 'args' | 'message' | 'headers'> {
   /** Defaults to the account. */
   topic?: string;
+  ticket?: Uint8Array;
   requestId?: Uint8Array;
   authEpoch?: bigint;
   /** Defaults to the session's current key. */

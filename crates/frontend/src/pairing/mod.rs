@@ -184,7 +184,7 @@ impl ServiceContext {
             _ => failure,
         })?;
         let Some(session) = found.sessions.iter().find(|s| s.id == approver) else {
-            return Err(self.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments()).await);
+            return Err(Box::pin(self.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments())).await);
         };
         // The ticket's leader verifies the proof. An earlier refusal describes the account, so it is checked here.
         let refuse =

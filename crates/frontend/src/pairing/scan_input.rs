@@ -75,9 +75,9 @@ impl ServiceContext {
                 if !self.is_valid_proof(&scan.approver_key, METHOD_SCAN, &signed.proof, &input.arguments()) {
                     return Err(Failure::new(Reason::ProofInvalid));
                 }
-                let ticket = match self.indexed_ticket(account, scan.home, code).await? {
+                let ticket = match Box::pin(self.indexed_ticket(account, scan.home, code)).await? {
                     Some(ticket) => ticket,
-                    None => self.latest_code_ticket(&scan).await?,
+                    None => Box::pin(self.latest_code_ticket(&scan)).await?,
                 };
                 // The leader of the ticket's shard checks the code and fills in `attempt_digest` and `is_correct`.
                 let command = Command::ScanCode { ticket, scan, attempt_digest: Digest([0; 32]), is_correct: false };
