@@ -167,6 +167,6 @@ fn linked_and_named(
     }
 }
 
-fn ids(sessions: &[Session], of: impl Fn(&Session) -> bool) -> SessionIds {
+fn ids(sessions: &[SharedSession], of: impl Fn(&Session) -> bool) -> SessionIds {
     sessions.iter().filter(|session| of(session)).map(|session| session.id).collect()
 }
