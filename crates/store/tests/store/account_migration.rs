@@ -22,7 +22,7 @@ use crate::support::{Golden, check_answer, check_committed, check_entry, check_k
 const GOLDEN: &str = include_str!("golden_moving.txt");
 const SHARD: ShardId = ShardId(300);
 
-fn migrating_account() -> Account {
+pub fn migrating_account() -> Account {
     let outbound =
         OutboundMove { to: RegionIndex(1), home_epoch: 4, since_ms: 5, is_fenced: true, operator: "ops".into() };
     let last_move = CompletedMove { from: RegionIndex(6), set_version: 7, wall_ms: 8, operator: "root".into() };

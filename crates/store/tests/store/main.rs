@@ -23,6 +23,7 @@ mod registry;
 mod revocations;
 mod rollouts;
 mod samples;
+mod shared_sessions;
 mod simulated;
 mod slot_migration;
 mod state;
