@@ -17,7 +17,7 @@ fn payload(random: &mut Random) -> (Qr, String) {
     let (reference, key) = (bytes::<REF_LEN>(random), bytes(random));
     let (r, k) = (URL_SAFE_NO_PAD.encode(reference), URL_SAFE_NO_PAD.encode(key));
     let qr = Qr { reference: reference.into(), device_key: PublicKey::ed25519(key), region: "eu-west.1".into() };
-    (qr, format!("kindred://link/1?r={r}&k={k}&g=eu-west.1"))
+    (qr, format!("kindred://link/1?r={r}&k={k}&n={}&g=eu-west.1", URL_SAFE_NO_PAD.encode([0xFB; 24])))
 }
 
 fn percent_encode(text: &str) -> String {

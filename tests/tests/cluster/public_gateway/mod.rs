@@ -3,6 +3,7 @@
 pub mod browser;
 mod failover;
 mod http_rules;
+mod nonces;
 mod outages;
 mod ownership;
 mod reads;

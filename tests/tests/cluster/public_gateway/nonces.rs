@@ -1,0 +1,37 @@
+//! A pairing through the gateway signs each call once.
+
+use kindred_client::{Device, Qr, env};
+use kindred_core::model::Requester;
+use kindred_tests::http::get;
+use kindred_tests::run_test;
+use kindred_wire::caller::TICKET_VERSION_METADATA;
+
+use super::browser::refusal;
+use super::site::Site;
+
+#[tokio::test]
+async fn open_watch_and_scan_are_each_signed_once() {
+    run_test(async {
+        let site = Site::start().await;
+        let (gateway, mut phone) = (site.gateway("--open-registration").await, site.register("ann").await);
+        let (client, laptop) = (gateway.browser().client(), Device::new(&env::real().random(), phone.device.cluster()));
+        let opened = client.open(&laptop, &Requester::default(), site.users.request_id()).await.unwrap();
+        let ticket = Qr::parse(&opened.qr_payload).unwrap().ticket().unwrap();
+        let mut watch = client.watch_ticket_as(&laptop, &ticket, site.users.request_id()).after_open();
+        assert_eq!(watch.next().await.unwrap().unwrap().ticket_version, 1);
+        client.scan_payload(&mut phone, &opened.qr_payload, site.users.request_id()).await.unwrap();
+        assert_eq!(watch.next().await.unwrap().unwrap().ticket_version, 2);
+        for method in ["Nonces/GetNonce", "Pairing/OpenTicket", "Pairing/WatchTicket", "Pairing/ScanTicket"] {
+            gateway
+                .wait_metric("kindred_gateway_calls_total", &format!("method=\"{method}\",outcome=\"OK\""), 1.0)
+                .await;
+        }
+        let (_, metrics) = get(&gateway.operations, "/metrics").await.unwrap();
+        assert!(!metrics.contains("NONCE_STALE"), "{metrics}");
+
+        let confused = gateway.browser().with(TICKET_VERSION_METADATA, "latest").client();
+        let refused = confused.watch_ticket_as(&laptop, &ticket, site.users.request_id()).next().await;
+        assert_eq!(refusal(refused), "INVALID_REQUEST kindred-ticket-version");
+    })
+    .await;
+}
