@@ -75,6 +75,7 @@ impl Services {
 }
 
 /// What a listener knows about a connection. Handlers find both values in the request's extensions.
+#[derive(Clone)]
 pub struct Connection {
     pub caller: Caller,
     pub load: Option<ConnectionLoad>,
@@ -139,10 +140,14 @@ impl Router {
         let name = request.uri().path().strip_prefix('/').unwrap_or_default();
         let index = self.0.methods.binary_search_by(|method| method.rule.0.cmp(name)).ok();
         let traced = index.map(|index| self.0.methods[index].rule.0).filter(|name| is_traced(name));
-        let span = traced.map(|name| (name, Span::server(name, &Carrier::from_headers(request.headers()))));
-        let response = self.0.clone().finish(self.0.start(index, request, connection));
-        let Some((name, span)) = span else { return Either::Left(response) };
-        // The span of a stream ends when the stream starts.
+        let table = self.0.clone();
+        let Some(name) = traced else { return Either::Left(table.finish(self.0.start(index, request, connection))) };
+        // The span covers authorization, whose log line names it. The span of a stream ends when the stream starts.
+        let (span, connection) = (Span::server(name, &Carrier::from_headers(request.headers())), connection.cloned());
+        let response = async move {
+            let started = table.start(index, request, connection.as_ref());
+            table.finish(started).await
+        };
         Either::Right(Box::pin(async move {
             let response = span.scope(response).await;
             span.set_rpc(name, Status::from_header_map(response.headers()).as_ref());
