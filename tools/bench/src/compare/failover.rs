@@ -45,8 +45,8 @@ fn longest_gap(mut done: Vec<Instant>, killed: Instant) -> Option<Duration> {
     pairs.map(|pair| pair[1].duration_since(pair[0])).max()
 }
 
-/// Runs `writes` writes, calls `kill` partway through, and returns the longest gap in ms. `attempt` receives the writer,
-/// the node to call, counted from the first leader, and the number of the write.
+/// Runs `writes` writes, calls `kill` partway through, and returns the longest gap in ms. `attempt` receives the
+/// writer, the node to call, counted from the first leader, and the number of the write.
 async fn measure_gap(
     writes: usize,
     attempt: impl AsyncFn(usize, usize, usize) -> Result<(), String>,
@@ -90,8 +90,8 @@ async fn measure_gap(
     Ok(gap.context("no write succeeded after the kill")?.as_secs_f64() * 1000.0)
 }
 
-/// Sends SIGKILL without waiting for the exit. Waiting would delay replies that have already arrived, and so shorten the
-/// gap.
+/// Sends SIGKILL without waiting for the exit. Waiting would delay replies that have already arrived, and so shorten
+/// the gap.
 fn kill(pid: Option<u32>) -> anyhow::Result<()> {
     let pid = pid.and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("the leader is not running")?;
     kill_process(pid, Signal::KILL).context("kill the leader")

@@ -119,12 +119,13 @@ impl Runner<'_> {
 
     async fn prepare_subject(&mut self, index: usize, workload: Workload) -> anyhow::Result<()> {
         let store = self.plan.store.max(1);
-        // Kindred comes first, so its store is already filled when it is another system's turn.
+        // The trial of writes comes first, so that its writes count toward the store's size in every system.
+        let setting = self.best_setting(index, Workload::Link).await?;
+        // Kindred is the first subject, so its store is already filled when it is another system's turn.
         let links = self.subjects.iter().find_map(Subject::pairings).unwrap_or(store);
         if let Servers::Peer(peer) = &mut self.subjects[index].servers {
             peer.grow_to(links).await?;
         } else if self.subjects[index].pairings() < Some(store) {
-            let setting = self.best_setting(index, Workload::Link).await?;
             self.subjects[index].configure(setting).await?;
             self.fill(index, store, true).await?;
         }

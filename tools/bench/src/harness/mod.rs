@@ -44,7 +44,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Options of the local cluster, shared by all commands that start one.
 #[derive(Debug, Clone, clap::Args)]
 pub(super) struct ClusterArgs {
-    /// Links to prepare and then measure per batch, because a ticket expires after 160 s [default: 3000; compare: 5000].
+    /// Links to prepare and then measure per batch; a ticket expires after 160 s [default: 3000; compare: 5000].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=20_000))]
     pub(super) round: Option<u32>,
     /// Connections per node.

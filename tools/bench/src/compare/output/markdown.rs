@@ -78,7 +78,8 @@ mod tests {
         report.disk_bytes_per_account.insert(System::Baseline, 1_614.0);
         let text = render(&report, "my plot.svg");
         for expected in [
-            "| link ÷ etcd, 64 in flight | **2.50** |  | ≥ 2.00: PASS | ≥ 2.60, ≥ PostgreSQL: MISS | 5,000/s (150 + 30.0",
+            "| link ÷ etcd, 64 in flight | **2.50** |  | ≥ 2.00: PASS | ≥ 2.60, ≥ PostgreSQL: MISS |",
+            "| 5,000/s (150 + 30.0 µs) |",
             "|  | rejected |\n",
             "| 1.61 KB |",
             "r1 has exited \\| see \\<log>",

@@ -112,6 +112,10 @@ fn draw_curve(area: &Area<'_>, report: &Report) -> anyhow::Result<()> {
         let steps = report.fill.iter().filter(|step| step.system == system);
         let points: Vec<_> = steps.map(|step| (step.pairings as f64, step.server_us)).collect();
         chart.draw_series(points.iter().map(|point| Circle::new(*point, 3, color(system).filled())))?;
+        if let Some(last) = points.last() {
+            let name = Text::new(system.name(), (0, -14), label(HPos::Center));
+            chart.draw_series([EmptyElement::at(*last) + name])?;
+        }
         chart.draw_series([PathElement::new(points, color(system).stroke_width(2))])?;
     }
     Ok(())
