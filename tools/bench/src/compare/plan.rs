@@ -144,8 +144,8 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) fn new(args: &Args) -> anyhow::Result<Self> {
         let size = |flag: Option<u32>, full, quick| flag.unwrap_or(if args.quick { quick } else { full });
-        let rounds = size(args.rounds, 5, 2);
-        let kills = size(args.kills, rounds, 1);
+        let rounds = size(args.rounds, 5, 1);
+        let kills = args.kills.unwrap_or(rounds);
         let mut sections = Section::value_variants().to_vec();
         sections.retain(|section| args.only.is_empty() || args.only.contains(section));
         sections.retain(|section| *section != Section::Failover || kills > 0);
@@ -162,7 +162,7 @@ impl Plan {
         if systems.is_empty() {
             return Err(Exit::usage("no selected system takes part in a selected section; change --only or --systems"));
         }
-        let (store, large_store) = (size(args.store, 45_000, 3_000), size(args.large_store, 450_000, 20_000));
+        let (store, large_store) = (size(args.store, 45_000, 5_000), size(args.large_store, 450_000, 20_000));
         if sections.contains(&Section::Growth) && large_store <= store {
             return Err(Exit::usage(format!("--large-store ({large_store}) must be greater than --store ({store})")));
         }
@@ -173,7 +173,7 @@ impl Plan {
             baseline: args.baseline.clone(),
             in_flight: args.in_flight.iter().map(|count| *count as usize).collect(),
             rounds,
-            links: size(args.local.round, 5_000, 2_000) as usize,
+            links: size(args.local.round, 5_000, 3_000) as usize,
             read_time: Duration::from_secs(size(args.seconds, 2, 1).into()),
             store: store as usize,
             large_store: large_store as usize,
@@ -210,7 +210,7 @@ mod tests {
     fn flags_override_the_quick_sizes() {
         let (full, quick) = (plan("").unwrap(), plan("--quick --rounds 3").unwrap());
         assert_eq!((full.rounds, full.kills, full.store, full.large_store), (5, 5, 45_000, 450_000));
-        assert_eq!((quick.rounds, quick.store, quick.sections), (3, 3_000, full.sections));
+        assert_eq!((quick.rounds, quick.store, quick.sections), (3, 5_000, full.sections));
     }
 
     #[test]

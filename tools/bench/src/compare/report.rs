@@ -172,7 +172,9 @@ impl Report {
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if self.quick {
-            notes.push("This is a quick run with small stores and few rounds. The targets apply to a full run.".into());
+            notes.push(
+                "This is a quick run with small stores and short rounds. The targets apply to a full run.".into(),
+            );
         }
         if !self.complete {
             notes.push("The run had not ended when these results were saved.".to_owned());
