@@ -38,6 +38,7 @@ pub struct Streams {
 #[derive(Default)]
 struct Process {
     muted: AtomicBool,
+    refusing: AtomicBool,
     /// Hosts whose connections with this one fail when they are used.
     closing: Mutex<BTreeSet<String>>,
     replies_to_drop: AtomicU32,
@@ -69,6 +70,11 @@ impl Streams {
     /// Sets whether the host's writes are discarded and its reads hang.
     pub fn set_muted(&self, host: &str, muted: bool) {
         self.process(host).muted.store(muted, Ordering::Relaxed);
+    }
+
+    /// Sets whether connections to the host are refused. turmoil leaves those to a stopped host unanswered.
+    pub fn set_refusing(&self, host: &str, refusing: bool) {
+        self.process(host).refusing.store(refusing, Ordering::Relaxed);
     }
 
     /// Sets the hosts whose connections with `host`, old and new, fail when they are used.
@@ -148,7 +154,13 @@ impl Net for SimNet {
     fn dial(&self, address: String) -> BoxFuture<'static, io::Result<Stream>> {
         let (streams, host) = (self.streams.clone(), self.host.clone());
         Box::pin(async move {
-            match turmoil::net::TcpStream::connect(address).await {
+            let target = address.rsplit_once(':').map_or(address.as_str(), |(name, _)| name);
+            let connected = if streams.process(target).refusing.load(Ordering::Relaxed) {
+                Err(io::ErrorKind::ConnectionRefused.into())
+            } else {
+                turmoil::net::TcpStream::connect(address).await
+            };
+            match connected {
                 Ok(stream) => Ok(streams.wrap(&host, false, stream)),
                 Err(error) => {
                     // turmoil refuses at once, so a retry loop would otherwise spin without advancing simulated time.

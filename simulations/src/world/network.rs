@@ -92,6 +92,7 @@ impl SimNetwork {
         match self {
             Self::Tonic(tonic) => {
                 tonic.streams.set_muted(&sim_node.name, false);
+                tonic.streams.set_refusing(&sim_node.name, false);
                 if !tonic.started.insert(sim_node.name.clone()) {
                     tonic.sim.bounce(sim_node.name.as_str());
                     return Ok(true);
@@ -217,10 +218,12 @@ impl SimNetwork {
         }
     }
 
-    /// Closes the connections of a process that is about to be stopped. turmoil does that for every stopped host.
+    /// Closes the connections of a process that is about to be stopped, and refuses new ones until it starts again.
     pub(super) fn close_connections(&mut self, sim_node: &SimNode) {
-        if let Self::Messages(messages) = self {
-            messages.fabric.close_streams(sim_node.index);
+        match self {
+            // turmoil closes the sockets of every stopped host.
+            Self::Tonic(tonic) => tonic.streams.set_refusing(&sim_node.name, true),
+            Self::Messages(messages) => messages.fabric.close_streams(sim_node.index),
         }
     }
 
