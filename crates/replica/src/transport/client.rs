@@ -323,7 +323,7 @@ impl PeerConnection {
         self.lock().last_received.is_none_or(|at| at.elapsed() >= PROBE_AFTER)
     }
 
-    /// Sends a hello on a separate connection and returns the response. An empty peer joins our cluster on receiving it.
+    /// Sends a hello on a separate connection and returns the response. The hello makes an empty peer join our cluster.
     async fn probe(&self, net: Arc<dyn Net>, address: &str) -> Option<Frame> {
         let calls = calls_to_node(net, address, &self.name).ok()?;
         let (queue, outgoing) = mpsc::channel(1);
