@@ -1,6 +1,6 @@
 //! Stored replies that a ticket carries in its own record, so that a pairing needs no key and no lookup for them.
 //!
-//! **Invariant:** every stored reply about such a ticket is in `inline`, unless `has_overflow` is set (I36).
+//! **Invariant:** every reply stored since the ticket was opened is in `inline`, unless `has_overflow` is set (I36).
 
 use crate::id::{RequestId, ShardId};
 

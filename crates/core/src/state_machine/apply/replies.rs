@@ -36,9 +36,10 @@ impl Tx<'_> {
             return Ok((self.run(envelope)?, self.log_index));
         }
         let ticket = ticket_of(&key, |key| self.get(key))?;
-        let reply = if self.is_compact && ticket.is_none() && matches!(envelope.command, Command::Open { .. }) {
-            // A successful Open would have left its ticket, and one that fails does so again.
-            match self.open(envelope, None)? {
+        let reply = if self.is_compact && ticket.is_none() && matches!(key, Key::TicketReply(..)) {
+            // Replies are stored only about a ticket that exists, because one that is opened later would not find them.
+            let is_open = matches!(envelope.command, Command::Open { .. });
+            match if is_open { self.open(envelope, None)? } else { self.run(envelope)? } {
                 Err(rejection) => return Ok((Err(rejection), self.log_index)),
                 opened => opened,
             }

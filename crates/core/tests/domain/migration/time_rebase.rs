@@ -33,7 +33,12 @@ fn records(now_ms: u64) -> Vec<(Key, Record)> {
         ttl_ms: None,
     };
     let suspension = Suspension { session: unknown_session(1), since_ms: now_ms, due_ms: until_ms, unlink: None };
-    let scanned = Ticket { id: ticket_id(5, 1), state: TicketState::Scanned(samples.scan()), ..samples.ticket.clone() };
+    let scanned = Ticket {
+        id: ticket_id(5, 1),
+        state: TicketState::Scanned(samples.scan()),
+        replies: None,
+        ..samples.ticket.clone()
+    };
     let tombstone = (Key::Tombstone(ann(), tablet().session.id), Record::Tombstone(tablet()));
     let reply = |n, reply| (Key::AccountReply(ann(), request(n)), stored_reply(reply));
     vec![
@@ -43,7 +48,7 @@ fn records(now_ms: u64) -> Vec<(Key, Record)> {
         (Key::Change(ann(), 4), Record::Change(samples.change(4))),
         (Key::Codes(ann()), Record::Codes(Codes { attached: Some(code), over: Vec::new(), until_ms })),
         (Key::Ticket(scanned.id), Record::Ticket(scanned.into())),
-        (Key::Ticket(ticket), Record::Ticket(samples.approved(Vec::new()).into())),
+        (Key::Ticket(ticket), Record::Ticket(Ticket { replies: None, ..samples.approved(Vec::new()) }.into())),
         (Key::TicketReply(ticket, request(1)), stored_reply(Ok(Outcome::Done))),
         (Key::Outcome(ann(), ticket), Record::Outcome(TicketOutcome::Expired)),
         (Key::Deleted(account(2)), Record::Deleted(Deletion { set_version: 2, log_index: 1, at_ms: now_ms })),

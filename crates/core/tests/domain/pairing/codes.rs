@@ -266,7 +266,9 @@ fn ticket_does_not_reveal_whether_account_exists() {
     let unknown = pairing.shard.run(unknown).unwrap();
     let (Outcome::Ticket(a), Outcome::Ticket(b)) = (known, unknown) else { panic!("no tickets") };
     let (mut a, mut b) = (a.as_ref().clone(), b.as_ref().clone());
-    (a.id, a.opened_by, a.method) = (b.id, b.opened_by, b.method.clone());
+    let count = |ticket: &Ticket| ticket.replies.as_ref().map(|replies| (replies.inline.len(), replies.has_overflow));
+    assert_eq!(count(&a), count(&b));
+    (a.id, a.opened_by, a.method, a.replies) = (b.id, b.opened_by, b.method.clone(), b.replies.clone());
     assert_eq!(a, b);
     b.state = TicketState::Open;
     pairing.deliver_notifications();
@@ -376,7 +378,8 @@ fn check_history(events: &[Event]) -> Result<(), TestCaseError> {
         prop_assert_eq!(usize::from(pairing.wrong_tries()), counted.len());
         prop_assert!(pairing.wrong_tries() <= CODE_TRIES_MAX);
         prop_assert_eq!(locked(&now.state), pairing.wrong_tries() == CODE_TRIES_MAX);
-        prop_assert!(!locked(&before.state) || before == now, "LOCKED is terminal");
+        let is_unchanged = before == Ticket { replies: before.replies.clone(), ..now };
+        prop_assert!(!locked(&before.state) || is_unchanged, "LOCKED is terminal");
         let stored = pairing.shard.memory.get(&Key::Codes(pairing.ann.0.clone())).unwrap();
         if let Some(Record::Codes(codes)) = stored {
             prop_assert!(codes.over.len() <= CODES_OVER_MAX);

@@ -192,6 +192,16 @@ fn retries_find_replies_in_the_ticket_and_beyond_it() {
 }
 
 #[test]
+fn no_reply_is_stored_about_an_absent_ticket() {
+    let mut shard = shard();
+    let pairing = Pairing::new(&shard, 1, 2);
+    assert_eq!(shard.run(pairing.scan.clone()), Err(Rejection::TicketNotFound));
+    assert_eq!(shard.count(|key| matches!(key, Key::TicketReply(..))), 0);
+    shard.run(pairing.open).unwrap();
+    assert_eq!(reply_name(&shard.run(pairing.scan)), "scanned");
+}
+
+#[test]
 fn stored_rejection_outlasts_its_cause() {
     let mut shard = shard();
     let pairing = Pairing::new(&shard, 1, 2);

@@ -95,6 +95,18 @@ impl Op {
         };
         Some((scope, arguments))
     }
+
+    /// The ticket that is the scope of the request id.
+    fn ticket(&self) -> Option<u8> {
+        match self {
+            Self::Open { t, .. }
+            | Self::Scan { t, .. }
+            | Self::Approve { t, .. }
+            | Self::Deny { t, .. }
+            | Self::Cancel { t, .. } => Some(*t),
+            _ => None,
+        }
+    }
 }
 
 /// The device key of ticket `t`. Tickets share five keys, so that devices link repeatedly.
@@ -142,6 +154,9 @@ pub struct TicketModel {
     pub phase: Phase,
     pub deadline: u64,
     closed_at: u64,
+    /// A compact ticket's first four successful requests, which last as long as it does.
+    replies: BTreeMap<u64, (String, String, u64)>,
+    has_other_replies: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -163,7 +178,7 @@ impl Model {
         let same = |expected: String| if reply == expected { Ok(()) } else { Err(format!("expected: {expected}")) };
         let id = op.idempotency();
         if let Some((scope, arguments)) = &id
-            && let Some((earlier, stored, _)) = self.replies.get(&(scope.clone(), request))
+            && let Some((earlier, stored, _)) = self.stored_reply(op, scope, request)
         {
             return same(if earlier != arguments { "no RequestIdReused".into() } else { self.retry_reply(op, stored) });
         }
@@ -178,21 +193,33 @@ impl Model {
             }
         }
         if let Some((scope, arguments)) = id {
-            self.replies.insert((scope, request), (arguments, reply.to_owned(), self.now));
+            self.store_reply(op, (scope, request), (arguments, reply.to_owned(), self.now));
         }
         Ok(())
     }
 
+    fn stored_reply(&self, op: &Op, scope: &str, request: u64) -> Option<&(String, String, u64)> {
+        let separate = self.replies.get(&(scope.to_owned(), request));
+        let Some(t) = op.ticket().filter(|_| crate::IS_COMPACT) else { return separate };
+        let ticket = self.tickets.get(&t)?;
+        ticket.replies.get(&request).or(separate.filter(|_| ticket.has_other_replies))
+    }
+
+    fn store_reply(&mut self, op: &Op, (scope, request): (String, u64), stored: (String, String, u64)) {
+        if let Some(t) = op.ticket().filter(|_| crate::IS_COMPACT) {
+            let Some(ticket) = self.tickets.get_mut(&t) else { return };
+            if !stored.1.starts_with("no ") && ticket.replies.len() < 4 {
+                ticket.replies.insert(request, stored);
+                return;
+            }
+            ticket.has_other_replies = true;
+        }
+        self.replies.insert((scope, request), stored);
+    }
+
     /// The reply to a retry: the stored one, with the ticket's current state.
     fn retry_reply(&self, op: &Op, stored: &str) -> String {
-        let (Op::Open { t, .. }
-        | Op::Scan { t, .. }
-        | Op::Approve { t, .. }
-        | Op::Deny { t, .. }
-        | Op::Cancel { t, .. }) = op
-        else {
-            return stored.to_owned();
-        };
+        let Some(t) = &op.ticket() else { return stored.to_owned() };
         match self.tickets.get(t).map(|ticket| &ticket.phase) {
             _ if stored.starts_with("no ") => stored.to_owned(),
             None => "no TicketNotFound".into(),
@@ -439,6 +466,8 @@ impl Model {
             Op::Tick => {
                 self.tickets.retain(|_, t| !matches!(t.phase, Phase::Closed(_)) || now < t.closed_at + 24 * HOUR_MS);
                 self.replies.retain(|_, (_, _, at)| now < *at + 24 * HOUR_MS);
+                let compact: Vec<_> = self.tickets.keys().copied().filter(|_| crate::IS_COMPACT).collect();
+                compact.into_iter().for_each(|t| _ = self.accept_ticket_op(&Op::Expire { t }));
                 "done".into()
             }
             _ => self.accept_manage_op(op),
@@ -449,7 +478,13 @@ impl Model {
         let now = self.now;
         match op {
             Op::Open { t, .. } => {
-                let fresh = TicketModel { phase: Phase::Open, deadline: now + 160_000, closed_at: 0 };
+                let fresh = TicketModel {
+                    phase: Phase::Open,
+                    deadline: now + 160_000,
+                    closed_at: 0,
+                    replies: BTreeMap::new(),
+                    has_other_replies: false,
+                };
                 self.tickets.entry(*t).or_insert(fresh);
                 self.ticket(*t)
             }

@@ -218,6 +218,8 @@ fn replayed_request_never_runs_twice() {
     for (name, mut fixture, submission) in valid_submissions() {
         let envelope = fixture.admit(&submission).unwrap();
         let first = fixture.shard.run(envelope);
+        // An approved ticket, and so the replies in it, would wait for its saga indefinitely.
+        let _ = fixture.shard.by_cluster(Command::Settle { ticket: fixture.ticket, outcome: TicketOutcome::Expired });
         let is_stored = |key: &Key| match key {
             Key::Ticket(_) => crate::IS_COMPACT,
             _ => matches!(key, Key::AccountReply(..) | Key::TicketReply(..)),
