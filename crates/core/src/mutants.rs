@@ -150,6 +150,7 @@ pub const ALL: &[&str] = &[
     "feed-set-back-by-clock",
     "feed-resumes-from-latest",
     "watch-withholds-refusal",
+    "watch-trusts-local-absence",
     "outage-blamed-on-source",
     "budget-blocks-renewal",
     "budget-blocks-approval",

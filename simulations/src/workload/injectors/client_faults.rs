@@ -32,16 +32,7 @@ impl SimAccount {
             Fault::RetryStorm => self.retry_storm(client_fault.amount, at).await,
             Fault::Replay => self.replay(client_fault.amount, rng).await,
             Fault::WrongPhone => self.wrong_phone(at, rng).await,
-            Fault::BrokenWatch => {
-                let breaks = Some(Duration::from_millis(client_fault.amount));
-                let options = LinkOptions {
-                    companion_at: at,
-                    primary_at: at + 1,
-                    watch_breaks_after: breaks,
-                    ..LinkOptions::default()
-                };
-                self.link(&self.actor("phone w"), &options).await.is_some()
-            }
+            Fault::BrokenWatch => self.break_watches(at, Duration::from_millis(client_fault.amount)).await,
             Fault::AbandonedTicket => self.abandon_ticket(at, rng).await,
             Fault::SwappedKey => self.swap_key(at).await,
             Fault::Malformed => self.send_malformed(at).await,
@@ -82,6 +73,22 @@ impl SimAccount {
             linked |= one;
         }
         linked
+    }
+
+    /// Watches a new ticket through every node, some of which have not applied it yet, and then links it. Every first
+    /// watch breaks after `breaks`.
+    async fn break_watches(&self, at: usize, breaks: Duration) -> bool {
+        let Some(displayed) = self.open(at).await else { return false };
+        let watches = (0..self.clients.node_count()).map(|node| {
+            let (name, request) = (format!("{} tab {node}", displayed.name), request_id(&self.clients.env));
+            let watched = (&displayed.device, &displayed.ticket);
+            async move { self.clients.recording(node, &name).watch_linked(watched, request, breaks).await.is_ok() }
+        });
+        futures::future::join_all(watches).await;
+        let actor = self.actor("phone w");
+        let options = LinkOptions { watch_breaks_after: Some(breaks), ..LinkOptions::via(at, at + 1) };
+        let Some(signed) = self.sign(&actor, displayed, &options).await else { return false };
+        self.finish(&actor, &signed, &options).await.is_some()
     }
 
     /// Sends one approval `times` times concurrently through different frontends, then completes the link.
