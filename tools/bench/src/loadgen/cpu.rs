@@ -96,8 +96,12 @@ fn parse_size(status: &str, label: &str) -> Option<u64> {
 }
 
 fn own_s() -> f64 {
+    let scheduled = scheduled_s(std::process::id());
+    if scheduled > 0.0 {
+        return scheduled;
+    }
     let stat = std::fs::read_to_string("/proc/self/stat").ok().and_then(|text| parse(&text));
-    stat.map_or(0.0, |stat| seconds(stat.own)).max(scheduled_s(std::process::id()))
+    stat.map_or(0.0, |stat| seconds(stat.own))
 }
 
 fn servers_s(pids: &[u32]) -> f64 {
