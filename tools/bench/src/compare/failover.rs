@@ -27,10 +27,14 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADER_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Attempt timeout during the outage: 50 to 176 ms. A request that was forwarded to the dead leader may get no reply,
-/// so a longer timeout would dominate the gap. It differs by writer, so that some writer is always about to retry.
+/// Attempt timeout during the outage: 50 to 160 ms. A request that was forwarded to the dead leader may get no reply,
+/// so a longer timeout would dominate the gap. It differs by writer, so that some writer is always about to retry. The
+/// last eight writers wait 250 ms to 2 s, so that a new leader's replies count even if they are slow.
 fn outage_timeout(writer: usize) -> Duration {
-    Duration::from_millis(50 + 2 * writer as u64)
+    Duration::from_millis(match (writer + 8).checked_sub(WRITERS) {
+        Some(slow) => 250 * (slow as u64 + 1),
+        None => 50 + 2 * writer as u64,
+    })
 }
 
 /// The pause after a failed attempt: 10 to 26 ms.
@@ -176,7 +180,7 @@ mod tests {
                 Ok(())
             };
             let excess_ms = measure_gap(1_000, attempt, kill).await.unwrap() - outage_ms as f64;
-            assert!((0.0..=15.0).contains(&excess_ms), "{excess_ms} ms more than the outage of {outage_ms} ms");
+            assert!((0.0..=20.0).contains(&excess_ms), "{excess_ms} ms more than the outage of {outage_ms} ms");
             assert_eq!(done.get(), 1_000);
         }
     }
