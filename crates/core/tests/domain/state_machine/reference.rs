@@ -388,7 +388,7 @@ fn run(rounds: &[Round], seen: &mut BTreeMap<String, u64>) -> Result<(), String>
 #[test]
 fn apply_agrees_with_the_reference_model() {
     let seen = RefCell::new(BTreeMap::new());
-    let result = runner(200).run(&rounds(), |rounds| run(&rounds, &mut seen.borrow_mut()).map_err(TestCaseError::fail));
+    let result = runner(300).run(&rounds(), |rounds| run(&rounds, &mut seen.borrow_mut()).map_err(TestCaseError::fail));
     if let Err(failure) = result {
         panic!("{failure}");
     }
