@@ -54,6 +54,7 @@ built_in! {
     "hour-without-nodes",
     "idle-for-weeks",
     "ids-are-not-reused",
+    "lagging-watch",
     "late-acknowledgements",
     "lost-directory",
     "lost-for-good",
