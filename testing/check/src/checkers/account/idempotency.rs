@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 
 use crate::Violation;
-use crate::history::Outcome;
-use crate::timeline::Timeline;
+use crate::history::{Operation, Outcome};
+use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "answered_twice";
 
@@ -50,7 +50,27 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             found.push(Violation::new(NAME, &tombstone.command, text, [*refusal, op.id]));
         }
     }
+    found.extend(retries_refused_as_late(timeline));
     found
+}
+
+/// Only another approval can have used a ticket. If there is none, the shard has forgotten the first attempt (I36).
+fn retries_refused_as_late(timeline: &Timeline<'_>) -> Vec<Violation> {
+    let mut approvals: BTreeMap<&str, Vec<&Op<'_>>> = BTreeMap::new();
+    for op in &timeline.operations {
+        if let Operation::Approve { ticket, .. } = op.op {
+            approvals.entry(ticket).or_default().push(op);
+        }
+    }
+    let violation = |(ticket, attempts): (&str, Vec<&Op<'_>>)| {
+        let first = attempts.first()?;
+        let late = attempts.iter().skip(1).find(|op| op.reason() == Some("TICKET_ALREADY_USED"))?;
+        let is_only_request = attempts.iter().all(|op| op.op == first.op);
+        let text = format!("a retry of the only approval of ticket {ticket} was refused with TICKET_ALREADY_USED");
+        (is_only_request && !timeline.has_recovery(first.call, Position::MAX))
+            .then(|| Violation::new(NAME, ticket, text, [first.id, late.id]))
+    };
+    approvals.into_iter().filter_map(violation).collect()
 }
 
 #[cfg(test)]
@@ -82,6 +102,15 @@ mod tests {
         assert_passes(check, &history);
         history.validate("s2", Verdict::SignedOut, 4, Some("r9"));
         assert_eq!(findings(check, &history), ["answered_twice r9"]);
+    }
+
+    #[test]
+    fn only_another_approval_can_have_used_the_ticket() {
+        let mut history = HistoryBuilder::base();
+        history.refuse("phone", HistoryBuilder::approve("t3", "k3"), "TICKET_ALREADY_USED");
+        assert_eq!(findings(check, &history), ["answered_twice t3"]);
+        history.call("phone", HistoryBuilder::replace("t3", "k3", "s2"));
+        assert_passes(check, &history);
     }
 
     #[test]
