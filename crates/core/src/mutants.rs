@@ -74,7 +74,6 @@ pub const ALL: &[&str] = &[
     "unscanned-ticket-removed-at-once",
     "scanned-ticket-removed-early",
     "linked-ticket-forgets-reply",
-    "ticket-overflow-unmarked",
     "scan-cancels-deadline",
     "unconfirmed-claim-taken-over",
     "pin-ignored",

@@ -33,6 +33,7 @@ built_in! {
     "abandoned",
     "accepted-and-completed",
     "add-only",
+    "approval-retried",
     "backups",
     "bad-policy",
     "change-cut-short",

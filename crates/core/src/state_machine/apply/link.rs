@@ -50,8 +50,8 @@ impl Tx<'_> {
         Ok(Ok(Outcome::Decided(outcome)))
     }
 
-    /// Decides a SCANNED ticket in the command that approves it, as [`super::link_command`] would. `None` if the account
-    /// is not writable in this shard. The caller must settle the ticket.
+    /// Decides a SCANNED ticket in the command that approves it, as [`super::link_command`] would. `None` if the
+    /// account is not writable in this shard. The caller must settle the ticket.
     pub(super) fn link_locally(
         &mut self,
         ticket: &Ticket,

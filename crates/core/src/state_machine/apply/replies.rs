@@ -76,8 +76,6 @@ impl Tx<'_> {
         };
         let ticket = ticket_of(&key, |key| self.get(key))?;
         let ticket = ticket.filter(|ticket| ticket.replies.as_ref().is_some_and(|replies| !replies.has_overflow));
-        #[cfg(kindred_mutants)]
-        let ticket = ticket.filter(|_| !crate::mutants::is("ticket-overflow-unmarked"));
         if let Some(ticket) = ticket {
             let marked = self.update_replies(ticket, |replies| replies.has_overflow = true);
             if let Ok(Outcome::Ticket(ticket)) = &mut reply {
