@@ -132,7 +132,7 @@ impl PublicKey {
         self.p256_verifier()?.to_sec1_point(false).as_bytes().try_into().ok()
     }
 
-    pub(crate) fn p256_verifier(&self) -> Option<p256::ecdsa::VerifyingKey> {
+    fn p256_verifier(&self) -> Option<p256::ecdsa::VerifyingKey> {
         p256::ecdsa::VerifyingKey::from_sec1_bytes(self.1.as_ref()?).ok()
     }
 }

@@ -4,7 +4,7 @@ use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
 use curve25519_dalek::scalar::Scalar;
 use curve25519_dalek::traits::{IsIdentity as _, VartimeMultiscalarMul as _};
 use ed25519_dalek::VerifyingKey;
-use p256::ecdsa::signature::Verifier as _;
+use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
 use sha2::{Digest as _, Sha512};
 
 use crate::id::{KeyType, PublicKey, Signature};
@@ -23,10 +23,10 @@ pub fn verify(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
         KeyType::Ed25519 => VerifyingKey::from_bytes(&key.0)
             .and_then(|key| key.verify_strict(message, &ed25519_dalek::Signature::from_bytes(&signature.0)))
             .is_ok(),
-        KeyType::P256 => key
-            .p256_verifier()
-            .zip(p256::ecdsa::Signature::from_slice(&signature.0).ok())
-            .is_some_and(|(key, signature)| key.verify(message, &signature).is_ok()),
+        // ring's assembly is several times as fast as the p256 crate, but takes only uncompressed points.
+        KeyType::P256 => key.uncompressed().is_some_and(|point| {
+            UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(message, &signature.0).is_ok()
+        }),
     }
 }
 

@@ -30,7 +30,10 @@ impl HomeCache {
     }
 
     pub(crate) fn put(&self, account: &AccountId, home: RegionIndex) {
-        self.0.insert(account.clone(), home);
+        // Nearly every call confirms a known home, and a read is cheaper than a write.
+        if self.get(account) != Some(home) {
+            self.0.insert(account.clone(), home);
+        }
     }
 }
 

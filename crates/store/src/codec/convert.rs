@@ -96,7 +96,12 @@ pub(super) fn decode_required<M, T: TryFrom<M, Error = Malformed>>(
 }
 
 pub(super) fn decode_all<M, T: TryFrom<M, Error = Malformed>>(all: Vec<M>) -> Result<Vec<T>, Malformed> {
-    all.into_iter().map(T::try_from).collect()
+    // Collecting results would lose the length, and grow the list step by step.
+    let mut decoded = Vec::with_capacity(all.len());
+    for message in all {
+        decoded.push(message.try_into()?);
+    }
+    Ok(decoded)
 }
 
 pub(super) fn encode_all<'a, T, M: From<&'a T>>(all: &'a [T]) -> Vec<M> {

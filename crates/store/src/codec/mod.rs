@@ -23,6 +23,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kindred_core::id::SessionId;
+use kindred_core::limits::ENTRY_COMMANDS_MAX;
 use kindred_core::state_machine::command::{Entry, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
@@ -41,6 +42,8 @@ pub const VERSIONED_IDENTITY_FORMAT: u8 = 2;
 
 const HEADER_BYTES: usize = 2;
 const CHECKSUM_BYTES: usize = 4;
+/// A little less than an encoded Open or Scan.
+const COMMAND_BYTES_TYPICAL: usize = 192;
 
 /// A record's type, stored so that a value under the wrong key is detected. Never change or reuse a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -144,7 +147,11 @@ pub fn encode_entry(entry: &Entry) -> Bytes {
 }
 
 pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Malformed> {
-    decode_message::<pb::Entry>(bytes, "entry")?.try_into()
+    // Commands are large, so growing their list while decoding would copy them several times.
+    let mut entry = pb::Entry::default();
+    entry.commands.reserve((bytes.len() / COMMAND_BYTES_TYPICAL).min(ENTRY_COMMANDS_MAX));
+    entry.merge(bytes.clone()).map_err(|_| Malformed("entry"))?;
+    entry.try_into()
 }
 
 pub fn encode_record(record: &Record) -> Bytes {
