@@ -140,10 +140,11 @@ impl Report {
             ("machine", format!("{} cores, {cpu}, Linux {}", cores(), first_line("/proc/sys/kernel/osrelease"))),
             ("command", format!("kindred bench {}", command_line())),
             ("rounds", format!("{}, of {} links or {} s of reads", plan.rounds, plan.links, plan.read_time.as_secs())),
-            (System::Kindred.name(), version(&server)),
+            (System::Kindred.name(), format!("{}, {}", version(&server), rocksdb_build(&server))),
         ];
         if let Some(baseline) = &plan.baseline {
-            facts.push((System::Baseline.name(), format!("{}, {}", version(baseline), optimisation(baseline))));
+            let build = format!("{}, {}, {}", version(baseline), optimisation(baseline), rocksdb_build(baseline));
+            facts.push((System::Baseline.name(), build));
         }
         facts.extend(programs.iter().map(|(system, program)| (system.name(), version(program))));
         let sizes = Sizes {
@@ -223,6 +224,23 @@ fn optimisation(server: &Path) -> String {
     }
 }
 
+/// How a `kindred` binary links RocksDB.
+fn rocksdb_build(server: &Path) -> &'static str {
+    let listed = Command::new("ldd").arg(server).output().map(|output| output.stdout).unwrap_or_default();
+    rocksdb_among(&String::from_utf8_lossy(&listed))
+}
+
+/// `libraries` is the output of `ldd`.
+fn rocksdb_among(libraries: &str) -> &'static str {
+    if libraries.contains("librocksdb") {
+        "RocksDB as a shared library (conda-forge's has no hardware CRC32C)"
+    } else if libraries.is_empty() {
+        "unknown RocksDB build"
+    } else {
+        "RocksDB linked statically"
+    }
+}
+
 fn first_output_line(command: &mut Command) -> String {
     let output = command.output().map(|output| output.stdout).unwrap_or_default();
     String::from_utf8_lossy(&output).lines().next().unwrap_or("unknown").to_owned()
@@ -242,6 +260,14 @@ mod tests {
         assert_eq!(trial.to_string(), "etcd, writes: GOMAXPROCS = 8 (no trial)");
         [(1, 3_000.0), (2, 3_500.0), (2, 900.0), (1, 3_100.0)].into_iter().for_each(|(v, rate)| trial.record(v, rate));
         assert_eq!(trial.to_string(), "etcd, writes: GOMAXPROCS = 2 (1: 3,100/s; 2: 3,500/s)");
+    }
+
+    #[test]
+    fn rocksdb_build_follows_from_the_linked_libraries() {
+        let libc = "\tlibc.so.6 => /lib/libc.so.6 (0x1)\n";
+        assert!(rocksdb_among(&format!("{libc}\tlibrocksdb.so.11 => not found\n")).contains("shared"));
+        assert!(rocksdb_among(libc).contains("statically"));
+        assert!(rocksdb_build(Path::new("/nowhere")).contains("unknown"));
     }
 
     #[test]
