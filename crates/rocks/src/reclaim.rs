@@ -2,7 +2,7 @@
 //! further writes fill its memtables. After an import there may be none for a long time.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender};
 use std::thread::JoinHandle;
 use std::time::Duration;
@@ -24,6 +24,8 @@ struct Backlog {
     written_bytes: AtomicU64,
     /// The most bytes in SST files that one deletion of log entries has covered. Consecutive purges overlap.
     purged_bytes: AtomicU64,
+    /// Without a deletion, as while a member is down, a compaction would rewrite the whole log and free nothing.
+    has_deletions: AtomicBool,
 }
 
 /// A background thread that ends when this is dropped.
@@ -45,7 +47,7 @@ impl Reclaimer {
                     shared.written_bytes.store(0, Ordering::Relaxed);
                     shared.purged_bytes.store(0, Ordering::Relaxed);
                     before = 0;
-                    if let Err(error) = reclaim(&db) {
+                    if let Err(error) = reclaim(&db, shared.has_deletions.swap(false, Ordering::Relaxed)) {
                         tracing::warn!(%error, "cannot flush the store to free disk space");
                     }
                 }
@@ -62,6 +64,7 @@ impl Reclaimer {
     pub(crate) fn on_log_deletion(&self, db: &DB, log: &ColumnFamily, (from, to): (&[u8], &[u8])) {
         let bytes = db.get_approximate_sizes_cf(log, &[Range::new(from, to)]).into_iter().sum();
         self.backlog.purged_bytes.fetch_max(bytes, Ordering::Relaxed);
+        self.backlog.has_deletions.store(true, Ordering::Relaxed);
     }
 }
 
@@ -79,8 +82,11 @@ pub(crate) fn flush(db: &DB) -> Result<(), Error> {
     db.flush_cfs_opt(&read::handles(db)?, &FlushOptions::default()).map_err(error::from_rocksdb)
 }
 
-fn reclaim(db: &DB) -> Result<(), Error> {
+fn reclaim(db: &DB, has_deletions: bool) -> Result<(), Error> {
     flush(db)?;
+    if !has_deletions {
+        return Ok(());
+    }
     let mut options = CompactOptions::default();
     options.set_exclusive_manual_compaction(false);
     db.compact_range_cf_opt(read::handle(db, Column::Log)?, None::<&[u8]>, None::<&[u8]>, &options);

@@ -391,3 +391,22 @@ fn purged_log_leaves_the_disk_without_further_writes() {
         assert_eq!(engine.scan(Column::State, &[0], &[1], 1_000).unwrap().len(), 400);
     }
 }
+
+#[test]
+fn log_without_purges_is_not_rewritten() {
+    let directory = TempDir::new().unwrap();
+    let engine = RocksEngine::open(directory.path()).unwrap();
+    let mut first_files = Vec::new();
+    // The bursts overlap, as the logs of several shards do. The third is flushed after all work for the second.
+    for burst in 0..3_u32 {
+        let entry = |n: u32| Write::Put(Column::Log, (3 * n + burst).to_be_bytes().to_vec(), vec![7; 100_000].into());
+        engine.commit((0..50).map(entry).collect(), Durability::Synced).unwrap();
+        let flushed_bytes = u64::from(burst + 1) * 5_000_000;
+        wait_until("the burst is not flushed", || engine.statistics().unwrap().sst_bytes >= flushed_bytes);
+        if burst == 0 {
+            let files = fs::read_dir(directory.path()).unwrap().map(|file| file.unwrap().path());
+            first_files = files.filter(|path| path.extension().is_some_and(|it| it == "sst")).collect();
+        }
+    }
+    assert!(!first_files.is_empty() && first_files.iter().all(|path| path.exists()), "{first_files:?}");
+}

@@ -91,10 +91,14 @@ impl Replicas {
         read_list(&mut answer).ok()
     }
 
-    async fn submit_at_owner(&self, mut shard: ShardId, submission: Submission) -> Result<CommitResult, ShardError> {
+    async fn submit_at_owner(
+        &self,
+        mut shard: ShardId,
+        mut submission: Submission,
+    ) -> Result<CommitResult, ShardError> {
         let mut deadline = None;
         loop {
-            let committed = self.submit_to_leader(shard, &submission).await?;
+            let committed = self.submit_to_leader(shard, &mut submission).await?;
             let is_wrong = matches!(committed.reply, Err(Rejection::WrongShard));
             let Some(slot) = is_wrong.then(|| submission.envelope.command.slot()).flatten() else {
                 return Ok(CommitResult { shard: committed.shard.or(Some(shard)), ..committed });
@@ -178,14 +182,22 @@ impl Replicas {
     }
 
     /// Submits at the leader. Just after a leader's connection has closed, a command that had no effect is repeated,
-    /// because the election then takes less time than a client's backoff.
-    async fn submit_to_leader(&self, shard: ShardId, submission: &Submission) -> Result<CommitResult, ShardError> {
+    /// because the election then takes less time than a client's backoff. All attempts share the submission's time limit.
+    async fn submit_to_leader(&self, shard: ShardId, submission: &mut Submission) -> Result<CommitResult, ShardError> {
+        let (started, time_limit_ms) = (Instant::now(), submission.propose_within_ms);
         loop {
-            match self.submit_to_leader_once(shard, submission).await {
-                Err(ShardError::Unavailable { .. }) if self.leader_streams.closed_within(TRANSFER_WAIT) => {}
+            let error = match self.submit_to_leader_once(shard, submission).await {
+                Err(error @ ShardError::Unavailable { .. }) if self.leader_streams.closed_within(TRANSFER_WAIT) => {
+                    error
+                }
                 result => return result,
-            }
+            };
             Box::pin(sleep(TRANSFER_POLL_INTERVAL)).await;
+            let spent_ms = u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+            if spent_ms >= time_limit_ms {
+                return Err(error);
+            }
+            submission.propose_within_ms = time_limit_ms - spent_ms;
         }
     }
 
