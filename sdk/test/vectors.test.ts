@@ -83,7 +83,9 @@ async function pairingVectors(): Promise<Computed> {
   const { phone, phoneKey, companionKey, ticket, approval } = ed;
   const window = fromHex('0003');
   const ref = concat([ticket, window, hmac(utf8('ref'), ticket, window).subarray(0, 16)]);
-  const qr = parseQr(`kindred://link/1?r=${base64url(ref)}&k=${base64url(companionKey)}&g=eu`);
+  const payload = `kindred://link/1?r=${base64url(ref)}&k=${base64url(companionKey)}&n=${base64url(nonce)}&g=eu`;
+  const qr = parseQr(payload);
+  expect(hex(qr.nonce!)).toBe(hex(nonce));
   const usable = [...hmac(utf8('code'), ticket)].filter((byte) => byte < 240).slice(0, 8);
   const code = usable
     .map((byte) => 'BCDFGHJKLMNPQRSTVWXZ'[byte % 20])
@@ -97,6 +99,7 @@ async function pairingVectors(): Promise<Computed> {
     slot: ed.slot,
     'ticket id': qr.ticket,
     'ref, window 3': qr.reference,
+    'QR payload': payload,
     'watch secret': hmac(utf8('watch'), ticket),
     'approval bytes': plain,
     'approval signature': signed.signature,

@@ -4,9 +4,10 @@ Each act leaves the household in a state that the next one goes on from, and eve
 """
 
 import os
+import time
 
 from devices import AccountWatch
-from encoding import ACCOUNT, PAIRING, SESSION, number_to_match, read_qr, ticket_id
+from encoding import ACCOUNT, NONCES, PAIRING, SESSION, number_to_match, read_qr, ticket_id
 from wire import name_of
 
 
@@ -32,8 +33,8 @@ def link_by_qr(home):
     code = read_qr(ticket.qr_payload)
     same("ticket id", ticket_id(home.regions.index(region), laptop.key.public, request_id), ticket.ticket,
          "index of the region (2, big-endian)")
-    same("ref, key and region in the QR code", (ticket.reference, laptop.key.public, region), tuple(code),
-         "kindred://link/1?r=<ref>&k=<device key>&g=<region name>")
+    same("ref, key and region in the QR code", (ticket.reference, laptop.key.public, region),
+         (code.reference, code.device_key, code.region), "kindred://link/1?r=<ref>&k=<device key>&n=<nonce>&g=<region name>")
     same("ticket of the same request", ticket.ticket, laptop.open_ticket(request_id).ticket,
          "the same request id in the same region finds the same ticket")
     watch = laptop.watch(ticket.ticket)
@@ -80,6 +81,25 @@ def link_by_code(home):
     tablet.await_linked(watch)
     home.watch.until("link_request_over", lambda over: over.ticket == ticket.ticket)
     home.check_list(phone, home.laptop, tablet)
+
+
+def sign_once(home) -> None:
+    """Opens and scans a ticket with the nonces from GetNonce and the QR code. NONCE_STALE would be raised, not retried."""
+    same, cluster, phone, visitor = home.witness.same, home.cluster, home.phone, home.device(1, "web", "Visitor")
+    give_up = time.monotonic() + 15
+    # The nonce is empty while the node has no contact with the shard's leader.
+    while not (nonce := cluster.ask(NONCES + "GetNonce", visitor.node, device_key=visitor.key.public).nonce):
+        if time.monotonic() > give_up:
+            break
+        time.sleep(0.1)
+    same("length of a fetched nonce", 24, len(nonce), "`Nonces/GetNonce` returns one without a proof.")
+    method, requester = PAIRING + "OpenTicket", {"device": visitor.words, "location": "Lyon"}
+    request = visitor.sign(method, os.urandom(16), nonce, device_key=visitor.key.public, requester=requester)
+    ticket, _ = cluster.send(method, request, visitor.node)
+    method, code = PAIRING + "ScanTicket", read_qr(ticket.qr_payload)
+    scan, _ = cluster.send(method, phone.sign(method, os.urandom(16), code.nonce, reference=code.reference), phone.node)
+    same("ticket scanned with the QR code's nonce", ticket.ticket, scan.ticket, "has one for the scan.")
+    phone.ask(PAIRING + "DenyTicket", about=ticket.ticket, ticket=ticket.ticket)
 
 
 def validate(home):

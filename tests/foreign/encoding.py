@@ -12,6 +12,7 @@ from typing import NamedTuple
 from urllib.parse import parse_qs, urlsplit
 
 ACCOUNT = "kindred.account.v1.Account/"
+NONCES = "kindred.session.v1.Nonces/"
 PAIRING = "kindred.pairing.v1.Pairing/"
 SESSION = "kindred.session.v1.Session/"
 
@@ -182,6 +183,7 @@ class QrCode(NamedTuple):
     reference: bytes
     device_key: bytes
     region: str
+    nonce: bytes
 
     @property
     def ticket(self):
@@ -195,7 +197,7 @@ def read_qr(text):
     if (parts.scheme, parts.netloc, parts.path) != ("kindred", "link", "/1"):
         raise ValueError(f"not a Kindred code: {text!r}")
     found = {name: values[0] for name, values in parse_qs(parts.query, strict_parsing=True).items()}
-    code = QrCode(from_base64url(found["r"]), from_base64url(found["k"]), found["g"])
+    code = QrCode(from_base64url(found["r"]), from_base64url(found["k"]), found["g"], from_base64url(found.get("n", "")))
     if len(code.reference) != 34 or len(code.device_key) not in (32, 33) or not re.fullmatch(r"[A-Za-z0-9._-]{1,64}", code.region):
         raise ValueError(f"a Kindred code with odd contents: {text!r}")
     return code

@@ -26,9 +26,10 @@ from tokens import NotTaken, PublicDocuments
 from wire import Cluster, Protos, Refused, Unanswered
 from witness import Documents, Unexpected, Witness
 
-LIFE = (arriving.register, arriving.link_by_qr, arriving.link_by_code, arriving.validate, arriving.pin, arriving.limit,
-        arriving.rotate, leaving.reconcile, leaving.unlink, leaving.lock, leaving.replace_phone, leaving.unlink_others,
-        refusals.proofs, refusals.tickets, refusals.approvals, refusals.names, refusals.tampered_tokens, leaving.delete)
+LIFE = (arriving.register, arriving.link_by_qr, arriving.link_by_code, arriving.sign_once, arriving.validate, arriving.pin,
+        arriving.limit, arriving.rotate, leaving.reconcile, leaving.unlink, leaving.lock, leaving.replace_phone,
+        leaving.unlink_others, refusals.proofs, refusals.tickets, refusals.approvals, refusals.names, refusals.tampered_tokens,
+        leaving.delete)
 
 
 class Household:

@@ -133,6 +133,8 @@ VECTORS = {
     "proof bytes, Unlink": proof(**UNLINK),
     "proof signature, Unlink": PHONE.sign(proof(**UNLINK)),
     "nonce, shard 100, 60 s": NONCE,
+    "QR payload": f"kindred://link/1?r={tokens.base64url(reference(3))}&k={tokens.base64url(COMPANION.public)}"
+                  f"&n={tokens.base64url(NONCE)}&g=eu",
     "arguments ReplacePrimary, keep": hashed(**REPLACE, keep_companions=True),
     "arguments ReplacePrimary, end": hashed(**REPLACE, keep_companions=False),
     "arguments Delete": hashed(ACCOUNT + "Delete"),

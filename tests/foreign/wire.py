@@ -17,7 +17,8 @@ import grpc
 from google.protobuf import descriptor_pb2, descriptor_pool, message_factory
 from grpc_tools import protoc
 
-SERVICES = ("account/v1/account", "pairing/v1/pairing", "session/v1/session", "edge/v1/keys", "edge/v1/revocations")
+SERVICES = ("account/v1/account", "pairing/v1/pairing", "session/v1/nonces", "session/v1/session", "edge/v1/keys",
+            "edge/v1/revocations")
 
 # The details of a refusal are messages of googleapis, which grpcio does not bring along. These are the fields that are used.
 GOOGLE_RPC = """syntax = "proto3";
