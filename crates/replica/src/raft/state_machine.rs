@@ -17,6 +17,9 @@ use crate::raft::snapshot_data::{Snapshot, SnapshotData};
 use crate::raft::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
 use crate::state::{EntryChanges, State, StateSnapshot};
 
+/// Applying an entry of this size takes about as long as a sync.
+const LARGE_ENTRY_BYTES: usize = 4 * 1024;
+
 pub type Raft = openraft::Raft<Types, StateMachine>;
 
 /// Adapts a replica's [`State`] to openraft's state machine trait. Clones share the same state.
@@ -78,6 +81,13 @@ impl StateMachine {
         }
     }
 
+    /// A follower learns of a commit with the next append. Applying at once would occupy its thread while the leader
+    /// waits for the acknowledgement of that append, so it lets the sync finish and the response leave first.
+    async fn let_acknowledgement_pass(&self) {
+        self.0.wait_for_log_writes().await;
+        tokio::task::yield_now().await;
+    }
+
     fn record_error(&self, error: Error) -> io::Error {
         self.0.health().record_error(&error);
         to_io_error(error)
@@ -88,6 +98,10 @@ impl StateMachine {
         let snapshot = SnapshotData::Frozen { read, shard: self.0.shard, generation, health: self.0.health().clone() };
         Ok(Snapshot { meta: SnapshotMeta { last_log_id: applied, last_membership: membership }, snapshot })
     }
+}
+
+fn is_large(entry: &LogEntry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(data) if data.0.len() >= LARGE_ENTRY_BYTES)
 }
 
 impl RaftStateMachine<Types> for StateMachine {
@@ -102,8 +116,13 @@ impl RaftStateMachine<Types> for StateMachine {
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
+        let mut has_waited = false;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
+            if responder.is_none() && !has_waited && is_large(&entry) {
+                self.let_acknowledgement_pass().await;
+                has_waited = true;
+            }
             let (linked_accounts, index) = (self.0.failpoints().linked_accounts_in(&entry), entry.log_id.index);
             let replies = self.apply_one(entry, responder.is_some()).map_err(|error| self.record_error(error))?;
             self.0.failpoints().reach(APPLIED, &linked_accounts, index).await;

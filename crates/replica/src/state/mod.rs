@@ -216,6 +216,11 @@ impl State {
         &self.health
     }
 
+    /// Waits until the log writes queued so far have ended. A failure is reported to whichever task made the write.
+    pub(crate) async fn wait_for_log_writes(&self) {
+        let _ = self.log_writer.write(Batch::new()).await;
+    }
+
     /// Atomically commits an entry's changes and the applied index.
     pub fn commit(&self, change: EntryChanges) -> Result<(), Error> {
         let mut live = self.live.write();
