@@ -80,6 +80,10 @@ async fn measure_gap(
         let mut node = 0;
         while next.get() < writes {
             write(writer, &mut node, next.replace(next.get() + 1)).await?;
+            // Once no write is left to start, a pause between the last slow writers is no outage.
+            if next.get() >= writes {
+                break;
+            }
             done.borrow_mut().push(Instant::now());
             if done.borrow().len() == writes / KILL_AFTER_DIVISOR {
                 kill()?;
