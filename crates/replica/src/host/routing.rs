@@ -182,7 +182,7 @@ impl Replicas {
     }
 
     /// Submits at the leader. Just after a leader's connection has closed, a command that had no effect is repeated,
-    /// because the election then takes less time than a client's backoff. All attempts share the submission's time limit.
+    /// because the election then takes less time than a client's backoff. All attempts share one time limit.
     async fn submit_to_leader(&self, shard: ShardId, submission: &mut Submission) -> Result<CommitResult, ShardError> {
         let (started, time_limit_ms) = (Instant::now(), submission.propose_within_ms);
         loop {

@@ -45,7 +45,15 @@ async fn keys_are_cacheable_and_survive_a_full_restart() {
         cluster.kill_all();
         restart_all(&mut cluster).await;
         assert_eq!(get(&web, JWKS).await.unwrap(), (200, keys));
-        let reply = client.validate(ValidateRequest { token, ..ValidateRequest::default() }).await.unwrap();
+        // A node may not have heard from the shard's new leader yet.
+        let reply = wait_for("a verdict", async || {
+            let request = ValidateRequest { token: token.clone(), ..ValidateRequest::default() };
+            match client.validate(request).await.unwrap() {
+                reply if matches!(reply.verdict, Some(Verdict::Undetermined(_))) => Err(format!("{reply:?}")),
+                reply => Ok(reply),
+            }
+        })
+        .await;
         assert!(matches!(reply.verdict, Some(Verdict::Valid(_))), "{reply:?}");
         renew().await.unwrap();
     })

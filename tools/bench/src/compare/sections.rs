@@ -51,7 +51,8 @@ impl Runner<'_> {
                 let system = self.subjects[index].system;
                 let workload = workload.on(system);
                 let is_new = !self.report.results.0.contains_key(&Point { workload, in_flight, system });
-                is_new.then(|| (index, self.job(workload, in_flight, self.plan.links)))
+                // The calls that start together fall into the warm-up, so there must be more than that.
+                is_new.then(|| (index, self.job(workload, in_flight, self.plan.links.max(3 * in_flight))))
             };
             let jobs = self.taking_part(section).into_iter().filter_map(job).collect();
             self.rounds(jobs).await;
