@@ -5,11 +5,15 @@
 //!
 //! While messages between nodes are duplicated, a shard may refuse one copy of a request and admit the other. Such an
 //! attempt counts as unknown, unless a budget of the node that took the call refused it.
+//!
+//! An open that gets NEW_TICKET after an operator retired a ticket key was admitted: its ticket lost its key before the
+//! reply was sent.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
 
 use crate::Violation;
+use crate::checkers::pairing::ticket_availability::first_retirement;
 use crate::history::{Note, Operation, TicketState};
 use crate::timeline::{Op, Position, Timeline};
 
@@ -65,7 +69,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 
 /// For each step, its first refusal, or `None` if an attempt may have had an effect.
 fn refused_steps<'t>(timeline: &'t Timeline<'t>) -> BTreeMap<Step<'t>, Option<&'t Op<'t>>> {
-    let duplicating = duplicating_periods(timeline);
+    let (duplicating, retired) = (duplicating_periods(timeline), first_retirement(timeline));
     let mut steps: BTreeMap<Step<'t>, Option<&'t Op<'t>>> = BTreeMap::new();
     for op in &timeline.operations {
         let done = op.done.unwrap_or(Position::MAX);
@@ -77,9 +81,12 @@ fn refused_steps<'t>(timeline: &'t Timeline<'t>) -> BTreeMap<Step<'t>, Option<&'
             Operation::Approve { ticket, .. } => Some(Step::Approve(ticket)),
             _ => None,
         };
+        let has_lost_key = matches!(step, Some(Step::Open(_)))
+            && op.reason() == Some("NEW_TICKET")
+            && retired.is_some_and(|retired| retired < done);
         for step in step.into_iter().chain(op.op.request().map(Step::Command)) {
             let refusal = steps.entry(step).or_insert(Some(op));
-            *refusal = refusal.filter(|_| is_refused);
+            *refusal = refusal.filter(|_| is_refused && !has_lost_key);
         }
     }
     steps
@@ -130,6 +137,17 @@ mod tests {
         assert_eq!(findings(check, &history), ["throttled_with_effect t4"]);
         history.unanswered("web4", open());
         assert_passes(check, &history);
+    }
+
+    #[test]
+    fn new_ticket_is_excused_only_by_a_retired_key() {
+        for (retires, expected) in [(false, vec!["throttled_with_effect t4"]), (true, vec![])] {
+            let mut history = HistoryBuilder::base();
+            history.unanswered("operator", Operation::TurnKey { key: "eu.ticket.k1".into(), retires });
+            history.refuse("web4", open(), "NEW_TICKET");
+            store(&mut history, TicketState::Open);
+            assert_eq!(findings(check, &history), expected);
+        }
     }
 
     #[test]

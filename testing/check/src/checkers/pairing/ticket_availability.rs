@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use crate::Violation;
 use crate::history::{Operation, Outcome};
-use crate::timeline::{Op, Timeline};
+use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "ticket_forgotten";
 
@@ -19,12 +19,17 @@ pub const FIRST_REF_US: u64 = 30_000_000;
 /// The part of a ticket key's name between its region and its thumbprint.
 const TICKET_KEY_INFIX: &str = ".ticket.";
 
-pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
+/// When an operator first asked to retire a ticket key.
+pub(crate) fn first_retirement(timeline: &Timeline<'_>) -> Option<Position> {
     let is_retirement = |op: &&Op<'_>| {
         let retires = matches!(op.op, Operation::TurnKey { key, retires: true } if key.contains(TICKET_KEY_INFIX));
         retires && !op.is_refused()
     };
-    let retired = timeline.operations.iter().filter(is_retirement).map(|op| op.call).min();
+    timeline.operations.iter().filter(is_retirement).map(|op| op.call).min()
+}
+
+pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
+    let retired = first_retirement(timeline);
     // First Open call per device key: an unanswered attempt may have opened the ticket.
     let mut first_calls: BTreeMap<&str, u64> = BTreeMap::new();
     let mut opened: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
