@@ -113,16 +113,22 @@ impl World {
 
     /// Deletes a timer that would remove expired records long after the end of the run. No client can notice that.
     pub(super) fn drop_state_record(&mut self, node: usize) -> Result<(), SimError> {
-        let (disk, mut timers) = (self.node(node)?.disk(), Vec::new());
+        let (disk, mut shared, mut single) = (self.node(node)?.disk(), Vec::new(), Vec::new());
         for (shard, _) in self.map.shards() {
             let Some((generation, log_index)) = position(disk.as_ref(), shard) else { continue };
             let (from, to) = keys::state_range(shard, generation);
             for (stored, _) in disk.scan(Column::State, &from, &to, usize::MAX)? {
-                if let Ok((_, _, key @ Key::Timer(RESULT_TTL_MS.., Timer::Removals(_)))) = keys::parse_state(&stored) {
-                    timers.push((stored, Divergence { node, shard, key, log_index, since: Some(self.elapsed()) }));
-                }
+                let Ok((_, _, key)) = keys::parse_state(&stored) else { continue };
+                let found = match key {
+                    Key::Timer(RESULT_TTL_MS.., Timer::Removals(_)) => &mut shared,
+                    Key::Timer(RESULT_TTL_MS.., Timer::TicketRemoval(_)) => &mut single,
+                    _ => continue,
+                };
+                found.push((stored, Divergence { node, shard, key, log_index, since: Some(self.elapsed()) }));
             }
         }
+        // Under light load, no entry may have scheduled more than one removal yet.
+        let timers = if shared.is_empty() { single } else { shared };
         let (stored, divergence) = timers.into_iter().choose(&mut self.rng).ok_or("no record to drop")?;
         disk.commit(vec![Write::Delete(Column::State, stored)], Durability::Buffered)?;
         self.expect_rebuild(node, divergence.shard);

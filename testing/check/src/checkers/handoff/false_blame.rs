@@ -2,11 +2,12 @@
 //!
 //! Silence is the time between two of its successful heartbeats. A node may lose the heartbeats that it has buffered,
 //! which cover up to half of the stall limit. Time in which no shard had a quorum does not count.
+//! A first heartbeat whose reply was lost may have taken effect, and then the shorter stall limit applies.
 //! Shard time runs no faster than real time, except after a `clock_jump`, which excuses the open handoffs.
 
 use super::{DELAY_MAX_US, Handoff, handoffs, heartbeat_of, outages, session_of};
 use crate::Violation;
-use crate::history::{HandoffState, HandoffStatus, Note};
+use crate::history::{HandoffState, HandoffStatus, Note, Operation, Outcome};
 use crate::timeline::{Op, Timeline};
 
 pub const NAME: &str = "stall_misattributed";
@@ -24,7 +25,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         for (op, status) in blames {
             let Some(owner) = status.stalled_by else { continue };
             let Some(session) = session_of(status, owner) else { continue };
-            if was_silent(&handoff, (op, status), session, &outages) || has_clock_jump(timeline, (begin, op)) {
+            let lost_us = first_unanswered_heartbeat_us(timeline, companion, session);
+            let is_silent = |lost_us| was_silent(&handoff, (op, status), (session, lost_us), &outages);
+            if is_silent(None) || is_silent(lost_us) || has_clock_jump(timeline, (begin, op)) {
                 continue;
             }
             let text = format!("the handoff to {companion} names its {owner:?} as stalled, which was not silent");
@@ -35,11 +38,18 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     found
 }
 
-/// Whether `session` had a silence of its limit, recently enough for `shown` to report it.
+fn first_unanswered_heartbeat_us(timeline: &Timeline<'_>, of: &str, by: &str) -> Option<u64> {
+    let is_heartbeat = |op: &Op<'_>| matches!(op.op, Operation::HandoffHeartbeat { session, companion, .. } if session == by && companion == of);
+    let unanswered = timeline.operations.iter().filter(|op| matches!(op.outcome, Outcome::Unknown) && is_heartbeat(op));
+    unanswered.map(|op| op.called_us).min()
+}
+
+/// Whether `session` had a silence of its limit, recently enough for `shown` to report it. `lost_us` is the call time
+/// of an unanswered heartbeat that is taken to be its first.
 fn was_silent(
     handoff: &Handoff<'_>,
     (shown, status): (&Op<'_>, &HandoffStatus),
-    session: &str,
+    (session, lost_us): (&str, Option<u64>),
     outages: &[(u64, u64)],
 ) -> bool {
     let heartbeats = handoff.statuses.iter().filter(|(op, other)| {
@@ -48,6 +58,10 @@ fn was_silent(
     let limits = || handoff.begins.iter().map(|(_, limits)| limits);
     let mut limit_ms = limits().map(|limits| limits.first_heartbeat_ms).min().unwrap_or_default();
     let mut since_us = handoff.begins.first().map_or(0, |(begin, _)| begin.called_us);
+    let stall_ms = limits().map(|limits| limits.stall_ms / 2).min().unwrap_or_default();
+    if let Some(lost_us) = lost_us {
+        (since_us, limit_ms) = (lost_us, stall_ms);
+    }
     // A heartbeat takes effect at some time between its call and its return.
     for (called_us, done_us) in heartbeats.map(|(op, _)| (op.called_us, op.done_us)).chain([(0, shown.done_us)]) {
         let overlap = |(from_us, until_us): &(u64, u64)| done_us.min(*until_us).saturating_sub(since_us.max(*from_us));
@@ -56,7 +70,7 @@ fn was_silent(
         if silence_us + SLACK_US >= limit_ms.saturating_mul(1_000) && done_us + DELAY_MAX_US >= shown.called_us {
             return true;
         }
-        (since_us, limit_ms) = (called_us, limits().map(|limits| limits.stall_ms / 2).min().unwrap_or_default());
+        (since_us, limit_ms) = (called_us, stall_ms);
     }
     false
 }
@@ -74,7 +88,7 @@ mod tests {
     use super::*;
     use crate::checkers::handoff::testing::SECOND_US;
     use crate::checkers::testing::*;
-    use crate::history::Party;
+    use crate::history::{HandoffLimits, Party};
 
     #[test]
     fn valid_history_passes() {
@@ -99,6 +113,26 @@ mod tests {
             history.heartbeats(&["s2"], seconds);
             history.watch_handoff(Some(Party::Source));
             assert_eq!(check(&Timeline::new(&history.events).unwrap()).is_empty(), is_stalled, "{seconds}");
+        }
+    }
+
+    #[test]
+    fn unanswered_first_heartbeat_may_start_the_stall_limit() {
+        for (silent_s, expected) in [(1, vec!["stall_misattributed s2"]), (8, vec![])] {
+            let mut history = HistoryBuilder::with_handoff();
+            let limits = HandoffLimits { stall_ms: 6_000, ..HandoffLimits::default() };
+            let (account, session, companion) = ("a".to_owned(), "s2".to_owned(), "s2".to_owned());
+            let begin = Operation::BeginHandoff {
+                account: account.clone(),
+                session: "s1".into(),
+                companion: "s2".into(),
+                limits,
+            };
+            history.unanswered("s1", begin);
+            history.unanswered("s2", Operation::HandoffHeartbeat { account, session, companion, attempt: 1 });
+            history.advance(silent_s * SECOND_US);
+            history.watch_handoff(Some(Party::Companion));
+            assert_eq!(findings(check, &history), expected, "{silent_s}");
         }
     }
 
