@@ -39,7 +39,10 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 }
 
 fn first_unanswered_heartbeat_us(timeline: &Timeline<'_>, of: &str, by: &str) -> Option<u64> {
-    let is_heartbeat = |op: &Op<'_>| matches!(op.op, Operation::HandoffHeartbeat { session, companion, .. } if session == by && companion == of);
+    let is_heartbeat = |op: &Op<'_>| match op.op {
+        Operation::HandoffHeartbeat { session, companion, .. } => session == by && companion == of,
+        _ => false,
+    };
     let unanswered = timeline.operations.iter().filter(|op| matches!(op.outcome, Outcome::Unknown) && is_heartbeat(op));
     unanswered.map(|op| op.called_us).min()
 }
