@@ -41,6 +41,7 @@ FIRST_RELEASE := f484e6e
 # The build that the performance targets compare with.
 BENCH_BASELINE := 14fa4dde
 COMPARISON := docs/reference/benchmark-comparison
+SCALE_RESULTS := docs/reference/benchmark-scale
 RUNS ?= 20
 KILLS ?= 1000
 LOSSES ?= 20
@@ -53,7 +54,8 @@ SCENARIO ?= default
 
 .PHONY: help setup env demo kindred programs build release dist package test test-crate test-deploy test-web \
 	check check-dependencies check-python check-web web kubernetes-test \
-	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare bench-page
+	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare bench-page \
+	bench-scale scale-test
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 22
@@ -151,6 +153,10 @@ region-loss: programs ## take down one of three distant regions LOSSES (20) time
 	@"$(KINDRED)" chaos regions --losses "$(LOSSES)" --history histories/region-loss.jsonl --output json \
 		| tee histories/region-loss.json
 
+scale-test: programs ## grow a cluster from 3 to 9 nodes and back under load (SCALE=flags); results go to histories/
+	@mkdir -p histories
+	@"$(KINDRED)" chaos scale --seed "$(SEED)" --history histories/scale-test.jsonl $(SCALE)
+
 upgrade-test: ## upgrade a cluster from release 0.1.0 under load, roll back, upgrade again and finalize
 	@cargo build --workspace --bin kindred --bin kindred-chaos
 	@mkdir -p histories
@@ -196,6 +202,9 @@ bench-compare: release ## compare with etcd, PostgreSQL and Redis; writes the pa
 
 bench-page: programs ## generate the comparison page and its plot from the saved results, without measuring
 	@"$(KINDRED)" bench compare --from $(COMPARISON).json --report $(COMPARISON).md
+
+bench-scale: release ## measure costs on 3, 6 and 9 nodes and at ten times the accounts; writes the page (SCALE=flags)
+	@"$(RELEASE_DIR)/kindred" bench scale --save $(SCALE_RESULTS).json --report $(SCALE_RESULTS).md $(SCALE)
 
 mutants-core: ## run cargo-mutants on the core crate (CORE="--shard 0/8")
 	@scripts/mutants-core $(CORE)

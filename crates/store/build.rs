@@ -3,6 +3,7 @@ use std::error::Error;
 fn main() -> Result<(), Box<dyn Error>> {
     let root = "../../proto";
     let files = [
+        "storage/v1/assignments",
         "storage/v1/handoff",
         "storage/v1/ticket_terms",
         "storage/v1/rollouts",

@@ -177,6 +177,8 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
     };
     let topology_events = spec.topology_events.iter().map(|kind| (kind.name().to_owned(), steps(kind.name()) as u64));
     let milestones = spec.drill.iter().flat_map(|drill| drill.milestones());
+    let milestones = milestones.map(|name| (name.to_owned(), steps(name) as u64));
+    let reached = spec.milestones.iter().map(|milestone| (milestone.name().to_owned(), world.reached(*milestone)));
     let stats = world.stats();
     Summary {
         vacuous: answered * 2 < calls || run_state.is_vacuous(),
@@ -184,7 +186,7 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
         simulated_ms: u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX),
         operations,
         faults: counts.iter().map(|(fault, times)| (fault.as_str().to_owned(), times)).chain(topology_events).collect(),
-        milestones: milestones.map(|name| (name.to_owned(), steps(name) as u64)).collect(),
+        milestones: milestones.chain(reached).collect(),
         points: world.failpoint_crashes().clone(),
         leader_changes: stats.leader_changes,
         snapshots_installed: stats.snapshots_installed,

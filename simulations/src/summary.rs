@@ -40,7 +40,7 @@ pub struct Summary {
     pub faults: BTreeMap<String, u64>,
     /// Crashes per failpoint.
     pub points: BTreeMap<String, u64>,
-    /// How often each milestone of the run's drill was reached, including those that never were.
+    /// How often each milestone of the scenario and its drill was reached, including those that never were.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub milestones: BTreeMap<String, u64>,
     pub leader_changes: u64,

@@ -199,7 +199,9 @@ impl Cluster {
             let requests = nodes.iter().map(|node| self.nodes[*node].status());
             let statuses: Vec<Replicas> = futures::future::try_join_all(requests).await?;
             let is_converged = statuses.iter().all(|replicas| {
-                replicas.len() == shards
+                // A cluster that has had more than three nodes also has directory shards.
+                replicas.len() >= shards
+                    && replicas.keys().eq(statuses[0].keys())
                     && replicas.iter().all(|(shard, replica)| {
                         let first = &statuses[0][shard];
                         let mut voters = replica.voters.clone();

@@ -162,13 +162,15 @@ describe.concurrent('sessions', () => {
 
   test('a page that was set up for another cluster offers to start over', async ({ newProfile }) => {
     const { phone, companion } = await linkedPair(newProfile);
-    const db = await database(companion);
     await ui.hasHistory(companion);
+    // Leave the app first, or one of its writes could undo the edit.
+    await companion.goto('/icon.svg');
+    const db = await database(companion);
     await db.evaluate(async (db) => {
       await db.put('device', { ...(await db.get('device')), cluster: '00'.repeat(16) });
       await db.delete('token');
     });
-    await companion.reload();
+    await companion.goto('/');
     await ui.heading(companion, 'This is a new cluster');
     await capture(companion, 'other-cluster');
     await ui.button(companion, 'Start over').click();

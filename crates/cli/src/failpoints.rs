@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::bail;
 use kindred_core::id::{AccountId, ShardId};
+use kindred_core::limits::VOTERS_DEFAULT;
 use kindred_node::failpoints::pb;
 use kindred_node::failpoints::pb::points_client::PointsClient;
 use kindred_wire::net::{Net, channel};
@@ -48,7 +49,7 @@ impl FailpointClients {
         futures::future::join_all(self.channels.iter().map(status_of)).await
     }
 
-    /// Waits for a leader of `shard` and returns its node index. The leader and a majority of the nodes must agree.
+    /// Waits for a leader of `shard` and returns its node index. It and a majority of the replicas must agree.
     pub async fn leader(&self, shard: ShardId, timeout: Duration) -> anyhow::Result<usize> {
         let deadline = Instant::now() + timeout;
         loop {
@@ -98,7 +99,10 @@ impl FailpointClients {
         }
         let ((_, leader), voters) = votes.last_key_value()?;
         let index = self.names.iter().position(|name| name == leader)?;
-        (2 * voters.len() > self.names.len() && voters.contains(&index)).then_some(index)
+        // Only in a cluster of three is a node that reports no replica known to have one.
+        let reporting = votes.values().map(Vec::len).sum::<usize>();
+        let replicas = reporting.max(self.names.len().min(VOTERS_DEFAULT.into()));
+        (2 * voters.len() > replicas && voters.contains(&index)).then_some(index)
     }
 
     /// Arms the failpoint `point` for `account` on a node and waits for the confirmation.
@@ -128,9 +132,15 @@ fn by_shard(shards: &[pb::ShardStatus]) -> BTreeMap<u32, ApplyProgress> {
     shards.iter().map(|s| (s.shard, ApplyProgress { index: s.applied_index, entries: s.entries_applied })).collect()
 }
 
+/// Whether every shard has three replicas, or one on each of fewer nodes, and all are at the same log index.
 fn is_converged(replicas: &Replicas) -> bool {
-    let indexes = |node: &BTreeMap<u32, ApplyProgress>| node.iter().map(|(s, a)| (*s, a.index)).collect::<Vec<_>>();
-    !replicas.is_empty() && replicas.iter().all(|node| !node.is_empty() && indexes(node) == indexes(&replicas[0]))
+    let mut indexes: BTreeMap<u32, Vec<u64>> = BTreeMap::new();
+    for (shard, progress) in replicas.iter().flatten() {
+        indexes.entry(*shard).or_default().push(progress.index);
+    }
+    let required = replicas.len().min(VOTERS_DEFAULT.into());
+    let is_level = |indexes: &Vec<u64>| indexes.len() >= required && indexes.iter().all(|index| *index == indexes[0]);
+    !replicas.is_empty() && replicas.iter().all(|node| !node.is_empty()) && indexes.values().all(is_level)
 }
 
 async fn status_of(channel: &Channel) -> Option<Vec<pb::ShardStatus>> {
@@ -169,6 +179,13 @@ mod tests {
         let node = |index| BTreeMap::from([(100, ApplyProgress { index, entries: index })]);
         assert!(is_converged(&vec![node(9), node(9), node(9)]));
         assert!(!is_converged(&vec![node(9), node(8), node(9)]));
+    }
+
+    #[test]
+    fn shard_needs_three_replicas_but_not_every_node() {
+        let node = |shards: &[u32]| shards.iter().map(|id| (*id, ApplyProgress { index: 9, entries: 9 })).collect();
+        assert!(is_converged(&vec![node(&[1, 100]), node(&[1, 100]), node(&[1, 100]), node(&[1])]));
+        assert!(!is_converged(&vec![node(&[1, 100]), node(&[1, 100]), node(&[1])]));
     }
 
     #[tokio::test]

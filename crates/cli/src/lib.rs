@@ -17,6 +17,7 @@ pub mod output;
 pub mod process;
 pub mod records;
 pub mod region_keys;
+pub mod size;
 pub mod text_file;
 pub mod timeline;
 pub mod topology;

@@ -186,6 +186,10 @@ pub const ADDRESS_BYTES_MAX: usize = 255;
 pub const VOTERS_DEFAULT: u8 = 3;
 /// Most voters per shard.
 pub const VOTERS_MAX: u8 = 5;
+/// Most non-voting replicas per shard that a policy can ask for.
+pub const LEARNERS_MAX: u8 = 8;
+/// Most shards that the balancer has copied to new nodes at once.
+pub const MOVES_MAX: usize = 4;
 /// Most regions with a non-default placement policy.
 pub const POLICIES_MAX: usize = 64;
 /// Most shards placed manually.
@@ -321,8 +325,11 @@ const _: () = assert!(COMPANION_IDLE_MS > PRIMARY_IDLE_MS && PRIMARY_IDLE_MS > 2
 // A new leader's first step must not consume a whole ref window.
 const _: () = assert!(SHARD_TIME_STEP_MS_MAX < REF_WINDOW_MS);
 
-/// Most shards in one region, including those that no longer own slots.
+/// Most shards in one region, or in the account directory, including those that no longer own slots.
 pub const SHARDS_PER_REGION_MAX: u32 = 100;
+
+/// The account directory is split until it has one shard for this many active nodes.
+pub const NODES_PER_DIRECTORY_SHARD: usize = 3;
 /// Most records that one step of a slot migration copies or clears.
 pub const SLOT_BATCH_RECORDS_MAX: usize = 512;
 /// Estimated size at which a slot batch is full. Its last record may be a whole account payload.

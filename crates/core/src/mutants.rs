@@ -65,6 +65,8 @@ pub const ALL: &[&str] = &[
     "two-owners-after-a-partition",
     "stale-map",
     "slots-copied-before-freeze",
+    "abort-keeps-staged-records",
+    "claim-ignores-slot",
     "vote-goes-first",
     "drained-below-the-count",
     "recovery-reuses-seq",
@@ -157,6 +159,12 @@ pub const ALL: &[&str] = &[
     "stranger-spends-budget",
     "rollback-ends-sessions",
     "incident-blocks-unlink",
+    // placement
+    "stale-route",
+    "replica-dropped-early",
+    "feed-skips-at-new-source",
+    "moves-unlimited",
+    "balancer-oscillates",
     // client
     "token-cache-outlives-key",
     "snapshot-removes",

@@ -46,6 +46,7 @@ use kindred_wire::pb::admin::v1::admin_server::AdminServer;
 use kindred_wire::pb::admin::v1::backups_server::BackupsServer;
 use kindred_wire::pb::admin::v1::bootstrap_server::BootstrapServer;
 use kindred_wire::pb::admin::v1::linking_server::LinkingServer;
+use kindred_wire::pb::admin::v1::placement_server::PlacementServer;
 use kindred_wire::pb::edge::v1::keys_server::KeysServer;
 use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
 use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
@@ -127,6 +128,7 @@ pub fn services_and_controller(
         .with(BootstrapServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(BackupsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(LinkingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(PlacementServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(AccountRecoveryServer::new(recovery).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))

@@ -1,15 +1,17 @@
 //! `kindred recover`: turns a stopped node into the whole cluster after a permanent loss of quorum. Without
 //! `--accept-loss` it only reports what would be lost (docs/how-to/disaster-recovery.md).
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
 use kindred_cli::config::Config;
-use kindred_cli::output::{self, Exit, Output, table, timestamp};
+use kindred_cli::output::{self, Exit, Output, lines, table, thousands, timestamp};
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::id::ShardId;
 use kindred_replica::Error;
-use kindred_replica::recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource};
+use kindred_replica::recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource, Space};
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::Engine;
 use kindred_wire::pasted;
@@ -35,9 +37,16 @@ pub struct RecoveryArgs {
     config: PathBuf,
     /// Data directory of another surviving, stopped node; may be repeated.
     ///
-    /// Each shard is taken from the data directory with the most recent log. These directories are only read.
+    /// Each shard is taken from the data directory with the most recent log. These directories are only read. In a
+    /// cluster of more than three nodes, no node has every shard, so give all that survive.
     #[arg(long, value_name = "DIR")]
     also: Vec<PathBuf>,
+    /// Give up these shards, of which no data directory has a replica, and recover the rest; comma-separated.
+    ///
+    /// Of a shard whose replica lacks some slots, only those are given up.
+    /// Their accounts are lost permanently. The account ids stay reserved, and can only be imported again.
+    #[arg(long, value_name = "SHARDS", value_delimiter = ',')]
+    abandon_shards: Vec<u32>,
     /// Perform the recovery. CLUSTER is the cluster id that is printed without this flag.
     ///
     /// Writes that only the lost nodes had are lost permanently, and their data directories can no longer rejoin.
@@ -61,22 +70,51 @@ pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
     });
     let found = inspected.collect::<anyhow::Result<Vec<_>>>()?;
     let plan = recovery::plan(&found, &map).map_err(recovery_error)?;
-    let report = Report { config: &config, found: &found, plan: &plan };
+    let space = Space::measure(&disks, &plan).map_err(recovery_error)?;
+    let abandoned: Vec<_> = args.abandon_shards.iter().copied().map(ShardId).collect();
+    let checked = check_abandoned(&plan, &abandoned);
+    if let Some(warning) = space.warning() {
+        eprintln!("warning: {warning}");
+    }
+    let report = Report { config: &config, found: &found, plan: &plan, space };
     let cluster = plan.cluster.to_string();
-    let Some(accepted) = &args.accept_loss else { return report.print_plan(args, output) };
+    let Some(accepted) = &args.accept_loss else {
+        report.print_plan(output)?;
+        checked?;
+        if output == Output::Table {
+            report.print_command(args);
+        }
+        return Ok(());
+    };
     if pasted::hex_id(accepted) != Some(plan.cluster.0) {
         // Two clusters can have the same `cluster.id`, so it would not confirm which of them this is.
         let note = if config.cluster.id.is_some() { ", the generated id; cluster.id is only for devices" } else { "" };
         return Err(Exit::usage(format!("--accept-loss {accepted} does not match the cluster id {cluster}{note}")));
     }
+    checked?;
     // The data directory may be a copy. At their cached addresses, it would reach the original nodes and fence them.
     let data_dir = &config.node.data_dir;
     peer_cache::remove(data_dir).with_context(|| format!("delete the peer addresses in {}", data_dir.display()))?;
     let bar = spinner("records");
     let env = kindred_client::env::real();
-    let result = recovery::recover(&disks, &map, &env, &mut |progress| bar.set_position(progress.records));
+    let result =
+        recovery::recover_without(&disks, &map, &abandoned, &env, &mut |progress| bar.set_position(progress.records));
     bar.finish_and_clear();
     report.print_result(&result.map_err(recovery_error)?, output)
+}
+
+/// Adds the flags that resolve a refusal.
+fn check_abandoned(plan: &Plan, abandoned: &[ShardId]) -> anyhow::Result<()> {
+    let Err(error) = plan.check_abandoned(abandoned) else { return Ok(()) };
+    let lost: Vec<_> = plan.lost.iter().map(|lost| lost.shard).collect();
+    if !lost.is_empty() && plan.check_abandoned(&lost).is_ok() {
+        return Err(Exit::refused(format!("{error} (--also DIR, or --abandon-shards {})", joined(&lost))));
+    }
+    Err(recovery_error(error))
+}
+
+fn joined(shards: &[impl ToString]) -> String {
+    shards.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
 }
 
 /// Opens the store of a stopped node, without creating one.
@@ -99,6 +137,7 @@ struct Report<'a> {
     config: &'a Config,
     found: &'a [DataDirInfo],
     plan: &'a Plan,
+    space: Space,
 }
 
 impl Report<'_> {
@@ -118,20 +157,32 @@ impl Report<'_> {
                 Some(json!({
                     "node": found.node, "taken": index == source.from, "last_index": replica.last, "term": replica.term,
                     "applied_index": replica.applied, "wall_ms": replica.wall_ms, "voters": replica.voters(),
+                    "complete": replica.is_complete(), "diverged": replica.is_diverged,
                 }))
             });
             json!({
                 "shard": source.shard.0, "of": self.region(source), "whole": source.is_lossless,
-                "replicas": replicas.collect::<Vec<_>>(),
+                "unassigned": source.is_unassigned, "replicas": replicas.collect::<Vec<_>>(),
             })
         });
         json!({
             "cluster": self.plan.cluster.to_string(), "survivor": self.survivor(), "incarnation": self.plan.incarnation,
             "instead_of": self.plan.supersedes, "whole": self.plan.is_lossless(), "shards": shards.collect::<Vec<_>>(),
+            "lost_shards": self.lost_json(), "needed_bytes": self.space.needed_bytes,
+            "free_bytes": self.space.free_bytes,
         })
     }
 
-    fn print_plan(&self, args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
+    fn lost_json(&self) -> Value {
+        let shards = self.plan.lost.iter().map(|lost| {
+            let slots: Vec<_> = lost.slots.ranges().iter().map(|range| [range.start, range.end - 1]).collect();
+            let region = lost.region.as_deref().unwrap_or("directory");
+            json!({ "shard": lost.shard.0, "of": region, "slots": slots, "nodes": lost.nodes })
+        });
+        shards.collect()
+    }
+
+    fn print_plan(&self, output: Output) -> anyhow::Result<()> {
         if output == Output::Json {
             return output::json(&self.json());
         }
@@ -154,15 +205,58 @@ impl Report<'_> {
             }
         }
         println!("{rows}\n\n{}", self.assessment());
-        let also: String = args.also.iter().map(|directory| format!(" --also {}", directory.display())).collect();
+        for source in self.plan.shards.iter().filter(|source| source.is_unassigned && !source.is_lossless) {
+            let (shard, node) = (source.shard, &self.found[source.from].node);
+            println!("Shard {shard} had moved, or was moving, away from {node}. Check the time of that replica.");
+        }
+        for found in self.found {
+            for (shard, _) in found.shards.iter().filter(|(_, replica)| replica.is_diverged) {
+                println!("Shard {shard} has diverged on {}. That replica is only a last resort.", found.node);
+            }
+        }
+        self.print_lost();
+        let mib = |bytes: u64| thousands(bytes.div_ceil(1 << 20));
+        let free = self.space.free_bytes.map(|free| format!(", which has {} MiB free", mib(free))).unwrap_or_default();
+        println!(
+            "\nThe recovery needs up to {} MiB on the disk of {}{free}.",
+            mib(self.space.needed_bytes),
+            self.survivor()
+        );
+        Ok(())
+    }
+
+    fn print_lost(&self) {
+        if self.plan.lost.is_empty() {
+            return;
+        }
+        let mut rows = table(&["shard", "region", "slots", "last on"]);
+        for lost in &self.plan.lost {
+            let region = lost.region.clone().unwrap_or_else(|| "directory".into());
+            rows.add_row([lost.shard.to_string(), region, lost.slot_ranges(), lost.nodes.join(",")]);
+        }
+        println!(
+            "\nThe given data directories have no copy of these slots:\n\n{}\nIf a replica was being moved, the node \
+             that it was leaving may have them too. Abandoning a region's shard loses all accounts in the listed \
+             slots. A directory shard is rebuilt from the accounts.",
+            lines(&rows)
+        );
+        for lost in self.plan.lost.iter().filter(|lost| lost.has_replica) {
+            println!("Shard {} has a replica that lacks only these slots. Abandoning it keeps its others.", lost.shard);
+        }
+    }
+
+    fn print_command(&self, args: &RecoveryArgs) {
+        let mut flags: String = args.also.iter().map(|directory| format!(" --also {}", directory.display())).collect();
+        if !args.abandon_shards.is_empty() {
+            flags += &format!(" --abandon-shards {}", joined(&args.abandon_shards));
+        }
         println!(
             "\nNothing was changed. To make {} the whole cluster and accept any loss, run:\nkindred recover --config \
-             {}{also} --accept-loss {}",
+             {}{flags} --accept-loss {}",
             self.survivor(),
             args.config.display(),
             self.plan.cluster
         );
-        Ok(())
     }
 
     fn assessment(&self) -> String {
@@ -179,18 +273,19 @@ impl Report<'_> {
                  probably do not need a recovery: restart these nodes and the cluster will resume."
                 .into();
         }
-        let shards: Vec<_> =
-            lost.iter().map(|source| &source.shard).chain(&self.plan.missing).map(ToString::to_string).collect();
+        let shards: BTreeSet<_> = lost.iter().map(|source| &source.shard).chain(&self.plan.missing).collect();
+        let shards: Vec<_> = shards.into_iter().map(ToString::to_string).collect();
         let times = lost.iter().filter_map(|source| self.found[source.from].shards.get(&source.shard));
-        let since = times.map(|replica| replica.wall_ms).min().unwrap_or_default();
+        let Some(since) = times.map(|replica| replica.wall_ms).min() else {
+            return format!("These data directories hold a majority of every shard except {}.", shards.join(", "));
+        };
         format!(
             "These data directories hold no majority of shards {}. Writes that only the lost nodes had will be lost \
-             permanently: links, sign-outs and other changes since {}, or since {} began to lag. Sessions found here \
-             are kept, and no device is signed out.\nDo not continue if a lost node can be restarted or its disk can \
-             be read: start it, or pass its data directory with --also.",
+             permanently: links, sign-outs and other changes since {}, or since the selected replicas began to lag. \
+             Sessions found here are kept, and no device is signed out.\nDo not continue if a lost node can be \
+             restarted or its disk can be read: start it, or pass its data directory with --also.",
             shards.join(", "),
-            timestamp(since),
-            self.survivor()
+            timestamp(since)
         )
     }
 
@@ -202,13 +297,20 @@ impl Report<'_> {
                 "cluster": self.plan.cluster.to_string(), "survivor": self.survivor(), "incarnation": incarnation,
                 "whole": self.plan.is_lossless(), "accounts": accounts, "entries": result.entries,
                 "found_again": entries_restored, "deleted_again": deleted_again, "missing": missing,
-                "missing_some": sample,
+                "missing_some": sample, "lost_shards": self.lost_json(), "abandoned_accounts": result.abandoned,
             }));
         }
         println!(
             "{} is now the whole cluster, in incarnation {incarnation}, with {accounts} accounts.",
             self.survivor()
         );
+        self.plan.lost.iter().for_each(|lost| println!("Abandoned {lost}"));
+        if result.abandoned > 0 {
+            println!(
+                "{} accounts of abandoned or partly deleted slots are lost; their ids stay reserved",
+                result.abandoned
+            );
+        }
         print_repairs(result);
         println!(
             "Start this node. Then start the other nodes with empty data directories; they will join and become \
@@ -222,9 +324,9 @@ impl Report<'_> {
 pub fn print_repairs(result: &RecoveryReport) {
     let RecoveryReport { entries_restored, deleted_again, missing, .. } = result;
     for (count, description) in [
-        (entries_restored, "accounts missing from the directory shard were added to it again"),
+        (entries_restored, "accounts missing from the account directory were added to it again"),
         (deleted_again, "accounts whose deletion had been lost were deleted again"),
-        (missing, "ids in the directory shard have no account and can be registered again"),
+        (missing, "ids in the account directory have no account and can be registered again"),
     ] {
         if *count > 0 {
             println!("{count} {description}");

@@ -250,6 +250,8 @@ async fn serve(
         bootstrap_window: keks.bootstrap_window(&env),
         manual_bootstrap: config.cluster.bootstrap == Bootstrap::Manual,
         replace_after: Duration::from_millis(config.placement.replace_after_ms),
+        split_above: config.cluster.split_above()?,
+        snapshot_rate: config.raft.snapshot_rate()?,
         account_recovery_wait: config.account_recovery.wait()?,
         map: shard_map(config),
         keks: keks.keks(),

@@ -81,6 +81,10 @@ pub struct Options {
     pub manual_bootstrap: bool,
     /// A node that is unreachable for this long is replaced as a voter.
     pub replace_after: Duration,
+    /// A shard with more bytes is split. `None` turns that off.
+    pub split_above: Option<u64>,
+    /// Bytes per second of all snapshots that the node sends.
+    pub snapshot_rate: u64,
     pub map: ShardMap,
     /// Key-encryption keys for the secret keys of the regions whose shards this node may lead.
     pub keks: vault::Keks,
@@ -231,6 +235,8 @@ impl Node {
             region,
             zone: options.zone,
             replace_after: options.replace_after,
+            split_above: options.split_above,
+            snapshot_rate: options.snapshot_rate,
             map: options.map,
             timings: Timings { heartbeat_ms, election_min_ms, election_max_ms },
             snapshot_every: snapshot_every_entries,

@@ -17,6 +17,7 @@ use openraft::raft::{
 };
 use prost::Message as _;
 
+use crate::backup::messages::{CatchUp, Page, PageRecord, Reply, Request, Step, Summary};
 use crate::cluster::bootstrap::{FormResponse, ReplicaIds};
 use crate::cluster::identity::{ClusterIdentity, DataFormat, StoredIdentity};
 use crate::cluster::incarnation::{Incarnation, Incarnations};
@@ -28,6 +29,7 @@ use crate::raft::network::decode_append;
 use crate::raft::snapshot::{Chunk, ChunkResponse};
 use crate::raft::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 use crate::state::AppliedMeta;
+use crate::state::change_log::{ChangeKey, ChangesReply, ChangesRequest};
 use crate::transport::frames::{Failure, Frame, Frames, Hello, Kind, PeerError};
 
 const ROUNDS: usize = 3_000;
@@ -156,6 +158,31 @@ fn snapshot_chunks_and_responses() {
 }
 
 #[test]
+fn backup_steps_and_replies() {
+    let catch_up = CatchUp { log_index: u64::MAX, wait_ms: 2_000 };
+    let steps = [
+        Step::Watch,
+        Step::Freeze(catch_up),
+        Step::LaterReleases(catch_up),
+        Step::Page(3),
+        Step::KeepAlive,
+        Step::Close,
+    ];
+    let record = PageRecord { key: Bytes::from_static(b"key"), value: Bytes::from_static(b"value") };
+    let replies = [
+        Reply::Done,
+        Reply::Frozen(Summary { term: 1, index: 2, map: Some("map".into()), registry: None, released_from: vec![7] }),
+        Reply::Released(vec![0, 1_023]),
+        Reply::Page(Page { records: vec![record; 2], is_last: true }),
+    ];
+    let requests = steps.map(|step| Request { session: 9, step });
+    requests.iter().for_each(|request| assert_eq!(Request::decode(request.encode()), Ok(*request)));
+    replies.iter().for_each(|reply| assert_eq!(Reply::decode(reply.encode()).as_ref(), Ok(reply)));
+    check_round_trip(44, &requests);
+    check_round_trip(45, &replies);
+}
+
+#[test]
 fn hello_and_bootstrap_messages() {
     let hello = |cluster, incarnations| Hello { format: 1, cluster, node_id: 7, name: "eu-0".into(), incarnations };
     let cluster = Some(ClusterId([1; 16]));
@@ -165,6 +192,14 @@ fn hello_and_bootstrap_messages() {
     check_round_trip(16, &[ids()]);
     check_round_trip(17, &[FormResponse { member: member("a"), ids: ids() }]);
     check_round_trip(18, &[ClusterId([9; 16])]);
+}
+
+#[test]
+fn change_polls() {
+    let keys = || Some(BTreeSet::from([ChangeKey(0), ChangeKey(7), ChangeKey(u32::MAX)]));
+    let request = |after, wanted| ChangesRequest { after, wanted };
+    check_round_trip(50, &[request(None, None), request(Some(9), keys()), request(Some(0), Some(BTreeSet::new()))]);
+    check_round_trip(51, &[None, keys()].map(|changed| ChangesReply { applied_index: u64::MAX, changed }));
 }
 
 #[test]

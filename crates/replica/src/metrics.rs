@@ -3,6 +3,8 @@
 use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
 
 pub const SNAPSHOTS_INSTALLED: &str = "kindred_replica_snapshots_installed_total";
+pub const SNAPSHOT_BYTES_SENT: &str = "kindred_replica_snapshot_sent_bytes_total";
+pub const AUTOMATIC_SPLITS: &str = "kindred_replica_automatic_splits_total";
 pub const ENTRY_COMMANDS: &str = "kindred_replica_entry_commands";
 pub const PROPOSAL_SECONDS: &str = "kindred_replica_proposal_seconds";
 pub const APPENDS_SENT: &str = "kindred_replica_appends_sent_total";
@@ -28,6 +30,8 @@ pub const CLUSTER_VERSION: &str = "kindred_replica_cluster_version";
 /// Every metric of this crate: name, type, labels, help.
 pub const ALL: &[(&str, &str, &str, &str)] = &[
     (SNAPSHOTS_INSTALLED, "counter", "", "Snapshots received and installed"),
+    (SNAPSHOT_BYTES_SENT, "counter", "", "Bytes of snapshots sent to other nodes"),
+    (AUTOMATIC_SPLITS, "counter", "", "Splits that this node started for a shard's size or the number of nodes"),
     (ENTRY_COMMANDS, "histogram", "", "Commands per proposed entry"),
     (PROPOSAL_SECONDS, "histogram", "", "Time from proposing an entry to its result"),
     (APPENDS_SENT, "counter", "contents: entries, empty", "Appends sent to other replicas, without heartbeats"),

@@ -137,6 +137,7 @@ fn operation(field: &str) -> Option<String> {
         "shard" => format!("a shard that `kindred ctl shard list` shows, and at most {PLACED_MAX} placed manually"),
         "node" => format!("a node that `kindred ctl node list` shows; a name has 1 to {NODE_NAME_BYTES_MAX} bytes"),
         "voters" => format!("at most {VOTERS_MAX} different active nodes"),
+        "learners" => format!("0 to {LEARNERS_MAX}, or absent for one in each region without a voter"),
         "state" => "one of: NODE_STATE_ACTIVE, NODE_STATE_DRAINING, NODE_STATE_LEAVING".into(),
         "survives" => variants(crate::pb::admin::v1::Survival::as_str_name),
         "map_epoch" => "the current map_epoch from GetTopology".into(),

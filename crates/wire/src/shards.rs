@@ -104,7 +104,7 @@ pub trait Shards: Send + Sync + 'static {
     fn map(&self) -> Arc<ShardMap>;
     /// This node's region.
     fn region(&self) -> RegionIndex;
-    /// Has the leader verify and propose `submission`, and waits for the result. Forwards it at most once.
+    /// Has the leader verify and propose `submission`, and waits for the result.
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>>;
     fn query(
         &self,
@@ -116,6 +116,10 @@ pub trait Shards: Send + Sync + 'static {
     /// state is committed, but a newer one may exist.
     fn query_applied(&self, _shard: ShardId, _query: &Query) -> Option<ReadResult> {
         None
+    }
+    /// Whether this node answers local reads of the shard from its own replica, and not through another node.
+    fn has_replica(&self, _shard: ShardId) -> bool {
+        true
     }
     /// The region's ticket keys. Empty if this node cannot decrypt them or has not loaded them yet.
     fn ticket_keys(&self, _region: RegionIndex) -> Arc<TicketKeys> {
@@ -138,7 +142,8 @@ pub trait Shards: Send + Sync + 'static {
     fn peer_acks(&self, _peer: String, _query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
         Box::pin(std::future::ready(None))
     }
-    /// The shards that hold suspensions for accounts of other regions, according to the local replicas. Cheap to call.
+    /// The shards that hold suspensions for accounts of other regions, according to the nearest replicas. Cheap to
+    /// call.
     fn shards_with_suspensions(&self) -> Vec<ShardId> {
         Vec::new()
     }
@@ -168,6 +173,10 @@ pub trait Shards: Send + Sync + 'static {
     /// The node that leads the shard. `None` without recent contact with a leader that has a quorum.
     fn leader(&self, _shard: ShardId) -> Option<String> {
         Some(self.node_name())
+    }
+    /// The bytes of the keys and values in the shard's slots, as last measured. `None` before the first measurement.
+    fn shard_bytes(&self, _shard: ShardId) -> Option<u64> {
+        None
     }
     /// Passes applied events and peers' health requests to `observer`. Only the first call has an effect.
     fn set_observer(&self, _observer: Arc<dyn HealthObserver>) {}

@@ -9,6 +9,7 @@ use serde::Deserialize;
 use toml::Table;
 
 use super::admission::RawAdmission;
+use super::choice::Choice;
 use super::fault_table::{node_index, parse_fault, parse_planned_fault};
 use super::names::Names;
 use crate::faults::{Fault, Injection};
@@ -17,8 +18,8 @@ use crate::workload::drills::Drill;
 use crate::workload::plan::{Event, Filter, TopologyEvent, numbered};
 use crate::workload::script::steps::{PRIMARY, Step, Verb};
 use crate::workload::spec::{LoadProfile, WorkloadSpec};
-use crate::world::setup::REGION_NAMES;
-use crate::world::{Network, Setup, World};
+use crate::world::setup::{REGION_NAMES, SHAPE_RNG_STREAM};
+use crate::world::{Milestone, Network, Setup, World};
 
 macro_rules! built_in {
     ($($name:literal,)*) => {
@@ -31,6 +32,7 @@ macro_rules! built_in {
 built_in! {
     "default",
     "abandoned",
+    "aborted-transfers",
     "accepted-and-completed",
     "add-only",
     "approval-retried",
@@ -43,6 +45,7 @@ built_in! {
     "cut-while-approved",
     "dead-code",
     "feed-at-a-stale-leader",
+    "feed-changes-source",
     "forgotten-votes",
     "founders-cut-off",
     "founders-lost",
@@ -65,7 +68,9 @@ built_in! {
     "low-disk",
     "mixed-versions",
     "moves-that-break-off",
+    "moving-directory",
     "moving-homes",
+    "moving-replicas",
     "moving-slots",
     "nearly-full",
     "new-phone",
@@ -73,6 +78,7 @@ built_in! {
     "older-copy",
     "outage",
     "own-session",
+    "placement",
     "refused-keeps-credentials",
     "region-cut-off",
     "regions",
@@ -81,6 +87,9 @@ built_in! {
     "retry-storm",
     "rolling-restart",
     "rot-does-not-travel",
+    "route-follows-move",
+    "scattered-recovery",
+    "shed-after-upgrade",
     "shown-codes-hold",
     "silent-divergence",
     "slow-hop",
@@ -120,13 +129,15 @@ struct RawWorld {
     /// Number of nodes, assigned to the regions round-robin.
     nodes: usize,
     /// How many nodes bootstrap the cluster; 0 means all. Steps add the others.
-    founders: usize,
-    /// Downtime after which a node's voters are replaced.
+    founders: Choice,
+    /// Downtime after which a node's replicas are replaced.
     replace_after: String,
+    /// Size above which a shard is split, or `off`.
+    split_above: String,
     /// How long after the start of the run the cluster may be bootstrapped.
     founds_for: String,
-    regions: usize,
-    /// Number of shards in each region, not counting the directory shard.
+    regions: Choice,
+    /// Number of shards in each region, not counting the metadata shard.
     shards_per_region: u32,
     snapshot_every_entries: u64,
     networks: Vec<Network>,
@@ -140,10 +151,11 @@ impl Default for RawWorld {
     fn default() -> Self {
         Self {
             nodes: 3,
-            founders: 0,
+            founders: Choice::One(0),
             replace_after: "10m".into(),
+            split_above: "off".into(),
             founds_for: "1d".into(),
-            regions: 3,
+            regions: Choice::One(3),
             shards_per_region: 1,
             snapshot_every_entries: 1_000,
             networks: vec![Network::Tonic, Network::Messages],
@@ -174,6 +186,8 @@ struct RawRun {
     upheavals: Vec<TopologyEvent>,
     /// Mean pause between two backups through each node.
     backups: Option<String>,
+    /// What a sweep must reach in some run.
+    milestones: Vec<Milestone>,
     drill: Option<Drill>,
     /// The drill runs in one of this many seeds.
     drill_every: NonZeroU64,
@@ -191,6 +205,7 @@ impl Default for RawRun {
             hasty_per_mille: 0,
             upheavals: Vec::new(),
             backups: None,
+            milestones: Vec::new(),
             drill: None,
             drill_every: NonZeroU64::MIN,
         }
@@ -256,19 +271,19 @@ impl Scenario {
 
     pub fn parse(text: &str) -> anyhow::Result<Self> {
         let scenario: Self = toml::from_str(text.trim_start_matches('\u{feff}'))?;
-        let RawWorld { nodes, regions, .. } = scenario.world;
+        let RawWorld { nodes, ref regions, .. } = scenario.world;
         anyhow::ensure!((1..=27).contains(&nodes), "world.nodes must be between 1 and 27");
         anyhow::ensure!(
-            (1..=REGION_NAMES.len()).contains(&regions),
+            regions.is_within(1..=REGION_NAMES.len()),
             "world.regions must be between 1 and {}",
             REGION_NAMES.len()
         );
-        anyhow::ensure!(regions <= nodes, "world.regions must not exceed world.nodes");
+        anyhow::ensure!(regions.is_within(1..=nodes), "world.regions must not exceed world.nodes");
         let RawWorld { founders, networks, .. } = &scenario.world;
         anyhow::ensure!(!networks.is_empty(), "world.networks is empty; valid: tonic, messages");
-        anyhow::ensure!(*founders <= nodes, "world.founders must not exceed world.nodes");
+        anyhow::ensure!(founders.is_within(0..=nodes), "world.founders must be between 0 and world.nodes");
         // turmoil cannot resolve a host's name before the host has started.
-        let is_supported = *founders == 0 || *networks == [Network::Messages];
+        let is_supported = founders.is_within(0..=0) || *networks == [Network::Messages];
         anyhow::ensure!(is_supported, "world.founders requires networks = [\"messages\"]");
         anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse requires swarm = true");
         let is_storm = scenario.run.drill == Some(Drill::RetryStorm);
@@ -296,15 +311,18 @@ impl Scenario {
     }
 
     fn setup(&self, seed: u64, network: Network) -> anyhow::Result<Setup> {
-        let RawWorld { nodes, regions, shards_per_region, snapshot_every_entries, .. } = self.world;
+        let RawWorld { nodes, shards_per_region, snapshot_every_entries, .. } = self.world;
+        let mut rng = crate::clock::rng(seed, SHAPE_RNG_STREAM);
+        let (regions, founders) = (self.world.regions.draw(&mut rng), self.world.founders.draw(&mut rng));
         let mut setup =
             Setup { nodes, regions, shards_per_region, time_limit: RUN_TIME_MAX, ..Setup::new(seed, network) };
         setup.raft_settings.snapshot_every_entries = snapshot_every_entries;
         if self.world.far_apart {
             setup.raft_settings = setup.raft_settings.with_wan_timings();
         }
-        setup.bootstrap_nodes = Some(self.world.founders).filter(|founders| *founders > 0);
+        setup.bootstrap_nodes = Some(founders).filter(|founders| *founders > 0);
         setup.replace_after = Duration::from_millis(parse_ms(&self.world.replace_after)?);
+        setup.split_above = kindred_cli::size::parse_or_off(&self.world.split_above).map_err(anyhow::Error::msg)?;
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         setup.admission = self.admission.config(seed);
         Ok(setup)
@@ -362,6 +380,8 @@ impl Scenario {
             spec.mix = mix.clone();
         }
         spec.backup_interval_ms = self.run.backups.as_deref().map(parse_ms).transpose()?;
+        spec.replace_after_ms = parse_ms(&self.world.replace_after)?;
+        spec.milestones.clone_from(&self.run.milestones);
         spec.topology_events.clone_from(&self.run.upheavals);
         // The last seed of each round, because even seeds already have unusual Raft settings.
         spec.drill = self.run.drill.filter(|_| seed % self.run.drill_every == self.run.drill_every.get() - 1);
@@ -520,6 +540,9 @@ mod tests {
         assert!(parse_error("[[step]]\ndo = \"dance\"").contains("dance"));
         assert!(parse_error("[run]\ndrill = 'fire'").contains("retry_storm"));
         assert!(parse_error("[run]\ndrill = 'retry_storm'").contains("messages"));
+        assert!(parse_error("[world]\nregions = [1, 10]").contains("world.regions"));
+        assert!(parse_error("[world]\nfounders = []").contains("world.founders"));
+        assert!(parse_error("[run]\nmilestones = ['moved']").contains("replica_moved"));
         assert!(parse_error("[admission]\nevery = 0").contains("nonzero"));
     }
 }

@@ -1,6 +1,7 @@
 //! Scenarios: scripts written in Rust, which check their own results, and the loader for scenario files.
 
 mod admission;
+mod choice;
 mod fault_table;
 pub mod file;
 mod lost_phone;

@@ -38,7 +38,7 @@ use kindred_check::checkers::cluster::liveness::SERVE;
 use kindred_core::env::Env;
 use rand::RngExt as _;
 
-use self::checks::{backups, final_checks, outcomes, retired_keys};
+use self::checks::{backups, final_checks, outcomes, retired_keys, routing};
 use self::clients::account::SimAccount;
 use self::clients::{Clients, NodeClients};
 use self::run_state::{Phase, RunState};
@@ -100,6 +100,7 @@ async fn run_phases(run_state: &RunState, clients: &Arc<Clients>, spec: &Rc<Work
     final_checks::check_links(clients).await;
     Box::pin(drills::check_recovery(clients, spec)).await;
     final_checks::check_sessions(clients).await;
+    Box::pin(routing::check_every_node(clients)).await;
     Box::pin(backups::check_after_healing(clients, spec)).await;
     // A script decides itself which accounts and keys exist.
     if spec.script.is_empty() {

@@ -70,10 +70,12 @@ pub enum WorldCommand {
     AddNode(usize),
     /// Stops a node that has left the cluster.
     RemoveNode(usize),
-    /// Destroys all nodes except the given one and recovers the cluster from it.
+    /// Destroys all nodes except the given one and recovers the cluster onto it.
     Recover(usize),
     /// Like `Recover`, from any node that has every committed entry, if there is one.
     RecoverUpToDate,
+    /// Changes nothing. Succeeds if every replica is where the placement rules want it.
+    CheckPlacement,
 }
 
 impl RunState {

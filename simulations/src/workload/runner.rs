@@ -7,6 +7,7 @@ use kindred_check::checkers::handoff::outages::{QUORUM_LOST, QUORUM_POSSIBLE};
 use kindred_check::checkers::pairing::settlement::SETTLED_WITHIN_US;
 use kindred_check::checkers::session_set::staleness::TRANSIT;
 use kindred_check::{Note, TicketState};
+use kindred_core::id::ShardId;
 
 use super::plan::Event;
 use super::run_state::{Phase, Rollout, RunState, WorldCommand};
@@ -20,6 +21,8 @@ use crate::{SimError, trace};
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(240);
 /// Simulated time after clients stop writing in which the replicas of each shard must become equal.
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long the assignments must stay the same before the replicas count as converged.
+const ASSIGNMENTS_STABLE_FOR: Duration = Duration::from_secs(5);
 /// Simulated time after the replicas converge in which the final checks must finish.
 const FINAL_CHECKS_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often replicas are compared while they converge.
@@ -95,6 +98,11 @@ impl Runner<'_> {
         match command {
             WorldCommand::AddNode(node) => self.world.add_node(node)?,
             WorldCommand::RemoveNode(node) => self.world.remove_node(node)?,
+            WorldCommand::CheckPlacement => {
+                let problem = self.world.placement_problem();
+                problem.iter().for_each(|problem| trace::line(format_args!("waiting for placement: {problem}")));
+                return Ok(problem.is_none());
+            }
             _ if self.run_state.phase() != Phase::Faults => return Ok(false),
             WorldCommand::Inject(injection) => return Ok(self.inject(usize::MAX, &Event::World(injection))),
             WorldCommand::Heal => self.world.heal()?,
@@ -158,21 +166,25 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Waits until every node is ready and has every shard, and all replicas of each shard are equal.
+    /// Waits until every node is ready and has exactly its shards, and all replicas of each shard are equal.
     fn converge(&mut self) -> Result<(), SimError> {
         let began = self.world.elapsed();
         let mut next = began;
         loop {
             if self.world.elapsed() >= next {
                 next = self.world.elapsed() + COMPARE_INTERVAL;
-                if self.are_replicas_equal() && self.unready().is_none() {
+                if self.unready().is_none() && self.misplaced().is_none() && self.are_replicas_equal() {
+                    self.world.expect_stable_assignments();
                     break;
                 }
             }
             if self.world.elapsed() > began + CONVERGENCE_TIMEOUT {
-                let problem = self.unready().unwrap_or_else(|| "replicas still differ".into());
+                let (rule, problem) = match (self.unready(), self.misplaced()) {
+                    (None, Some(problem)) => ("misplaced", problem),
+                    (problem, _) => ("convergence", problem.unwrap_or_else(|| "replicas still differ".into())),
+                };
                 let text = format!("{problem} {} s after healing", CONVERGENCE_TIMEOUT.as_secs());
-                self.run_state.report_violation(Violation::new("convergence", text));
+                self.run_state.report_violation(Violation::new(rule, text));
                 break;
             }
             self.step()?;
@@ -205,19 +217,24 @@ impl Runner<'_> {
         Some(format!("{} is still not ready ({reason})", self.world.setup().name(node)))
     }
 
-    /// Whether every node has every shard and all replicas of a shard are equal. Skips replicas with undetected
+    fn misplaced(&self) -> Option<String> {
+        let is_changing = self.world.assignments_age().is_some_and(|age| age < ASSIGNMENTS_STABLE_FOR);
+        if is_changing { Some("the assignments still change".into()) } else { self.world.placement_problem() }
+    }
+
+    /// Whether each shard is on all its nodes and all its replicas are equal. Skips replicas with undetected
     /// corruption, which differ from their peers until they read the corrupt record.
     fn are_replicas_equal(&self) -> bool {
-        let (nodes, mut shards) = (self.world.members().len(), BTreeMap::<_, Vec<_>>::new());
+        let mut shards = BTreeMap::<_, Vec<_>>::new();
         for replica in self.world.replica_states() {
             let digest = Some(replica.digest).filter(|_| !self.world.is_corrupt(replica.node, replica.shard));
             shards.entry(replica.shard).or_default().push(digest);
         }
-        let all_equal = |all: &Vec<Option<_>>| {
+        let all_equal = |(shard, all): (&ShardId, &Vec<Option<_>>)| {
             let mut intact = all.iter().flatten();
             let first = intact.next();
-            all.len() == nodes && intact.all(|digest| Some(digest) == first)
+            all.len() == self.world.assigned_nodes(*shard).len() && intact.all(|digest| Some(digest) == first)
         };
-        !shards.is_empty() && shards.values().all(all_equal)
+        !shards.is_empty() && shards.iter().all(all_equal)
     }
 }

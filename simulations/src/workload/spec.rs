@@ -9,6 +9,7 @@ use super::clients::mix::Mix;
 use super::drills::Drill;
 use super::plan::{self, Filter, PlanBounds, PlannedFault, TopologyEvent};
 use super::script::steps::Step;
+use crate::world::Milestone;
 
 /// Simulated time before the first fault of a drawn plan, by which the cluster has bootstrapped.
 pub const BOOTSTRAP_MS: u64 = 5_000;
@@ -47,6 +48,10 @@ pub struct WorkloadSpec {
     pub plan: Vec<PlannedFault>,
     /// Kinds of topology events to draw from.
     pub topology_events: Vec<TopologyEvent>,
+    /// Downtime after which a node's replicas are replaced, in simulated ms.
+    pub replace_after_ms: u64,
+    /// What a sweep must reach in some run, besides the drill's milestones.
+    pub milestones: Vec<Milestone>,
     /// Mean pause between two backups through each node, in simulated ms. `None` takes no backups.
     pub backup_interval_ms: Option<u64>,
     pub drill: Option<Drill>,
@@ -75,6 +80,8 @@ impl WorkloadSpec {
             fault_phase_ms,
             waits_for_tickets: rng.random_range(0..12_u32) == 0,
             plan: filter.apply(plan::draw(seed, bounds)),
+            replace_after_ms: 0,
+            milestones: Vec::new(),
             backup_interval_ms: None,
             drill: None,
             admission: kindred_admission::Config::default(),

@@ -56,6 +56,7 @@ pub(super) fn read_account(
         found.sessions = account.live_sessions().map(live_session).collect();
     }
     let is_unowned = Shard::of(&view).ok()?.ownership.is_some_and(|ownership| !ownership.owned.contains(id.slot()));
+    found.is_unowned = is_unowned;
     found.is_moved_out = account.is_none() && (is_unowned || view.get(&Key::Moved(id.clone())).ok()?.is_some());
     for tombstone in view.tombstones(id, ENDED_MAX).ok()? {
         found.tombstones.push(Tombstone {

@@ -1,5 +1,5 @@
-//! Destroys all nodes except one and recovers the cluster from the survivor. The expected data loss is computed from
-//! the logs beforehand, so that the checkers detect a recovery that loses more.
+//! Destroys all disks except enough for one replica of each shard, and recovers the cluster onto one survivor. The
+//! expected data loss is computed from the logs beforehand, so that the checkers detect a recovery that loses more.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,13 +11,14 @@ use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::{LogEntry, LogId};
 use kindred_replica::recovery;
 use kindred_store::codec::{self, Kind};
-use kindred_store::engine::{Column, Read};
+use kindred_store::engine::{Column, Engine, Read};
 use kindred_store::keys;
+use kindred_store::simulated::SimEngine;
 use openraft::EntryPayload;
 
-use crate::world::final_state::state;
+use crate::world::final_state::{position, state};
 use crate::world::node::SimNode;
-use crate::world::{EventKind, World};
+use crate::world::{EventKind, Milestone, World};
 use crate::{SimError, trace};
 
 /// The first random stream used by recoveries.
@@ -26,27 +27,36 @@ const RECOVERY_RNG_STREAM: u64 = 300;
 const RECOVERY_RNG_STREAMS: u64 = 600;
 
 impl World {
-    /// Wipes every other node and recovers from the survivor's disk, as `kindred recover` does. Then heals all faults,
-    /// which starts the other nodes with empty disks.
+    /// Recovers from the survivor's disk, and from another for each shard that it lacks, as `kindred recover` does.
+    /// Then heals all faults, which starts every other node with an empty disk.
     pub fn recover(&mut self, survivor: usize) -> Result<(), SimError> {
-        self.crash(survivor)?;
-        let sim_node = self.node(survivor)?;
+        let (sim_node, sources) = (self.node(survivor)?, self.sources(survivor));
+        sources.iter().try_for_each(|node| self.crash(*node))?;
         sim_node.disk().set_free_bytes(None);
-        let map = recovery::latest_map(&[&*sim_node.disk()], &self.setup.map())?;
+        let disks: Vec<_> = sources.iter().map(|node| self.nodes[*node].disk()).collect();
+        let engines: Vec<&dyn Engine> = disks.iter().map(|disk| disk.as_ref() as &dyn Engine).collect();
+        let map = recovery::latest_map(&engines, &self.setup.map())?;
         let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
-        let prefixes: Vec<_> = shards.iter().map(|shard| self.surviving_prefix(&sim_node, *shard)).collect();
+        let prefixes: Vec<_> = shards.iter().map(|shard| self.surviving_prefix(&sources, *shard)).collect();
         for node in self.members().into_iter().filter(|node| *node != survivor) {
-            self.wipe(node)?;
+            match sources.contains(&node) {
+                true => self.replace_disk(node, SimEngine::new())?,
+                false => self.wipe(node)?,
+            }
         }
-        let (disk, env) = (sim_node.disk(), self.env(RECOVERY_RNG_STREAM + self.restarts % RECOVERY_RNG_STREAMS));
-        let report = recovery::recover(&[&*disk], &map, &env, &mut |_| {})?;
-        self.map = recovery::latest_map(&[&*disk], &map)?.into();
+        let env = self.env(RECOVERY_RNG_STREAM + self.restarts % RECOVERY_RNG_STREAMS);
+        let report = recovery::recover(&engines, &map, &env, &mut |_| {})?;
+        self.map = recovery::latest_map(&engines[..1], &map)?.into();
         trace::line(format_args!("recovered {} accounts in incarnation {}", report.accounts, report.incarnation));
         for (shard, (log_index, tickets)) in shards.into_iter().zip(prefixes) {
             let accounts = accounts(&sim_node, shard);
             self.emit(EventKind::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
         }
+        if sources.len() > 1 {
+            self.reach(Milestone::RecoveredFromSeveralNodes);
+        }
         self.survivor = Some(survivor);
+        self.observer.take_deletions();
         self.checks.failures.on_new_data(survivor);
         self.checks.versions.on_recovery();
         // The recovery uses the current release, and so do the nodes that replace the lost ones.
@@ -54,31 +64,47 @@ impl World {
         self.heal()
     }
 
-    /// A ready node that has every entry that any replica has applied. `None` while any node is impaired.
+    /// A ready node from which a recovery loses no entry that any replica has applied. `None` while any node is
+    /// impaired.
     pub fn up_to_date_node(&self) -> Option<usize> {
-        let applied = |shard| {
-            self.member_nodes().filter_map(move |sim_node| state(sim_node, shard)).map(|((_, index), _)| index).max()
+        let has_all = |node: usize| {
+            let (sources, mut shards) = (self.sources(node), self.map.hosted().into_iter());
+            shards.all(|(shard, _)| {
+                let applied = self.members.iter().filter_map(|node| self.applied_index(*node, shard)).max();
+                Some(self.surviving_prefix(&sources, shard).0) >= applied
+            })
         };
-        let has_all = |sim_node: &SimNode| {
-            self.map
-                .hosted()
-                .into_iter()
-                .all(|(shard, _)| Some(self.surviving_prefix(sim_node, shard).0) >= applied(shard))
-        };
-        self.member_nodes()
-            .find(|sim_node| self.impaired.is_empty() && self.is_ready(sim_node.index) && has_all(sim_node))
-            .map(|sim_node| sim_node.index)
+        self.members().into_iter().find(|node| self.impaired.is_empty() && self.is_ready(*node) && has_all(*node))
     }
 
-    /// The index of the last committed entry that the survivor has, and the tickets that later entries opened.
-    fn surviving_prefix(&self, survivor: &SimNode, shard: ShardId) -> (u64, Vec<String>) {
+    /// The nodes whose disks survive: the survivor, then the most advanced holder of each shard that is still missing.
+    fn sources(&self, survivor: usize) -> Vec<usize> {
+        let mut sources = vec![survivor];
+        for (shard, _) in self.map.hosted() {
+            let holders = self.holders(shard);
+            let has_shard = |node: &usize| holders.contains(node) && self.applied_index(*node, shard).is_some();
+            if self.registry().assignments.contains_key(&shard) && !sources.iter().any(has_shard) {
+                let best = holders.iter().copied().max_by_key(|node| self.applied_index(*node, shard));
+                sources.extend(best.filter(|node| !sources.contains(node)));
+            }
+        }
+        sources
+    }
+
+    fn applied_index(&self, node: usize, shard: ShardId) -> Option<u64> {
+        position(self.nodes[node].disk().as_ref(), shard).map(|(_, log_index)| log_index)
+    }
+
+    /// The index of the last committed entry that any of the sources has, and the tickets that later entries opened.
+    fn surviving_prefix(&self, sources: &[usize], shard: ShardId) -> (u64, Vec<String>) {
         let logs: BTreeMap<usize, Vec<LogEntry>> =
             self.member_nodes().map(|sim_node| (sim_node.index, log(sim_node.disk().as_ref(), shard))).collect();
-        let own: BTreeSet<LogId> = logs.get(&survivor.index).into_iter().flatten().map(|entry| entry.log_id).collect();
+        let own: BTreeSet<LogId> =
+            sources.iter().filter_map(|node| logs.get(node)).flatten().map(|entry| entry.log_id).collect();
         // The most up-to-date log has every committed entry. Two logs are identical up to their last common entry.
         let latest = logs.into_values().max_by_key(|log| log.last().map(|entry| entry.log_id)).unwrap_or_default();
         let shared = latest.iter().rfind(|entry| own.contains(&entry.log_id)).map_or(0, |entry| entry.log_id.index);
-        let applied = state(survivor, shard).map_or(0, |((_, log_index), _)| log_index);
+        let applied = sources.iter().filter_map(|node| self.applied_index(*node, shard)).max().unwrap_or(0);
         let log_index = shared.max(applied);
         (log_index, latest.iter().filter(|entry| entry.log_id.index > log_index).flat_map(opened_tickets).collect())
     }

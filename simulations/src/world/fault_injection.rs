@@ -327,11 +327,12 @@ impl World {
         }
     }
 
-    /// Flips one bit in each of `records` random records of a random shard. For the log, the vote is a candidate too.
-    /// The node counts as impaired until that replica has been replaced.
+    /// Flips one bit in each of `records` random records of a random replica. For the log, the vote is a candidate
+    /// too. The node counts as impaired until that replica has been replaced.
     fn corrupt_records(&mut self, node: usize, column: Column, records: u32) -> Result<(), SimError> {
         let disk = self.node(node)?.disk();
-        let shards: Vec<ShardId> = self.map.shards().into_iter().map(|(shard, _)| shard).collect();
+        let shards = self.map.shards().into_iter().map(|(shard, _)| shard);
+        let shards: Vec<ShardId> = shards.filter(|shard| self.replica_id(node, *shard).is_some()).collect();
         let shard = *shards.iter().choose(&mut self.rng).ok_or("no shard")?;
         let (from, to) = match column {
             Column::Log => (keys::log(shard, 0), keys::log_end(shard)),
@@ -366,7 +367,9 @@ impl World {
         }
         for node in self.impaired.clone() {
             let is_corrupt = self.corrupt_replicas.keys().any(|(corrupt_node, _)| *corrupt_node == node);
-            if self.is_ready(node) && !is_corrupt && !self.checks.repairs.is_pending(node) {
+            // Readiness does not cover a shard that is no longer assigned to the node but still counts on its vote.
+            let is_repaired = self.is_ready(node) && !is_corrupt && !self.checks.repairs.is_pending(node);
+            if is_repaired && !self.has_lost_voter(node) {
                 self.impaired.remove(&node);
             }
         }

@@ -4,7 +4,7 @@
 //!   World ─┬─ network: turmoil ("tonic"), or lockstep runtimes that exchange whole messages ("messages")
 //!          ├─ node: disk, clock and kill switch, which outlive each process
 //!          ├─ fault_injection: inject, heal, and scheduled restarts
-//!          ├─ checks: unexplained failures, repairs, low disk space, early elections, cluster version, handoffs
+//!          ├─ checks: failures, repairs, low disk space, early elections, cluster version, handoffs, placement
 //!          └─ observer: leaders, installed snapshots, applied entries
 //! ```
 //!
@@ -20,6 +20,7 @@ pub mod event;
 mod fault_injection;
 pub mod final_state;
 mod linking_views;
+mod membership;
 mod network;
 mod node;
 mod observer;
@@ -47,6 +48,7 @@ use kindred_store::simulated::SimEngine;
 use kindred_wire::net::Net;
 use rand::{RngExt as _, rngs::StdRng};
 
+pub use checks::Milestone;
 pub use event::{Event, EventKind};
 pub use network::UNSUPPORTED_OVER_TONIC;
 pub use node::{ACCOUNT_RECOVERY_WAIT, ExitCause};

@@ -259,6 +259,8 @@ impl SimNode {
             bootstrap_window: setup.bootstrap_window.saturating_sub(clock::now()),
             manual_bootstrap: false,
             replace_after: setup.replace_after,
+            split_above: setup.split_above,
+            snapshot_rate: setup.snapshot_rate,
             account_recovery_wait: Some(ACCOUNT_RECOVERY_WAIT),
             admission: setup.admission,
             map: setup.map(),

@@ -65,7 +65,17 @@ pub(super) struct TapState {
     applied: Vec<AppliedState>,
     handoff_writes: Vec<HandoffWrites>,
     installed: Vec<Event>,
+    /// The latest replica id written to each node's disk, by node and shard.
+    replica_ids: BTreeMap<(usize, ShardId), u64>,
+    deletions: Vec<Deletion>,
     stats: RunStats,
+}
+
+/// A node deleted a replica from its disk.
+pub(super) struct Deletion {
+    pub(super) node: usize,
+    pub(super) shard: ShardId,
+    pub(super) replica: u64,
 }
 
 impl WorldObserver {
@@ -76,7 +86,13 @@ impl WorldObserver {
     }
 
     pub(super) fn attach(&self, sim_node: &SimNode) {
-        self.tap_state.lock().generations.retain(|(node, _), _| *node != sim_node.index);
+        let records = sim_node.disk().scan(Column::Meta, &[], &[0xFF; 64], usize::MAX).unwrap_or_default();
+        {
+            let mut state = self.tap_state.lock();
+            state.generations.retain(|(node, _), _| *node != sim_node.index);
+            state.replica_ids.retain(|(node, _), _| *node != sim_node.index);
+            records.iter().for_each(|(key, value)| state.note_replica_id(sim_node.index, key, value));
+        }
         let tap = Tap {
             node: sim_node.index,
             name: sim_node.name.clone(),
@@ -88,6 +104,11 @@ impl WorldObserver {
 
     pub(super) fn stats(&self) -> RunStats {
         RunStats { leader_changes: self.leader_changes, ..self.tap_state.lock().stats }
+    }
+
+    /// Takes the deletions since the last call.
+    pub(super) fn take_deletions(&self) -> Vec<Deletion> {
+        std::mem::take(&mut self.tap_state.lock().deletions)
     }
 
     pub(super) fn logged_version(&self) -> ClusterVersion {
@@ -183,8 +204,17 @@ impl World {
 }
 
 pub(super) fn read_replica_id(disk: &dyn Read, shard: ShardId) -> Option<u64> {
-    let record = disk.get(Column::Meta, &keys::meta(shard, MetaKey::Replica)).ok()??;
-    u64::decode(codec::unwrap_record(Kind::Replica, &record).ok()?).ok()
+    decode_replica_id(&disk.get(Column::Meta, &keys::meta(shard, MetaKey::Replica)).ok()??)
+}
+
+fn decode_replica_id(record: &Bytes) -> Option<u64> {
+    u64::decode(codec::unwrap_record(Kind::Replica, record).ok()?).ok()
+}
+
+/// The shard whose replica id is stored under this key of the meta column, if any.
+fn shard_of_id_key(key: &[u8]) -> Option<ShardId> {
+    let shard = ShardId(u32::from_be_bytes(*key.first_chunk()?));
+    (*key == *keys::meta(shard, MetaKey::Replica)).then_some(shard)
 }
 
 struct Tap {
@@ -206,12 +236,16 @@ impl Observer for Tap {
         for write in batch {
             match write {
                 Write::Put(Column::Log, key, value) if state.is_recording => state.cache_entry(key, value),
-                Write::Put(Column::Meta, key, value) => self.meta(&mut state, key, value, batch, visible),
+                Write::Put(Column::Meta, key, value) => {
+                    state.note_replica_id(self.node, key, value);
+                    self.meta(&mut state, key, value, batch, visible);
+                }
                 // The replica is being deleted. Its successor starts from the first generation.
                 Write::Delete(Column::Meta, key) => {
                     if let Some(shard) = key.first_chunk().map(|shard| u32::from_be_bytes(*shard)) {
                         state.generations.remove(&(self.node, shard));
                     }
+                    state.note_deletion(self.node, key);
                 }
                 _ => {}
             }
@@ -318,6 +352,19 @@ impl Tap {
 }
 
 impl TapState {
+    fn note_replica_id(&mut self, node: usize, key: &[u8], value: &Bytes) {
+        if let Some(shard) = shard_of_id_key(key) {
+            self.replica_ids.extend(decode_replica_id(value).map(|replica| ((node, shard), replica)));
+        }
+    }
+
+    /// Keeps the id, because a power loss may undo the deletion.
+    fn note_deletion(&mut self, node: usize, key: &[u8]) {
+        let Some(shard) = shard_of_id_key(key) else { return };
+        let replica = self.replica_ids.get(&(node, shard));
+        self.deletions.extend(replica.map(|replica| Deletion { node, shard, replica: *replica }));
+    }
+
     /// Caches a log entry so that its commands are available when it is applied.
     fn cache_entry(&mut self, key: &[u8], value: &Bytes) {
         let Ok((shard, index)) = keys::parse_log(key) else { return };

@@ -56,7 +56,7 @@ impl World {
         sets.any(|voters| voters.len() < VOTERS)
     }
 
-    /// Whether any replica, in memory or on disk, lists this node as a voter.
+    /// Whether any assignment or any replica, in memory or on disk, lists this node as a voter.
     pub(super) fn is_voter(&self, node: usize) -> bool {
         let name = self.setup.name(node);
         let running = self.member_nodes().filter_map(|sim_node| sim_node.replicas());
@@ -67,6 +67,7 @@ impl World {
         };
         running.flat_map(|replicas| replicas.status()).any(|status| status.voters.contains(&name))
             || self.map.hosted().into_iter().any(is_recorded)
+            || self.registry().assignments.values().any(|assignment| assignment.voters.contains(&name))
     }
 }
 

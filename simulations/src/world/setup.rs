@@ -101,6 +101,7 @@ const SETTINGS_RNG_STREAM: u64 = 1 << 40;
 const TIMINGS_RNG_STREAM: u64 = (1 << 40) + 3;
 pub(crate) const NETWORK_RNG_STREAM: u64 = (1 << 40) + 1;
 pub(crate) const FAULT_RNG_STREAM: u64 = (1 << 40) + 2;
+pub(crate) const SHAPE_RNG_STREAM: u64 = (1 << 40) + 4;
 pub(crate) const DISK_RNG_STREAM: u64 = 1 << 41;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -119,7 +120,11 @@ pub struct Setup {
     pub bootstrap_window: Duration,
     /// Downtime after which a node's voters are replaced.
     pub replace_after: Duration,
-    /// Number of shards in each region, not counting the directory shard.
+    /// A shard with more bytes is split. `None` turns that off.
+    pub split_above: Option<u64>,
+    /// Bytes per second of all snapshots that a node sends.
+    pub snapshot_rate: u64,
+    /// Number of shards in each region, not counting the metadata shard.
     pub shards_per_region: u32,
     /// Simulated time after which `World::step` fails.
     pub time_limit: Duration,
@@ -143,6 +148,8 @@ impl Setup {
             peers: BTreeSet::new(),
             bootstrap_window: Duration::from_secs(24 * 3_600),
             replace_after: Duration::from_secs(600),
+            split_above: None,
+            snapshot_rate: 32 << 20,
             shards_per_region: 1,
             time_limit: Duration::from_secs(120),
             raft_settings: RaftSettings::default(),

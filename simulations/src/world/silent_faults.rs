@@ -77,12 +77,14 @@ impl World {
         let Some(copy) = self.disk_copies.remove(&node) else { return Ok(()) };
         let shards: Vec<_> = self.map.hosted().into_iter().map(|(shard, _)| shard).collect();
         let copied_id = |shard| super::observer::read_replica_id(copy.disk.as_ref(), shard);
-        // A replica that was replaced in the meantime is no longer a member, so its copy tests nothing.
-        if shards.iter().any(|shard| copied_id(*shard) != self.replica_id(node, *shard)) {
+        // A replica that was replaced in the meantime is no longer a member, so its copy tests nothing. With partial
+        // placement, the copy may bring back replicas that have moved away, and lack those that have arrived.
+        let is_kept = |shard: &ShardId| copied_id(*shard) == self.replica_id(node, *shard);
+        if !shards.iter().all(|shard| is_kept(shard) || self.registry().assignments.contains_key(shard)) {
             return Ok(());
         }
         let is_reported = |shard| copy.outdated_since.get(shard).is_some_and(|at| self.calm_for(*at) > REPORTED_WITHIN);
-        let restored = shards.iter().filter(|shard| is_reported(*shard)).filter_map(|shard| {
+        let restored = shards.iter().filter(|shard| is_kept(shard) && is_reported(*shard)).filter_map(|shard| {
             let (replica, log_index) = (copied_id(*shard)?, copy.last_index(*shard));
             Some(RestoredReplica { node, shard: *shard, replica, log_index, since: self.elapsed() })
         });
@@ -101,13 +103,13 @@ impl World {
     fn may_restore(&self, node: usize) -> bool {
         let is_replicated = |(shard, _)| {
             let own = last_log_id(self.nodes[node].disk().as_ref(), shard);
-            let mut others = self.member_nodes().filter(|other| other.index != node);
-            others.all(|other| other.disk().durable(|durable| last_log_id(durable, shard)) >= own)
+            let mut others = self.holders(shard).into_iter().filter(|other| *other != node);
+            others.all(|other| self.nodes[other].disk().durable(|durable| last_log_id(durable, shard)) >= own)
         };
         self.impaired.is_empty()
             && self.members.contains(&node)
-            && self.map.hosted().into_iter().all(is_replicated)
             && self.members.iter().all(|member| self.is_ready(*member))
+            && self.map.hosted().into_iter().all(is_replicated)
             && !self.lacks_voters()
     }
 

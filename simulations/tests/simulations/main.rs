@@ -7,6 +7,7 @@ mod log_purge;
 mod mutants;
 mod recovery;
 mod replication;
+mod resharding;
 mod tool;
 mod workload;
 mod world;

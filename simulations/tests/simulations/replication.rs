@@ -215,6 +215,9 @@ fn appends_per_100_entries(has_first_release: bool) -> u64 {
     let appends = Arc::new(AtomicU64::new(0));
     let filter = Targets::new().with_target("kindred_replica::transport::client", LevelFilter::TRACE);
     let subscriber = tracing_subscriber::registry().with(AppendCounter(appends.clone()).with_filter(filter));
+    // With only one subscriber in the process, `tracing` lets the first thread that reaches an event disable it for
+    // all threads, and that may be another test's.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
     let _guard = tracing::subscriber::set_default(subscriber);
     let mut world = World::new(Setup::new(6, Network::Messages)).unwrap();
     world.set_first_release(2, has_first_release).unwrap();

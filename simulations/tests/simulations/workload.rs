@@ -95,6 +95,13 @@ fn bad_policy_is_rolled_back() {
 }
 
 #[test]
+fn replicas_move_without_a_violation() {
+    let scripted = assert_passes("moving-replicas", 2, &[]);
+    assert_reaches(&scripted, &["replica_moved", "replica_deleted", "dead_node_replaced"]);
+    assert_reaches(&assert_passes("placement", 4, &[]), &["replica_deleted"]);
+}
+
+#[test]
 fn node_wiped_during_catch_up_becomes_ready() {
     let summary = assert_passes("wiped-twice", 1, &[]);
     assert_eq!((&summary["points"]["snapshot.mid"], &summary["faults"]["wipe"]), (&1.into(), &2.into()), "{summary:#}");

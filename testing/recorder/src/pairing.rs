@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kindred_check::{Answer, Operation};
 use kindred_client::watch::TicketWatch;
-use kindred_client::{Device, Error, LinkedDevice, Qr};
+use kindred_client::{Approve, Device, Error, LinkedDevice, Qr};
 use kindred_core::code::Code;
 use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId, TicketId, hex};
 use kindred_core::model::{Receipt, Requester};
@@ -133,7 +133,32 @@ impl RecordingClient<'_> {
         self.attempt(op, call, |(_, reply)| record::scanned(reply)).await
     }
 
+    /// Sends an approval exactly as it was signed.
     pub async fn approve(self, approval: &PreparedApproval) -> Result<Receipt, Error> {
+        self.record_approval(approval, self.client.send_approval(approval.message.clone())).await
+    }
+
+    /// Like [`Self::approve`], but signs again after NONCE_STALE, as a device must. A nonce becomes stale when the
+    /// ticket's shard splits after the scan.
+    pub async fn approve_as(self, approver: &LinkedDevice, approval: &PreparedApproval) -> Result<Receipt, Error> {
+        let call = async {
+            let sent = self.client.send_approval(approval.message.clone()).await;
+            if !sent.as_ref().is_err_and(|error| error.reason() == Some(Reason::NonceStale)) {
+                return sent;
+            }
+            let PreparedApproval { ticket, device_key, request, replaces, ref message, .. } = *approval;
+            let link = Approve { ticket, device_key, replaces, envelope: message.envelope.to_vec() };
+            let number = convert::decode_match_number(&message.number)?;
+            Ok(Box::pin(self.client.approve_with_policy_version(approver, &link, number, request)).await?.0)
+        };
+        self.record_approval(approval, call).await
+    }
+
+    async fn record_approval(
+        self,
+        approval: &PreparedApproval,
+        call: impl Future<Output = Result<Receipt, Error>>,
+    ) -> Result<Receipt, Error> {
         let op = Operation::Approve {
             account: approval.account.to_string(),
             ticket: approval.ticket.to_string(),
@@ -142,7 +167,6 @@ impl RecordingClient<'_> {
             replaces: approval.replaces.map(|session| session.to_string()),
         };
         let by = approval.message.approval.as_ref().map(|signed| hex(&signed.approver));
-        let call = self.client.send_approval(approval.message.clone());
         self.attempt(op, call, |receipt| Answer { by, ..record::receipt(receipt) }).await
     }
 

@@ -48,6 +48,8 @@ def kustomize(context: Context) -> None:
         kindred.await_healthy(5)
         # The overlay still says three replicas.
         kindred.refuses('kubectl apply -k "$WORK/overlay"', "not decommissioned")
+        # With three active pods, each has every shard, so one volume is enough for the recovery.
+        kindred.sh("ctl node drain kindred-0 && ctl node drain kindred-1 && ctl status --wait --timeout 5m")
     recover(context, kindred, "kindred-3", replicas=5)
     with context.load(kindred):
         kindred.follow("scale-down-kustomize")

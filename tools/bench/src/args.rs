@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum as _;
 use kindred_cli::output::Output;
 
-use super::{backup, compare, edge, idle, outage, overload};
+use super::{backup, compare, edge, idle, outage, overload, scale};
 use crate::harness::ClusterArgs;
 use crate::loadgen::driver::Pace;
 use crate::loadgen::schedule::{Arrivals, Schedule};
@@ -95,6 +95,11 @@ pub(super) enum BenchCommand {
     ///
     /// Exit codes: 0 every account was restored unchanged · 1 an account differs, or the run failed.
     Backup(backup::Args),
+    /// Measure disk, memory and CPU costs as nodes and accounts grow, and derive the nodes that large services need.
+    ///
+    /// Takes about 10 minutes. Exit codes: 0 all measurements are valid, even if targets are missed · 1 a call or a
+    /// cluster failed · 2 usage error.
+    Scale(scale::Args),
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -1,7 +1,7 @@
 //! `kindred bench`: measures throughput and latency of a local three-node cluster. The subcommands compare it with
 //! etcd, PostgreSQL and Redis (`compare`), and measure gateway token checks (`edge`), gateways during a total outage
-//! (`outage`), idle cost (`idle`), a storm of new pairings (`overload`) and backups (`backup`). Server crates must not
-//! depend on this crate. Start reading at `bench` below.
+//! (`outage`), idle cost (`idle`), a storm of new pairings (`overload`), backups (`backup`) and costs as
+//! nodes and accounts grow (`scale`). Server crates must not depend on this crate. Start reading at `bench` below.
 //!
 //! ```text
 //!   args ─► harness (cluster, test data) ─► workloads ─► loadgen (closed or open loop, statistics) ─► report
@@ -19,7 +19,9 @@ mod idle;
 mod loadgen;
 mod outage;
 mod overload;
+mod page;
 mod report;
+mod scale;
 mod workloads;
 
 use kindred_cli::output::{self, Exit, Output};
@@ -48,6 +50,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
             Some(BenchCommand::Outage(outage)) => outage::run(outage).await,
             Some(BenchCommand::Idle(idle)) => idle::run(idle).await,
             Some(BenchCommand::Overload(overload)) => overload::run(overload).await,
+            Some(BenchCommand::Scale(scale)) => Box::pin(scale::run(scale)).await,
         }
     };
     tokio::select! {

@@ -1,4 +1,4 @@
-//! What the demo and the chaos runs share: flags, the files of a run, and a three-node cluster with its driver.
+//! What the demo and the chaos runs share: flags, the files of a run, and a cluster with its driver.
 
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use kindred_check::Recorder;
-use kindred_cli::cluster::{Cluster, Options, REGIONS, Topology};
+use kindred_cli::cluster::{Cluster, Layout, Options, Topology};
 use kindred_cli::failpoints::FailpointClients;
 use kindred_cli::output::{Exit, Output, exit};
 use kindred_cli::process::{interrupted, server_binary};
@@ -71,8 +71,20 @@ impl<'a> Run<'a> {
         Ok(Self { args, root, temporary, binary: None, history, recorder, started })
     }
 
+    /// Starts three regions with one node and one shard each.
     pub(crate) async fn start(
         &self,
+        topology: Topology,
+        snapshot_every_entries: Option<u64>,
+        timing: Timing,
+    ) -> anyhow::Result<(Cluster, FailpointClients, Harness)> {
+        self.start_with_layout((Layout::ThreeRegions, 1), topology, snapshot_every_entries, timing).await
+    }
+
+    /// Nodes that the layout does not start count as down.
+    pub(crate) async fn start_with_layout(
+        &self,
+        (layout, shards_per_region): (Layout, u32),
         topology: Topology,
         snapshot_every_entries: Option<u64>,
         timing: Timing,
@@ -83,7 +95,7 @@ impl<'a> Run<'a> {
             data: Some(self.root.clone()),
             failpoints: true,
             log: self.args.log.clone(),
-            shards_per_region: 1,
+            shards_per_region,
             snapshot_every_entries,
             is_plaintext: self.args.plaintext,
             worker_threads: 1,
@@ -91,16 +103,17 @@ impl<'a> Run<'a> {
             account_recovery_wait: None,
             admission: kindred_cli::config::Admission::default(),
         };
-        let cluster = Cluster::start(options, &env).await?;
+        let cluster = Cluster::start_with_layout(options, layout, &env).await?;
         let failpoints =
             FailpointClients::new(&cluster.net, cluster.nodes.iter().map(|node| (&*node.name, &*node.gateway)))?;
         let connect = |addresses: &[String]| Client::connect(cluster.net.clone(), addresses);
         let addresses: Vec<_> = cluster.nodes.iter().map(|node| node.gateway.clone()).collect();
         let (any_node, nodes) = (connect(&addresses)?, addresses.chunks(1).map(connect).collect::<Result<_, _>>()?);
         let (id, _) = any_node.cluster().await.context("request the cluster id")?;
-        let regions = REGIONS.map(String::from).to_vec();
-        let map = ShardMap::initial(&regions, 1);
-        let states = Arc::new(NodeStates(cluster.nodes.iter().map(|node| (node.name.clone(), true.into())).collect()));
+        let regions = layout.regions();
+        let map = ShardMap::initial(&regions, shards_per_region);
+        let states = cluster.nodes.iter().map(|node| (node.name.clone(), node.pid().is_some().into()));
+        let states = Arc::new(NodeStates(states.collect()));
         let connections = Connections { cluster: id, regions, nodes, any_node };
         let driver = Driver::new(self.recorder.clone(), env, connections, states.clone(), timing);
         Ok((cluster, failpoints, Harness { driver, map, states, is_over: false.into() }))
@@ -180,6 +193,12 @@ impl Harness {
     /// Whether a node is usable. False from the moment it is killed or cut off until it is ready again.
     pub(crate) fn is_up(&self, node: usize) -> bool {
         self.states.is_up(node)
+    }
+
+    /// The first node from `node` on that is up, wrapping around. If none is, `node` itself.
+    pub(crate) fn next_up(&self, node: usize) -> usize {
+        let count = self.node_count();
+        (node..node + count).find(|next| self.is_up(next % count)).unwrap_or(node) % count
     }
 
     pub(crate) fn set_up(&self, node: usize, is_up: bool) {

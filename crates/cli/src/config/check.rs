@@ -93,6 +93,7 @@ impl Config {
     fn check_cluster(&self) -> anyhow::Result<()> {
         let cluster = &self.cluster;
         cluster.id()?;
+        cluster.split_above()?;
         if cluster.peers.is_empty() {
             bail!(
                 "cluster.peers is empty; list all nodes of a new cluster, or one running node of an existing cluster"
@@ -136,7 +137,8 @@ impl Config {
     }
 
     fn check_raft(&self) -> anyhow::Result<()> {
-        let Raft { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = self.raft;
+        let Raft { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries, .. } = self.raft;
+        self.raft.snapshot_rate()?;
         if heartbeat_ms == 0 || election_min_ms < heartbeat_ms.saturating_mul(2) {
             bail!(
                 "raft.heartbeat_ms ({heartbeat_ms}) must be at least 1, and raft.election_min_ms ({election_min_ms}) \

@@ -27,9 +27,12 @@ pub use self::load::Overrides;
 pub use self::origin::{Entry, Origin};
 pub use self::tls::{Mode, Tls};
 use crate::log_filter::{self, LogFilter};
+use crate::size;
 
-/// Address value that disables a listener.
+/// The value that disables a listener, or splits by size.
 pub const OFF: &str = "off";
+/// Lower bound on `cluster.split_above` and `raft.snapshot_rate`. A smaller number has probably lost its unit.
+const SIZE_MIN: u64 = 64 << 10;
 
 /// `kindred config show` lists what this serializes, so no field of any section may be skipped.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -127,6 +130,9 @@ pub struct Cluster {
     pub peers: BTreeMap<String, String>,
     #[serde(default = "default_shards", deserialize_with = "integer")]
     pub shards_per_region: u32,
+    /// A shard whose records pass this size is split; or `off`.
+    #[serde(default = "Cluster::default_split_above")]
+    pub split_above: String,
     /// Owner-only file with the key-encryption keys of the regions whose shards this node may lead. `kindred keys new`
     /// creates it (docs/how-to/rotate-keys.md).
     pub key_encryption_key: PathBuf,
@@ -165,6 +171,24 @@ impl Cluster {
         };
         self.id.as_ref().map(parse).transpose()
     }
+
+    pub(crate) fn default_split_above() -> String {
+        "4GiB".into()
+    }
+
+    /// In bytes; `None` if it is off.
+    pub fn split_above(&self) -> anyhow::Result<Option<u64>> {
+        let bytes = size::parse_or_off(&self.split_above).and_then(|bytes| bytes.map(at_least_minimum).transpose());
+        bytes.map_err(|cause| anyhow!("cluster.split_above: {cause}"))
+    }
+}
+
+fn at_least_minimum(bytes: u64) -> Result<u64, String> {
+    if bytes < SIZE_MIN {
+        Err(format!("{bytes} bytes is less than the minimum of {}KiB", SIZE_MIN >> 10))
+    } else {
+        Ok(bytes)
+    }
 }
 
 fn default_shards() -> u32 {
@@ -180,7 +204,7 @@ pub struct Tokens {
     pub status_lists: bool,
 }
 
-#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
     #[serde(deserialize_with = "integer")]
@@ -192,15 +216,30 @@ pub struct Raft {
     pub election_max_ms: u64,
     #[serde(deserialize_with = "integer")]
     pub snapshot_every_entries: u64,
+    /// How fast the node sends snapshots, all together.
+    pub snapshot_rate: String,
 }
 
 impl Default for Raft {
     fn default() -> Self {
-        Self { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500, snapshot_every_entries: 20_000 }
+        Self {
+            heartbeat_ms: 75,
+            election_min_ms: 250,
+            election_max_ms: 500,
+            snapshot_every_entries: 20_000,
+            snapshot_rate: "32MiB/s".into(),
+        }
     }
 }
 
 impl Raft {
+    /// In bytes per second.
+    pub fn snapshot_rate(&self) -> anyhow::Result<u64> {
+        let text = self.snapshot_rate.trim();
+        let bytes = size::parse(text.strip_suffix("/s").unwrap_or(text)).and_then(at_least_minimum);
+        bytes.map_err(|cause| anyhow!("raft.snapshot_rate: {cause}"))
+    }
+
     /// The default for a cluster with several regions. It tolerates a round trip of 400 ms.
     fn with_multi_region_timings(self) -> Self {
         Self { heartbeat_ms: 100, election_min_ms: 500, election_max_ms: 1_000, ..self }

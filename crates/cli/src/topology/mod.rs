@@ -1,5 +1,6 @@
 //! Descriptions of nodes and shards, for `kindred ctl` and the console.
 
+pub mod balance;
 pub mod scale;
 pub mod status;
 mod tolerance;
@@ -8,7 +9,7 @@ use std::collections::BTreeSet;
 
 use kindred_core::limits::VOTERS_DEFAULT;
 use kindred_wire::pb::admin::v1::{
-    GetTopologyReply, MemberStanding, NodeStanding, NodeState, ShardStanding, SlotTransfer,
+    GetTopologyReply, MemberStanding, NodeStanding, NodeState, ShardKind, ShardStanding, SlotTransfer,
 };
 
 pub use self::tolerance::Tolerance;
@@ -26,6 +27,20 @@ pub fn node_state(node: &NodeStanding) -> &'static str {
     }
 }
 
+pub fn shard_kind(shard: &ShardStanding) -> &'static str {
+    match shard.kind() {
+        ShardKind::Metadata => "metadata",
+        ShardKind::Directory => "directory",
+        ShardKind::Unspecified if shard.region.is_empty() => "metadata",
+        ShardKind::Accounts | ShardKind::Unspecified => "accounts",
+    }
+}
+
+/// The shard's home region, or its kind if it has none.
+pub fn region_or_kind(shard: &ShardStanding) -> &str {
+    if shard.region.is_empty() { shard_kind(shard) } else { &shard.region }
+}
+
 pub fn has_leader(shard: &ShardStanding) -> bool {
     !shard.leader.is_empty()
 }
@@ -34,7 +49,7 @@ pub fn members(shard: &ShardStanding, votes: bool) -> BTreeSet<&str> {
     shard.members.iter().filter(|member| member.votes == votes).map(|member| member.node.as_str()).collect()
 }
 
-/// How many voters the policy asks for. The directory shard has as many as the largest other shard.
+/// How many voters the policy asks for. A shard without a region has as many as the largest other shard.
 pub fn voters_required(shard: &ShardStanding, topology: &GetTopologyReply) -> u32 {
     let regions = topology.regions.iter().filter(|region| shard.region.is_empty() || region.region == shard.region);
     regions.map(|region| region.voters).fold(u32::from(VOTERS_DEFAULT), u32::max)
@@ -52,6 +67,20 @@ pub fn named(noun: &str, names: &[impl std::fmt::Display]) -> String {
     format!("{noun}{} {list}{more}", if names.len() == 1 { "" } else { "s" })
 }
 
+fn count(number: usize, noun: &str) -> String {
+    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Formats the size of a shard or of a node's replicas: `512 B`, `1.5 GiB`, or `-` if it is unknown.
+pub fn size(bytes: u64) -> String {
+    const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
+    match bytes.checked_ilog2().map(|bits| (bits as usize / 10).min(UNITS.len() - 1)) {
+        None => "-".to_owned(),
+        Some(0) => format!("{bytes} B"),
+        Some(unit) => format!("{:.1} {}", bytes as f64 / (1_u64 << (10 * unit)) as f64, UNITS[unit]),
+    }
+}
+
 /// Describes why the shard does not match its placement, if it does not.
 pub fn pending_change(shard: &ShardStanding) -> Option<String> {
     let wanted: BTreeSet<_> = shard.wanted.iter().map(String::as_str).collect();
@@ -59,6 +88,8 @@ pub fn pending_change(shard: &ShardStanding) -> Option<String> {
         Some("no known leader".to_owned())
     } else if !shard.waits.is_empty() {
         Some(shard.waits.clone())
+    } else if let Some(assignment) = &shard.assignment {
+        balance::next_step(shard, assignment)
     } else if members(shard, true) != wanted {
         Some(format!("changing voters to {}", join_names(&wanted)))
     } else {
@@ -91,6 +122,10 @@ pub fn quorum(shard: &ShardStanding) -> String {
 /// How many log entries the slowest replica is behind. Only a leader knows.
 pub fn lag(shard: &ShardStanding) -> Option<u64> {
     shard.members.iter().map(|member| member.behind).max().filter(|_| has_leader(shard))
+}
+
+pub fn transfer_json(SlotTransfer { from, to, slots, moved, is_founding }: SlotTransfer) -> serde_json::Value {
+    serde_json::json!({ "from": from, "to": to, "slots": slots, "moved": moved, "founding": is_founding })
 }
 
 /// Describes how far a split or merge has got.

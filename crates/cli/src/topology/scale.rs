@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kindred_core::limits::VOTERS_DEFAULT;
-use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, ShardStanding};
+use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeStanding, NodeState, ShardStanding};
 
 use super::{has_leader, named, voters_required};
 
@@ -73,7 +73,7 @@ impl Plan {
             NodeState::Leaving => self.undrain.contains(&node.name),
             _ => false,
         });
-        let remaining: BTreeSet<_> = remaining.map(|node| node.name.as_str()).collect();
+        let remaining: Vec<_> = remaining.collect();
         let needed = topology.regions.iter().map(|region| region.voters).fold(u32::from(VOTERS_DEFAULT), u32::max);
         if remaining.len() < needed as usize {
             return Err(Refusal::TooFewNodes(format!(
@@ -81,6 +81,16 @@ impl Plan {
                  undrain nodes, or lower the voters with `kindred ctl region set`",
                 remaining.len()
             )));
+        }
+        for region in topology.regions.iter().filter(|region| region.is_confined) {
+            let left = remaining.iter().filter(|node| node.region == region.region).count();
+            if left < region.voters as usize {
+                return Err(Refusal::TooFewNodes(format!(
+                    "region {} is confined and its shards need {} voters, but its number of active nodes would be \
+                     {left}; keep more replicas, or end the confinement with `kindred ctl region set`",
+                    region.region, region.voters
+                )));
+            }
         }
         let leaderless: Vec<_> = topology.shards.iter().filter(|shard| !has_leader(shard)).map(|s| s.shard).collect();
         if !leaderless.is_empty() {
@@ -93,12 +103,15 @@ impl Plan {
     fn check_shard(
         &self,
         shard: &ShardStanding,
-        remaining: &BTreeSet<&str>,
+        remaining: &[&NodeStanding],
         topology: &GetTopologyReply,
     ) -> Result<(), Refusal> {
-        let members = || shard.members.iter().filter(|member| remaining.contains(member.node.as_str()));
-        let reachable: BTreeSet<_> = members().filter(|member| member.is_heard).map(|m| m.node.as_str()).collect();
-        let missing: Vec<_> = remaining.difference(&reachable).collect();
+        let is_confined = topology.regions.iter().any(|region| region.is_confined && region.region == shard.region);
+        let candidates = remaining.iter().filter(|node| !is_confined || node.region == shard.region);
+        let (reachable, missing): (Vec<&NodeStanding>, Vec<_>) =
+            candidates.copied().partition(|node| can_take_vote(node, shard));
+        let missing: Vec<_> = missing.iter().map(|node| &node.name).collect();
+        let members = || shard.members.iter().filter(|member| remaining.iter().any(|node| node.name == member.node));
         let (id, needed) = (shard.shard, voters_required(shard, topology));
         let loses_voter = shard.members.iter().any(|member| member.votes && self.decommission.contains(&member.node));
         let cause = if reachable.len() < needed as usize {
@@ -106,7 +119,7 @@ impl Plan {
         } else if loses_voter && members().any(|member| member.votes && !member.is_heard) {
             // The leader demotes no reachable voter while another is down, so the decommission would not finish.
             format!("shard {id} cannot move a vote while another of its voters is unreachable")
-        } else if members().all(|member| member.lacks_keys || !member.is_heard) {
+        } else if reachable.iter().all(|node| lacks_keys(node, &shard.region, topology)) {
             return Err(Refusal::Degraded(format!(
                 "no remaining node has the keys of region {}, so shard {id} could not serve; give one of them the keys",
                 shard.region
@@ -116,4 +129,19 @@ impl Plan {
         };
         Err(Refusal::Degraded(format!("{cause}; start {} and wait for it to catch up", named("node", &missing))))
     }
+}
+
+/// Whether the node has a reachable replica of the shard, or is reachable and can be given one.
+fn can_take_vote(node: &NodeStanding, shard: &ShardStanding) -> bool {
+    let mut replicas = shard.members.iter().filter(|member| member.node == node.name).peekable();
+    if replicas.peek().is_none() {
+        return shard.assignment.is_some() && node.is_heard;
+    }
+    replicas.any(|member| member.is_heard)
+}
+
+/// Only a node that has a replica of one of the region's shards reports this.
+fn lacks_keys(node: &NodeStanding, region: &str, topology: &GetTopologyReply) -> bool {
+    let shards = topology.shards.iter().filter(|shard| shard.region == region);
+    shards.flat_map(|shard| &shard.members).any(|member| member.node == node.name && member.lacks_keys)
 }

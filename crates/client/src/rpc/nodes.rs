@@ -2,6 +2,7 @@
 
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
+use kindred_wire::pb::admin::v1::placement_client::PlacementClient;
 
 use crate::{Client, Error};
 
@@ -67,5 +68,23 @@ impl Client {
     pub async fn set_region_policy(&self, region: &str, survives: pb::Survival, voters: u32) -> Result<(), Error> {
         let message = pb::SetRegionPolicyRequest { region: region.to_owned(), survives: survives.into(), voters };
         self.call(message, async |c, r| AdminClient::new(c).set_region_policy(r).await).await.map(drop)
+    }
+
+    /// Sets how many non-voting replicas a region's shards have (`None`: one in each region without a voter), and
+    /// whether all their replicas stay in the region.
+    pub async fn set_replica_policy(
+        &self,
+        region: &str,
+        learners: Option<u32>,
+        is_confined: bool,
+    ) -> Result<(), Error> {
+        let message = pb::SetReplicaPolicyRequest { region: region.to_owned(), learners, is_confined };
+        self.call(message, async |c, r| PlacementClient::new(c).set_replica_policy(r).await).await.map(drop)
+    }
+
+    /// Aborts the split or merge in progress. Take `map_epoch` from the [`Self::topology`] that shows it.
+    pub async fn abort_slot_transfer(&self, map_epoch: u64) -> Result<(), Error> {
+        let message = pb::AbortSlotTransferRequest { map_epoch };
+        self.call(message, async |c, r| PlacementClient::new(c).abort_slot_transfer(r).await).await.map(drop)
     }
 }

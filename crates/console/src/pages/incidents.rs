@@ -27,7 +27,7 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         }
     };
     if linking.is_stale {
-        page.push(Notice::stale("the directory shard"));
+        page.push(Notice::stale("the metadata shard"));
     }
     let (open, closed): (Vec<_>, Vec<_>) = linking.incidents.iter().partition(|incident| incident.closed.is_none());
     if open.is_empty() {

@@ -1,9 +1,10 @@
-//! The overview: the service's condition, open incidents, nodes, shards and leaders.
+//! The overview: the service's condition, open incidents, nodes, balance, shards and leaders.
 
 use std::sync::Arc;
 
 use axum::extract::State;
 use http::Uri;
+use kindred_cli::topology::balance::{Balance, copying_to, pending_move};
 use kindred_cli::topology::{self, Tolerance, has_leader};
 use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
 use kindred_health::snapshot::Snapshot;
@@ -19,7 +20,7 @@ use crate::view::Tone;
 use crate::view::blocks::{Figure, Figures, Notice};
 use crate::view::page::{Page, Section};
 use crate::view::table::{Cell, Table};
-use crate::view::text::{count, duration, or, percent};
+use crate::view::text::{count, duration, percent, sentence, share};
 
 pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
     let (summary, health, linking, status) =
@@ -104,23 +105,51 @@ fn cluster_figures(topology: &GetTopologyReply) -> [Figure; 2] {
 fn push_cluster(page: &mut Page, status: &GetClusterStatusReply) {
     let Some(topology) = &status.topology else { return };
     if status.is_stale {
-        page.push(Notice::stale("the directory shard"));
+        page.push(Notice::stale("the metadata shard"));
     }
     let mut nodes: Vec<_> = topology.nodes.iter().collect();
     nodes.sort_by_key(|node| !is_unreachable(node));
-    let labels = ["Node", "Status", "Region", ">Leading", ">Voting", ">Replicas", "Release"];
-    let table = Table::new("Nodes", labels, nodes.into_iter().map(|node| node_row(node, status)));
+    let largest = nodes.iter().map(|node| node.bytes).max().unwrap_or_default();
+    let labels = ["Node", "Status", "Region", ">Leading", ">Voting", ">Replicas", "Size", "Release"];
+    let table = Table::new("Nodes", labels, nodes.into_iter().map(|node| node_row(node, status, largest)));
     page.push(Section::new("Nodes").hint(&format!("Cluster version {}", status.cluster_version)).with(table));
+    page.push(balance_section(topology));
 
     let mut shards: Vec<_> = topology.shards.iter().collect();
     shards.sort_by_key(|shard| (has_leader(shard), has_all_voters(shard)));
-    let labels = ["Shard", "Region", "Leader", "Quorum", "Voters", ">Lag", "Survives loss of"];
+    let labels = ["Shard", "Region", ">Size", "Leader", "Quorum", "Voters", "Learners", ">Lag", "Survives loss of"];
     let table = Table::new("Shards", labels, shards.into_iter().map(|shard| shard_row(shard, topology)));
-    let transfer = topology.transfer.map(topology::progress).unwrap_or_default();
-    page.push(Section::new("Shards").hint(&transfer).with(table));
+    page.push(Section::new("Shards").with(table));
 }
 
-fn node_row(node: &NodeStanding, status: &GetClusterStatusReply) -> [Cell; 7] {
+/// Lists the replicas and slots that are moving.
+fn balance_section(cluster: &GetTopologyReply) -> Section {
+    let balance = Balance::of(cluster);
+    let moving = cluster.shards.iter().filter(|shard| balance.moves.iter().any(|one| one.shard == shard.shard));
+    let replicas = moving.map(|shard| {
+        let to = topology::join_names(&copying_to(shard));
+        let step = pending_move(shard).unwrap_or_default();
+        [
+            Cell::name(shard.shard),
+            Cell::text("replicas").note(if shard.bytes == 0 { String::new() } else { topology::size(shard.bytes) }),
+            Cell::text(to),
+            Cell::text(step),
+        ]
+    });
+    let slots = cluster.transfer.map(|transfer| {
+        let moved = share(transfer.moved.into(), transfer.slots.into());
+        [
+            Cell::name(transfer.from),
+            Cell::text(count(transfer.slots.into(), "slot")),
+            Cell::text(format!("shard {}", transfer.to)),
+            Cell::text(topology::progress(transfer)).meter(Tone::Neutral, moved),
+        ]
+    });
+    let table = Table::new("Moves", ["Shard", "Moving", "To", "Progress"], slots.into_iter().chain(replicas));
+    Section::new("Balance").hint(&sentence(&balance.to_string())).with(table.or_empty("Nothing is moving."))
+}
+
+fn node_row(node: &NodeStanding, status: &GetClusterStatusReply, largest_bytes: u64) -> [Cell; 8] {
     let details = status.nodes.iter().find(|details| details.name == node.name).cloned().unwrap_or_default();
     let state = topology::node_state(node);
     let badge = match node.state() {
@@ -136,6 +165,7 @@ fn node_row(node: &NodeStanding, status: &GetClusterStatusReply) -> [Cell; 7] {
         Cell::text(node.leads),
         Cell::text(node.votes),
         Cell::text(node.replicas),
+        Cell::text(topology::size(node.bytes)).meter(Tone::Neutral, share(node.bytes, largest_bytes)),
         Cell::text(&details.version).note(&details.commit),
     ]
 }
@@ -144,19 +174,22 @@ fn has_all_voters(shard: &ShardStanding) -> bool {
     shard.members.iter().all(|member| member.is_heard || !member.votes)
 }
 
-fn shard_row(shard: &ShardStanding, cluster: &GetTopologyReply) -> [Cell; 7] {
+fn shard_row(shard: &ShardStanding, cluster: &GetTopologyReply) -> [Cell; 9] {
     let (leader, tone) = match (has_leader(shard), has_all_voters(shard)) {
         (false, _) => (Cell::badge(Tone::Bad, "no leader"), Tone::Bad),
-        (true, false) => (Cell::text(&shard.leader), Tone::Warning),
-        (true, true) => (Cell::text(&shard.leader), Tone::Good),
+        (true, false) => (Cell::node(&shard.leader), Tone::Warning),
+        (true, true) => (Cell::node(&shard.leader), Tone::Good),
     };
+    let is_confined = cluster.regions.iter().any(|region| region.is_confined && region.region == shard.region);
     let pending = topology::pending_change(shard).filter(|_| has_leader(shard));
     [
         Cell::name(shard.shard),
-        Cell::text(or(&shard.region, "directory")),
+        Cell::text(topology::region_or_kind(shard)).note(if is_confined { "confined" } else { "" }),
+        Cell::text(topology::size(shard.bytes)),
         leader,
         Cell::badge(tone, topology::quorum(shard)),
         Cell::text(topology::voters(shard)).note(pending.unwrap_or_default()),
+        Cell::text(topology::join_names(&topology::members(shard, false))),
         topology::lag(shard).map_or_else(|| Cell::text(""), Cell::number),
         Cell::text(Tolerance::of(shard, cluster)),
     ]

@@ -27,7 +27,7 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         }
     };
     if linking.is_stale {
-        page.push(Notice::stale("the directory shard"));
+        page.push(Notice::stale("the metadata shard"));
     }
     for incident in linking.incidents.iter().filter(|incident| incident.closed.is_none()) {
         page.push(incidents::notice(incident.id, &incident.region, &incident.message));

@@ -40,6 +40,11 @@ impl Cell {
         Self { style: "name", ..Self::text(text) }
     }
 
+    /// A node's name, which is not wrapped at its hyphens.
+    pub(crate) fn node(name: &str) -> Self {
+        Self { style: "node", ..Self::text(name) }
+    }
+
     pub(crate) fn code(text: impl ToString) -> Self {
         Self { style: "code", ..Self::text(text) }
     }

@@ -130,6 +130,7 @@ impl Action {
             Command::Registry(
                 RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } | RegistryStep::Finalize { .. },
             ) => Self::Bookkeeping,
+            Command::Registry(RegistryStep::Assign { .. } | RegistryStep::PinLeader { .. }) => Self::Bookkeeping,
             Command::Registry(RegistryStep::Linking(step)) if step.is_automatic() => Self::Bookkeeping,
             Command::Registry(_) => Self::PlaceNodes,
             Command::MoveHome { .. } => Self::MoveHome,

@@ -1,6 +1,8 @@
 //! Cluster metadata: the node registry, the shard map, replica placement and membership, the cluster version and
 //! the settings that nodes must share.
 
+pub mod assignment;
+pub mod balance;
 pub mod instance;
 pub mod membership;
 pub mod placement;

@@ -3,7 +3,8 @@
 
 use crate::cluster::slots::Slots;
 use crate::id::{AccountId, RegionIndex, ShardId, Slot, TicketId};
-use crate::limits::SHARDS_PER_REGION_MAX;
+use crate::limits::{NODES_PER_DIRECTORY_SHARD, SHARDS_PER_REGION_MAX};
+use crate::migration::abort::Leftovers;
 
 /// Epoch of the initial map.
 pub const FIRST_EPOCH: u64 = 1;
@@ -15,8 +16,10 @@ const FIRST_SPLIT_ID: u32 = 10_000;
 pub struct ShardMap {
     /// The map's version, incremented by every change.
     pub epoch: u64,
-    /// Directory shards, by slot range.
+    /// The shards without a home region, in id order. The first is the metadata shard, which is never removed.
     pub directory: Vec<ShardId>,
+    /// The slots of the account directory that each shard of `directory` owns. Each slot belongs to exactly one.
+    pub directory_slots: Vec<Slots>,
     /// Regions by index.
     pub regions: Vec<RegionShards>,
     /// Shards per region in the initial map.
@@ -25,6 +28,8 @@ pub struct ShardMap {
     pub next_shard: ShardId,
     /// The slot migration in progress. Only one runs at a time.
     pub transfer: Option<SlotMigration>,
+    /// What aborted migrations have left to delete.
+    pub leftovers: Vec<Leftovers>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,21 +45,25 @@ pub struct RegionShards {
 pub enum ReshardError {
     #[error("slots are migrating from shard {0} to shard {1}; wait for that to finish")]
     Busy(ShardId, ShardId),
+    #[error("an aborted migration of shard {0} is still being cleaned up; that needs a quorum of both of its shards")]
+    Leftovers(ShardId),
     #[error("shard {0} does not exist or owns no slots")]
     Empty(ShardId),
     #[error("a shard with one slot cannot be split")]
     OneSlot,
-    #[error("a region can have at most {SHARDS_PER_REGION_MAX} shards")]
+    #[error("a region, or the account directory, can have at most {SHARDS_PER_REGION_MAX} shards")]
     TooMany,
-    #[error("a shard can only be merged into another shard of the same region")]
+    #[error("a shard can only be merged into another shard of the same region, or a directory shard into another")]
     InvalidTarget,
+    #[error("the metadata shard cannot be merged; split it to move its directory entries to a new shard")]
+    MetadataShard,
     #[error("the first shard of a region cannot be removed; merge the other shard into it")]
     FirstShard,
 }
 
 impl ShardMap {
-    /// The initial map: `shards_per_region` shards in each region and one directory shard (id 1). The ids of region `r`
-    /// start at `max(100, shards_per_region) * (r + 1)`.
+    /// The initial map: `shards_per_region` shards in each region, and the metadata shard (id 1) with the whole account
+    /// directory. The ids of region `r` start at `max(100, shards_per_region) * (r + 1)`.
     pub fn initial(regions: &[String], shards_per_region: u32) -> Self {
         let first = |region, slot| initial_owner(shards_per_region, RegionIndex(region), slot);
         let of_region = |(region, name): (u16, &String)| {
@@ -67,10 +76,12 @@ impl ShardMap {
         Self {
             epoch: FIRST_EPOCH,
             directory: vec![ShardId(1)],
+            directory_slots: vec![Slots::range(0..Slot::COUNT)],
             initial_per_region: shards_per_region,
             next_shard: ShardId(next_ids.fold(FIRST_SPLIT_ID, u32::max)),
             regions,
             transfer: None,
+            leftovers: Vec::new(),
         }
     }
 
@@ -109,8 +120,55 @@ impl ShardMap {
     pub fn directory(&self, account: &AccountId) -> Option<ShardId> {
         match self.directory.as_slice() {
             [only] => Some(*only),
-            all => all.get(usize::from(account.slot().0) * all.len() / usize::from(Slot::COUNT)).copied(),
+            _ => self.directory_owner(account.slot()),
         }
+    }
+
+    fn directory_owner(&self, slot: Slot) -> Option<ShardId> {
+        self.directory_shards().find(|(_, slots)| slots.contains(slot)).map(|(id, _)| id)
+    }
+
+    /// The metadata shard and the directory shards, each with its slots of the account directory.
+    pub fn directory_shards(&self) -> impl Iterator<Item = (ShardId, &Slots)> {
+        self.directory.iter().copied().zip(&self.directory_slots)
+    }
+
+    /// Whether the account directory has a shard besides the metadata shard, even one that is being bootstrapped.
+    pub fn is_directory_partitioned(&self) -> bool {
+        self.directory.len() > 1 || self.transfer.is_some_and(|transfer| self.directory.contains(&transfer.from))
+    }
+
+    /// Owner of `slot` in the region of `shard`, or in the account directory if `shard` is part of that.
+    pub fn redirect(&self, shard: ShardId, slot: Slot) -> Option<ShardId> {
+        if self.directory.contains(&shard) { self.directory_owner(slot) } else { self.slot(self.home(shard)?, slot) }
+    }
+
+    /// The shard to split so that the account directory grows with the cluster. First the entries leave the metadata
+    /// shard, which is on every node. Then the largest directory shard is halved until there is one for every
+    /// [`NODES_PER_DIRECTORY_SHARD`] nodes. `None` while a slot migration is in progress.
+    pub fn due_directory_split(&self, active_nodes: usize) -> Option<ShardId> {
+        if active_nodes <= NODES_PER_DIRECTORY_SHARD {
+            return None;
+        }
+        let owners: Vec<_> = self.directory_shards().filter(|(_, slots)| !slots.is_empty()).collect();
+        let due = match owners.first()? {
+            (first, _) if self.is_metadata(*first) => *first,
+            _ if owners.len() >= active_nodes.div_ceil(NODES_PER_DIRECTORY_SHARD) => return None,
+            // Of equal shards, the one with the lowest id.
+            _ => owners.iter().rev().max_by_key(|(_, slots)| slots.count())?.0,
+        };
+        self.split(due).is_ok().then_some(due)
+    }
+
+    /// The largest shard of more than `limit` bytes that can be split now. `bytes` is `None` if a size is unknown.
+    pub fn largest_above(&self, limit: u64, bytes: impl Fn(ShardId) -> Option<u64>) -> Option<ShardId> {
+        let sizes = self.shards().into_iter().filter_map(|(shard, _)| Some((bytes(shard)?, shard)));
+        sizes.filter(|(bytes, shard)| *bytes > limit && self.split(*shard).is_ok()).max().map(|(_, shard)| shard)
+    }
+
+    /// Whether the shard stores the node registry, the shard map and the region keys.
+    pub fn is_metadata(&self, shard: ShardId) -> bool {
+        self.directory.first() == Some(&shard)
     }
 
     pub fn region(&self, name: &str) -> Option<RegionIndex> {
@@ -128,9 +186,10 @@ impl ShardMap {
         self.owners().find(|(id, ..)| *id == shard).map(|(_, home, _)| home)
     }
 
-    /// The shard's slots; empty for a directory shard.
+    /// The shard's slots of its region or of the account directory; empty for an unknown shard.
     pub fn slots(&self, shard: ShardId) -> Slots {
-        self.owners().find(|(id, ..)| *id == shard).map(|(.., slots)| *slots).unwrap_or_default()
+        let mut all = self.owners().map(|(id, _, slots)| (id, slots)).chain(self.directory_shards());
+        all.find(|(id, _)| *id == shard).map(|(_, slots)| *slots).unwrap_or_default()
     }
 
     /// All serving shards in id order, with their regions (`None` for directory shards).
@@ -173,14 +232,16 @@ impl ShardMap {
 
 /// Transitions to the next map.
 impl ShardMap {
-    /// Starts migrating the upper half of the shard's slots to a new shard.
+    /// Starts migrating the upper half of the shard's slots to a new shard. The metadata shard gives up all its slots,
+    /// because it is on every node.
     pub fn split(&self, from: ShardId) -> Result<Self, ReshardError> {
         let (home, owned) = self.idle_shard(from)?;
-        let slots: Slots = owned.iter().rev().take(owned.count() as usize / 2).collect();
+        let count = if self.is_metadata(from) { owned.count() } else { owned.count() / 2 };
+        let slots: Slots = owned.iter().rev().take(count as usize).collect();
         if slots.is_empty() {
             return Err(ReshardError::OneSlot);
         }
-        if self.owners().filter(|(_, of, _)| *of == home).count() >= SHARDS_PER_REGION_MAX as usize {
+        if self.shards().iter().filter(|(_, of)| *of == home).count() >= SHARDS_PER_REGION_MAX as usize {
             return Err(ReshardError::TooMany);
         }
         Ok(self.with_new_shard(from, slots))
@@ -192,11 +253,14 @@ impl ShardMap {
         if self.bootstrapping().is_some_and(|split| (split.to, split.from) == (from, to)) {
             return Ok(self.finished());
         }
+        if self.is_metadata(from) || self.is_metadata(to) {
+            return Err(ReshardError::MetadataShard);
+        }
         let ((home, slots), (other, _)) = (self.idle_shard(from)?, self.idle_shard(to)?);
         if home != other || from == to {
             return Err(ReshardError::InvalidTarget);
         }
-        if from == initial_owner(self.initial_per_region, home, Slot(0)) {
+        if home.is_some_and(|home| from == initial_owner(self.initial_per_region, home, Slot(0))) {
             return Err(ReshardError::FirstShard);
         }
         Ok(self.next(Some(SlotMigration { from, to, slots, start_epoch: self.epoch + 1, stage: Stage::Moving })))
@@ -214,10 +278,13 @@ impl ShardMap {
     #[must_use]
     pub fn with_stage(&self, stage: Stage) -> Self {
         let mut next = self.next(self.transfer.map(|transfer| SlotMigration { stage, ..transfer }));
-        if let Some(split) = self.bootstrapping().filter(|_| stage == Stage::Moving)
-            && let Some(region) = self.home(split.from).and_then(|home| next.regions.get_mut(usize::from(home.0)))
-        {
-            region.shards.push((split.to, Slots::default()));
+        if let Some(split) = self.bootstrapping().filter(|_| stage == Stage::Moving) {
+            if let Some(region) = self.home(split.from).and_then(|home| next.regions.get_mut(usize::from(home.0))) {
+                region.shards.push((split.to, Slots::default()));
+            } else if self.directory.contains(&split.from) {
+                next.directory.push(split.to);
+                next.directory_slots.push(Slots::default());
+            }
         }
         next
     }
@@ -225,10 +292,11 @@ impl ShardMap {
     /// Reassigns `moved` from the source to the destination.
     pub(crate) fn with_slots_moved(&self, transfer: &SlotMigration, moved: &Slots) -> Self {
         let mut next = self.next(self.transfer);
-        for (id, slots) in next.regions.iter_mut().flat_map(|region| &mut region.shards) {
-            if *id == transfer.from {
+        let of_regions = next.regions.iter_mut().flat_map(|region| &mut region.shards).map(|(id, slots)| (*id, slots));
+        for (id, slots) in of_regions.chain(self.directory.iter().copied().zip(&mut next.directory_slots)) {
+            if id == transfer.from {
                 *slots = slots.without(moved);
-            } else if *id == transfer.to {
+            } else if id == transfer.to {
                 *slots = slots.with(moved);
             }
         }
@@ -240,21 +308,33 @@ impl ShardMap {
         self.next(None)
     }
 
-    /// Removes an empty shard. `None` if it owns slots, is its region's first shard, or a migration is in progress.
+    /// Removes an empty shard. `None` if it owns slots, is the metadata shard or its region's first shard, or a
+    /// migration is in progress or has left it something to clean up.
     pub fn without(&self, shard: ShardId) -> Option<Self> {
         let mut next = self.next(None);
-        let shards = &mut next.regions.get_mut(usize::from(self.home(shard)?.0))?.shards;
-        let at = shards.iter().position(|(id, slots)| *id == shard && slots.is_empty())?;
-        shards.remove(at);
-        (at > 0 && self.transfer.is_none()).then_some(next)
+        let at = if let Some(home) = self.home(shard) {
+            let shards = &mut next.regions.get_mut(usize::from(home.0))?.shards;
+            let at = shards.iter().position(|(id, slots)| *id == shard && slots.is_empty())?;
+            shards.remove(at);
+            at
+        } else {
+            let at = self.directory_shards().position(|(id, slots)| id == shard && slots.is_empty())?;
+            next.directory.remove(at);
+            next.directory_slots.remove(at);
+            at
+        };
+        (at > 0 && self.transfer.is_none() && !self.needs_cleanup(shard)).then_some(next)
     }
 
-    fn idle_shard(&self, shard: ShardId) -> Result<(RegionIndex, Slots), ReshardError> {
+    fn idle_shard(&self, shard: ShardId) -> Result<(Option<RegionIndex>, Slots), ReshardError> {
         if let Some(SlotMigration { from, to, .. }) = self.transfer {
             return Err(ReshardError::Busy(from, to));
         }
-        let found = self.owners().find(|(id, _, slots)| *id == shard && !slots.is_empty());
-        found.map(|(_, home, slots)| (home, *slots)).ok_or(ReshardError::Empty(shard))
+        if self.needs_cleanup(shard) {
+            return Err(ReshardError::Leftovers(shard));
+        }
+        let slots = self.slots(shard);
+        if slots.is_empty() { Err(ReshardError::Empty(shard)) } else { Ok((self.home(shard), slots)) }
     }
 
     fn next(&self, transfer: Option<SlotMigration>) -> Self {

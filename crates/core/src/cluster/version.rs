@@ -17,18 +17,26 @@ impl ClusterVersion {
     pub const P256_KEYS: Self = Self(2);
     /// Adds history handoffs.
     pub const HANDOFFS: Self = Self(2);
+    /// Lets the cluster split shards by itself.
+    pub const AUTOMATIC_SPLITS: Self = Self(2);
+    /// Adds the abort of a slot migration.
+    pub const SLOT_MIGRATION_ABORT: Self = Self(2);
     /// Adds account recovery.
     pub const ACCOUNT_RECOVERY: Self = Self(2);
     /// Lets a gateway replace the location in OpenTicket.
     pub const GATEWAY_LOCATION: Self = Self(2);
     /// Adds linking policies, rollouts, incidents, ticket terms and the index of typed codes.
     pub const LINKING_POLICY: Self = Self(2);
+    /// Adds directory shards besides the metadata shard.
+    pub const PARTITIONED_DIRECTORY: Self = Self(2);
     /// Adds the query that lists accounts.
     pub const ACCOUNT_LISTING: Self = Self(2);
     /// Lets a leader send a new commit index with its next append instead of at once.
     pub const DEFERRED_COMMITS: Self = Self(2);
     /// Adds compact entries, whose tickets carry their stored replies and need fewer keys.
     pub const COMPACT_TICKETS: Self = Self(2);
+    /// Adds assignments of shards to nodes, replica policies, and the frames for shards that a node does not store.
+    pub const PARTIAL_PLACEMENT: Self = Self(2);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self::RECORDED_SETTINGS;
 }

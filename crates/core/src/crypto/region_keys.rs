@@ -1,4 +1,4 @@
-//! The regions' secret keys, stored in the directory shard: token signing keys and ticket keys
+//! The regions' secret keys, stored in the metadata shard: token signing keys and ticket keys
 //! ([`crate::crypto::ticket_keys`]). Both kinds have the same life cycle:
 //!
 //! ```text

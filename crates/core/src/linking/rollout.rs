@@ -28,7 +28,7 @@ pub struct Stage {
     /// Inclusive.
     pub max_app_version: Option<String>,
     pub percent: u32,
-    /// Minimum duration, in the directory shard's time.
+    /// Minimum duration, in the metadata shard's time.
     pub bake_ms: u64,
     /// Attempts that the new policy needs in this stage before the rollout advances.
     pub min_attempts: u64,
@@ -123,7 +123,7 @@ pub struct Rollout {
     pub state: RolloutState,
     /// Index of the current or last stage.
     pub stage: u8,
-    /// The directory shard's time when the stage began.
+    /// The metadata shard's time when the stage began.
     pub stage_started_ms: u64,
     /// Oldest first.
     pub events: Vec<Event>,
@@ -143,7 +143,7 @@ impl Rollout {
         self.plan.stages.get(usize::from(self.stage))
     }
 
-    /// The stage's remaining bake time at this time of the directory shard.
+    /// The stage's remaining bake time at this time of the metadata shard.
     pub fn bake_left_ms(&self, now_ms: u64) -> u64 {
         let bake_ms = self.current_stage().map_or(0, |stage| stage.bake_ms);
         bake_ms.saturating_sub(now_ms.saturating_sub(self.stage_started_ms))

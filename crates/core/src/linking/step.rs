@@ -85,7 +85,7 @@ impl LinkingStep {
 pub struct StepContext<'a> {
     /// `None` for the cluster itself.
     pub operator: Option<&'a str>,
-    /// The directory shard's time.
+    /// The metadata shard's time.
     pub now_ms: u64,
     pub wall_ms: u64,
 }
@@ -210,7 +210,7 @@ impl Linking {
         Ok(())
     }
 
-    /// Why the rollout in progress may not advance at this time of the directory shard, whatever was measured.
+    /// Why the rollout in progress may not advance at this time of the metadata shard, whatever was measured.
     pub fn blocker(&self, now_ms: u64) -> Option<String> {
         let rollout = self.rollout()?;
         if rollout.state == RolloutState::Halted {

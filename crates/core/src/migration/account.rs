@@ -92,7 +92,7 @@ pub fn resolve_staged(
         }
         DirectoryState::Home { home_epoch: at } if at < home_epoch => None,
         DirectoryState::Home { .. } | DirectoryState::Deleted => Some(MoveStep::DiscardStaged { account, home_epoch }),
-        DirectoryState::Claimed => None,
+        DirectoryState::Claimed | DirectoryState::Lost => None,
     }
 }
 
@@ -196,6 +196,7 @@ impl Record {
             }
             Record::Suspensions(all) => all.len() / 4,
             Record::Stub(_) | Record::KeyIndex(_) | Record::CodeIndex(_) => return SMALL,
+            Record::Directory(_) => return 2 * SMALL,
             Record::Outcome(TicketOutcome::Linked(receipt)) => {
                 return SMALL + 20 * (receipt.sessions_before.len() + receipt.sessions_after.len());
             }

@@ -1,14 +1,15 @@
-//! Migration of slots between shards of one region, for a split or merge. See `docs/design/sharding.md`.
+//! Migration of slots between shards of one region or of the account directory, for a split or merge. See
+//! `docs/design/sharding.md`.
 //!
 //! ```text
-//!   directory    Decide ─► (bootstrap a new shard) ─► source takes over                         ┌─► Learn
+//!   metadata     Decide ─► (bootstrap a new shard) ─► source takes over                         ┌─► Learn
 //!   source                      ┌─► Freeze a batch ─► Fence: next map ─────┬─► Clear ─► Finish ─┘
 //!                               │     │ read-only       │ WrongShard       │
 //!   destination                 │     └─► Stage         └─► Learn: serves  │
 //!                               └────────── until all slots have moved ────┘
 //! ```
 //!
-//! **Invariant:** the shard map has one writer at a time: the source while slots move, otherwise the directory shard.
+//! **Invariant:** the shard map has one writer at a time: the source while slots move, otherwise the metadata shard.
 //! Each epoch therefore identifies one map, and any node may pass it on.
 //!
 //! **Invariant:** a shard serves a slot according to the map in its own log, not the caller's. The source commits the
@@ -36,7 +37,7 @@ pub struct SlotBatch {
 /// rejected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SlotMigrationStep {
-    /// Directory shard: commits the next map, if it succeeds the current one and no slots are moving.
+    /// Metadata shard: commits the next map, if it succeeds the current one and no slots are moving.
     Decide(Box<ShardMap>),
     /// Any shard: adopts a committed map. `shard` is the receiver's own id.
     Learn { shard: ShardId, map: Box<ShardMap> },
@@ -48,8 +49,11 @@ pub enum SlotMigrationStep {
     Fence { epoch: u64 },
     /// Deletes records of slots that this shard does not own.
     Clear { epoch: u64, keys: Vec<Key> },
-    /// Source: all moved records are deleted; the directory shard writes the map again.
+    /// Source: all moved records are deleted; the metadata shard writes the map again.
     Finish { epoch: u64 },
+    /// Source: ends the migration that began at `start_epoch`, at whichever epoch it has reached
+    /// ([`crate::migration::abort`]). The metadata shard writes the map again.
+    Abort { start_epoch: u64 },
 }
 
 impl SlotBatch {

@@ -79,6 +79,8 @@ pub enum DirectoryState {
     Home { home_epoch: u64 },
     /// The account was deleted. The id stays reserved, and the home region keeps the stubs of its sessions.
     Deleted,
+    /// A recovery gave up the account's shard. The id stays reserved; only an import can bring the account back.
+    Lost,
 }
 
 /// One non-membership change of an account.

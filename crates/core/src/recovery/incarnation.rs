@@ -130,6 +130,8 @@ pub fn registry(mut registry: Registry, survivor: &str) -> Registry {
     }
     registry.placed.values_mut().for_each(|voters| voters.retain(|voter| voter == survivor));
     registry.placed.retain(|_, voters| !voters.is_empty());
+    // The survivor has every shard.
+    registry.assignments.clear();
     if registry.cluster_version >= ClusterVersion::LINKING_POLICY {
         registry.linking.last_policy_version += IDS_SKIPPED_BY_RECOVERY;
         registry.linking.last_incident_id += IDS_SKIPPED_BY_RECOVERY;

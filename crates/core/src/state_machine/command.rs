@@ -175,7 +175,7 @@ pub enum Command {
     DetachCode { account: AccountId, ticket: TicketId },
     /// Operator: imports an account, unless one with that id exists.
     Install { bundle: Box<Bundle>, claim: ClaimId, home: RegionIndex },
-    /// Directory shard: changes the region keys.
+    /// Metadata shard: changes the region keys.
     RegionKeys(KeyStep),
     /// Records recent activity of these sessions.
     Touch { seen: Vec<(AccountId, SessionId)> },
@@ -184,7 +184,7 @@ pub enum Command {
     /// Records the gateway through which the session's device is connected. `continues` is the number of the connection
     /// being resumed, or 0 for a new connection, which replaces any existing one.
     Connect { account: AccountId, session: SessionId, gateway: String, continues: u64 },
-    /// Directory shard: changes the node registry or shard placement.
+    /// Metadata shard: changes the node registry or shard placement.
     Registry(RegistryStep),
     /// Repairs state that a recovery lost ([`crate::recovery::repair`]).
     Repair(Repair),
@@ -288,10 +288,16 @@ impl Command {
         match self {
             Self::Settle { ticket, .. } => Some(ticket.slot()),
             Self::Move(MoveStep::Stage(payload)) => Some(payload.account.slot()),
-            Self::Suspend { account, .. }
+            #[cfg(kindred_mutants)]
+            Self::Claim { .. } if crate::mutants::is("claim-ignores-slot") => None,
+            Self::Claim { account, .. }
+            | Self::ConfirmClaim { account, .. }
+            | Self::MarkDeleted { account, .. }
+            | Self::Suspend { account, .. }
             | Self::Lift { account, .. }
             | Self::Move(
                 MoveStep::Fence { account, .. }
+                | MoveStep::Commit { account, .. }
                 | MoveStep::Abort { account, .. }
                 | MoveStep::Activate { account, .. }
                 | MoveStep::Release { account, .. }
@@ -345,12 +351,19 @@ impl Command {
         match self {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
             Self::Registry(RegistryStep::Linking(_)) => ClusterVersion::LINKING_POLICY,
+            Self::Registry(
+                RegistryStep::Assign { .. } | RegistryStep::ReplicaPolicy { .. } | RegistryStep::PinLeader { .. },
+            ) => ClusterVersion::PARTIAL_PLACEMENT,
             Self::Open { terms: Some(_), .. }
             | Self::Scan { scan: Scan { location: Some(_), .. }, .. }
             | Self::Link { companions_max: Some(_), .. }
             | Self::AttachCode { lookup: Some(_), .. } => ClusterVersion::LINKING_POLICY,
             Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,
+            Self::Transfer(SlotMigrationStep::Decide(map)) if map.is_directory_partitioned() => {
+                ClusterVersion::PARTITIONED_DIRECTORY
+            }
             Self::Handoff { .. } | Self::ReportHandoffs(_) => ClusterVersion::HANDOFFS,
+            Self::Transfer(SlotMigrationStep::Abort { .. }) => ClusterVersion::SLOT_MIGRATION_ABORT,
             _ if self.has_p256_key() => ClusterVersion::P256_KEYS,
             // This includes `Finalize`, whose proposer checks the members instead.
             _ => ClusterVersion::INITIAL,
@@ -359,6 +372,15 @@ impl Command {
 
     /// Whether the command may use the disk space that is reserved for ending sessions and repairing the cluster.
     pub fn may_use_disk_reserve(&self) -> bool {
+        match self {
+            Self::Transfer(SlotMigrationStep::Decide(map)) => return map.transfer.is_none(),
+            // Once the destination has this map, the source freezes slots, which stay frozen while `Stage` is refused.
+            // The source itself must learn it, or it could not abort.
+            Self::Transfer(SlotMigrationStep::Learn { shard, map }) => {
+                return map.moving().is_none_or(|transfer| transfer.to != *shard) || map.remaining_slots().is_empty();
+            }
+            _ => {}
+        }
         matches!(
             self,
             Self::Unlink { .. }
@@ -374,6 +396,7 @@ impl Command {
                 | Self::Move(MoveStep::RevokeStatusIndexes { .. })
                 | Self::RegionKeys(_)
                 | Self::Registry(_)
+                | Self::Transfer(SlotMigrationStep::Abort { .. } | SlotMigrationStep::Clear { .. })
         )
     }
 }

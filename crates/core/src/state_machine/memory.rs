@@ -1,4 +1,4 @@
-//! In-memory shard state for tests and the log checker. Not used in production.
+//! In-memory shard state for tests, the log checker and the preview of a recovery.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

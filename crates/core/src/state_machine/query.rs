@@ -347,7 +347,7 @@ pub enum Answer {
     ListAccounts(Box<AccountPage>),
     /// How the client's view compares with the session set; `None` if the account is not in this shard.
     Reconcile(Option<Box<Comparison>>),
-    /// The keys of all regions. Only the first directory shard has them.
+    /// The keys of all regions. Only the metadata shard has them.
     RegionKeys(RegionKeys),
     /// Revocations in log order. An entry is never split across answers.
     Revoked {
@@ -358,7 +358,7 @@ pub enum Answer {
         last_status_index: u64,
         entries: Vec<(u64, RevocationBatch)>,
     },
-    /// The node registry. Only the first directory shard has it.
+    /// The node registry. Only the metadata shard has it.
     Registry(Registry),
     /// The live sessions found, and the last account scanned; `last` is `None` when no accounts remain.
     FindSessions {
@@ -420,7 +420,7 @@ impl Query {
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) => Some(ticket.slot()),
-            Self::Suspensions(account) | Self::CodeIndex(account, _) => Some(account.slot()),
+            Self::Directory(account) | Self::Suspensions(account) | Self::CodeIndex(account, _) => Some(account.slot()),
             _ => self.account().map(AccountId::slot),
         }
     }

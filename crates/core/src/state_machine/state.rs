@@ -23,7 +23,7 @@ use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, OutboxItem, Re
 pub enum Key {
     /// The shard's clock and counters; one per shard.
     Shard,
-    /// An account's entry in the directory shard.
+    /// An account's entry in its directory shard.
     Directory(AccountId),
     Account(AccountId),
     /// The record of how and why a session ended.
@@ -53,11 +53,11 @@ pub enum Key {
     /// The ticket of the account's code with this lookup digest. An account migration leaves these behind, because
     /// anyone can create them and could otherwise make the account too large to migrate.
     CodeIndex(AccountId, Digest),
-    /// First directory shard only: the keys of all regions.
+    /// Metadata shard only: the keys of all regions.
     RegionKeys,
     /// The revocations and suspensions of one log entry, by log index; kept for `REVOCATION_TTL_MS`.
     Revoked(u64),
-    /// First directory shard only: the node registry.
+    /// Metadata shard only: the node registry.
     Registry,
     /// A revocation that a recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
     Replayed(SessionId),
@@ -69,7 +69,7 @@ pub enum Key {
     Suspensions(AccountId),
     /// The history handoff to a session, until `HANDOFF_KEPT_MS` after its end.
     Handoff(AccountId, SessionId),
-    /// The latest known shard map, in the first directory shard and in every shard that has gained or lost slots.
+    /// The latest known shard map, in the metadata shard and in every shard that has gained or lost slots.
     Map,
 }
 
@@ -425,7 +425,8 @@ impl Key {
     pub fn slot(&self) -> Option<Slot> {
         match self {
             Self::Ticket(ticket) | Self::TicketReply(ticket, _) => Some(ticket.slot()),
-            Self::Deleted(account)
+            Self::Directory(account)
+            | Self::Deleted(account)
             | Self::CodeIndex(account, _)
             | Self::StagedPayload(account)
             | Self::Moved(account)

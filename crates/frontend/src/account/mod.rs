@@ -167,8 +167,10 @@ impl ServiceContext {
     ) -> Result<(ClaimId, RegionIndex), Failure> {
         let entry = self.directory_entry(account).await?;
         let exists = || Failure::new(Reason::AccountExists);
-        if entry.state == DirectoryState::Deleted {
-            return Err(exists().deleted());
+        match entry.state {
+            DirectoryState::Deleted => return Err(exists().deleted()),
+            DirectoryState::Lost => return Err(exists()),
+            DirectoryState::Claimed | DirectoryState::Home { .. } => {}
         }
         match self.account(account, &self.region_name(entry.home)).await {
             Ok((_, found, _)) if found.sessions.iter().all(|s| s.device_key != *device_key) => Err(exists()),
@@ -176,6 +178,23 @@ impl ServiceContext {
             Err(failure) if failure.metadata.contains_key(DELETED) => Err(exists().deleted()),
             Err(failure) if failure.reason != Reason::AccountNotFound => Err(failure),
             _ => Ok((entry.claim, entry.home)),
+        }
+    }
+
+    /// Like [`Self::claim`], but an account that a recovery lost returns to its former claim and home region.
+    pub(crate) async fn claim_for_import(
+        &self,
+        account: &AccountId,
+        claim: ClaimId,
+        home: RegionIndex,
+        request: RequestId,
+    ) -> Result<(ClaimId, RegionIndex), Failure> {
+        match self.claim(account, claim, home, request).await {
+            Err(exists) if exists.reason == Reason::AccountExists => {
+                let entry = self.directory_entry(account).await?;
+                if entry.state == DirectoryState::Lost { Ok((entry.claim, entry.home)) } else { Err(exists) }
+            }
+            claimed => Ok((claim, claimed?)),
         }
     }
 

@@ -5,6 +5,8 @@ mod backups;
 mod bootstrap;
 mod deleted_accounts;
 mod listing;
+mod placement;
+mod slot_migration;
 mod topology;
 mod upgrade;
 
@@ -51,7 +53,8 @@ impl pb::admin_server::Admin for ServiceContext {
         if epoch > map.epoch {
             return Err(Failure::new(Reason::ShardUnavailable).into());
         }
-        if epoch < map.epoch || map.moving().is_some() {
+        // An export reads every account in a shard, so it would include the leftovers of an aborted migration.
+        if epoch < map.epoch || map.moving().is_some() || !map.leftovers.is_empty() {
             return Err(resharding_failure().into());
         }
         let all = map.shards().into_iter();
@@ -301,7 +304,7 @@ impl ServiceContext {
         bundle.check().map_err(invalid_bundle)?;
         self.require_p256_if(has_p256_session(&bundle.account.sessions, &bundle.tombstones)).await?;
         let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
-        let home = self.claim(&account, claim, home, request).await?;
+        let (claim, home) = self.claim_for_import(&account, claim, home, request).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };
         let committed =
             self.submit(self.account_shard(home, &account)?, operator_submission(request, operator, command));

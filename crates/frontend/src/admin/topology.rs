@@ -1,13 +1,15 @@
 //! Operator RPCs for nodes and shard placement (see [`kindred_core::cluster::registry`]). The desired state is
-//! committed to the directory shard, and each shard's leader converges on it.
+//! committed to the metadata shard, and each shard's leader converges on it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use kindred_core::cluster::membership::{LEADER_LAG_MAX, Member, ShardStatus};
 use kindred_core::cluster::registry::{DesiredState, NodeState, Policy, Registry, RegistryStep, Survival};
 use kindred_core::cluster::shard_map::{ShardMap, SlotMigration};
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{RegionIndex, RequestId, ShardId};
 use kindred_core::limits::{NODE_NAME_BYTES_MAX, VOTERS_DEFAULT, VOTERS_MAX};
 use kindred_core::migration::slots::SlotMigrationStep;
@@ -19,11 +21,15 @@ use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
+use tokio::time::{Instant, sleep, timeout};
 
+use super::placement::{assignment_to_proto, balance};
 use crate::context::{ServiceContext, invalid, operator_submission, trusted_submission, unexpected};
 
 /// How many shard leaders are asked for their status concurrently.
 const STATUS_CONCURRENCY: usize = 64;
+/// How long a leadership transfer may leave a shard without a leader.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(500);
 
 impl ServiceContext {
     pub(crate) async fn topology(&self) -> Result<pb::GetTopologyReply, Failure> {
@@ -46,13 +52,20 @@ impl ServiceContext {
         last_known: &BTreeMap<ShardId, Vec<Member>>,
     ) -> pb::GetTopologyReply {
         let reports = map.hosted().into_iter().map(|(shard, home)| self.shard_report(shard, home, last_known));
-        let reports: Vec<_> = futures::stream::iter(reports).buffered(STATUS_CONCURRENCY).collect().await;
+        let started = Instant::now();
+        let mut reports: Vec<_> = futures::stream::iter(reports).buffered(STATUS_CONCURRENCY).collect().await;
+        if !registry.assignments.is_empty() && started.elapsed() < 2 * TRANSFER_PAUSE {
+            self.ask_leaderless_again(&mut reports).await;
+        }
+        let led = reports.iter().filter_map(|(shard, _, status)| Some((*shard, status.clone()?)));
+        let led = led.filter(|(_, status)| !status.leader.is_empty()).collect();
         pb::GetTopologyReply {
             nodes: self.nodes_to_proto(registry, &reports),
             shards: reports.iter().map(|status| self.shard_to_proto(registry, map, status)).collect(),
             regions: self.regions_to_proto(registry),
             version: registry.version,
             map_epoch: map.epoch,
+            balance: balance(registry, map, &led, &self.shards().local_view()),
             transfer: map.transfer.map(|transfer| pb::SlotTransfer {
                 from: transfer.from.0,
                 to: transfer.to.0,
@@ -61,6 +74,22 @@ impl ServiceContext {
                 is_founding: map.bootstrapping().is_some(),
             }),
         }
+    }
+
+    /// The balancer transfers leadership routinely, and a transfer must not be reported as a lost quorum.
+    async fn ask_leaderless_again(&self, reports: &mut [ShardReport]) {
+        let leaderless =
+            reports.iter_mut().filter(|(.., status)| status.as_ref().is_none_or(|it| it.leader.is_empty()));
+        let mut retries = Vec::new();
+        for (shard, _, status) in leaderless.take(STATUS_CONCURRENCY) {
+            retries.push(async move {
+                sleep(TRANSFER_PAUSE).await;
+                if let Ok(Some(current)) = timeout(TRANSFER_PAUSE, self.shards().shard_status(*shard)).await {
+                    *status = Some(current);
+                }
+            });
+        }
+        futures::future::join_all(retries).await;
     }
 
     async fn shard_report(
@@ -145,7 +174,7 @@ impl ServiceContext {
         let changed = || invalid("map_epoch").with("why", "the shard map has changed; read the topology again");
         if request.map_epoch != map.epoch {
             let is_same_request = |transfer: SlotMigration| {
-                let is_split = transfer.slots != transfer.slots.with(&map.slots(from));
+                let is_split = map.is_metadata(from) || transfer.slots != transfer.slots.with(&map.slots(from));
                 transfer.start_epoch > request.map_epoch
                     && transfer.from == from
                     && if is_split { into.0 == 0 } else { into == transfer.to }
@@ -154,9 +183,12 @@ impl ServiceContext {
         }
         let next = if into.0 == 0 { map.split(from) } else { map.merge(from, into) };
         let next = next.map_err(|error| {
-            let shards = map.shards().into_iter().filter(|(_, home)| home.is_some()).map(|(id, _)| id);
+            let shards = map.shards().into_iter().map(|(id, _)| id).filter(|id| !map.slots(*id).is_empty());
             invalid("shard").with("why", error.to_string()).expecting(one_of(shards))
         })?;
+        if next.is_directory_partitioned() {
+            self.require_version(ClusterVersion::PARTITIONED_DIRECTORY, "a split of the account directory").await?;
+        }
         let command = Command::Transfer(SlotMigrationStep::Decide(Box::new(next)));
         let submission = trusted_submission(RequestId([0; 16]), Principal::Cluster, command);
         match self.submit(self.directory_shard()?, submission).await?.reply {
@@ -168,7 +200,7 @@ impl ServiceContext {
         }
     }
 
-    /// The directory shard's map, which is authoritative.
+    /// The metadata shard's map, which is authoritative.
     pub(super) async fn authoritative_map(&self) -> Result<Arc<ShardMap>, Failure> {
         Ok(self.map_at(self.directory_shard()?).await?.map_or_else(|| self.shards().map(), Arc::from))
     }
@@ -190,7 +222,7 @@ impl ServiceContext {
         all.iter().copied().find(|id| id.0 == shard).ok_or_else(|| invalid("shard").expecting(one_of(all)))
     }
 
-    /// Submits an operator's command to the directory shard. The command must be idempotent: it gets no request id.
+    /// Submits an operator's command to the metadata shard. The command must be idempotent: it gets no request id.
     pub(crate) async fn submit_directory(&self, operator: &str, command: Command) -> Result<(), Failure> {
         let submission = operator_submission(RequestId([0; 16]), operator, command);
         let committed = self.submit(self.directory_shard()?, submission).await?;
@@ -198,18 +230,20 @@ impl ServiceContext {
     }
 
     fn nodes_to_proto(&self, registry: &Registry, reports: &[ShardReport]) -> Vec<pb::NodeStanding> {
-        let mut counts = BTreeMap::<&str, (u32, u32, u32, bool)>::new();
-        for status in reports.iter().filter_map(|(_, _, status)| status.as_ref()) {
+        let mut counts = BTreeMap::<&str, (u32, u32, u32, u64, bool)>::new();
+        for (shard, status) in reports.iter().filter_map(|(shard, _, status)| Some((*shard, status.as_ref()?))) {
+            let shard_bytes = self.shards().shard_bytes(shard).unwrap_or_default();
             for member in &status.members {
-                let (replicas, votes, leads, is_reachable) = counts.entry(&member.node).or_default();
+                let (replicas, votes, leads, bytes, is_reachable) = counts.entry(&member.node).or_default();
                 *replicas += 1;
                 *votes += u32::from(member.is_voter);
                 *leads += u32::from(status.leader == member.node);
+                *bytes = bytes.saturating_add(shard_bytes);
                 *is_reachable |= member.is_reachable;
             }
         }
         let encoded = registry.nodes.iter().map(|(name, entry)| {
-            let (replicas, votes, leads, is_reachable) = counts.get(name.as_str()).copied().unwrap_or_default();
+            let (replicas, votes, leads, bytes, is_reachable) = counts.get(name.as_str()).copied().unwrap_or_default();
             let state = match entry.state {
                 NodeState::Active => pb::NodeState::Active,
                 NodeState::Draining => pb::NodeState::Draining,
@@ -226,6 +260,7 @@ impl ServiceContext {
                 votes,
                 leads,
                 is_heard: is_reachable,
+                bytes,
             }
         });
         encoded.collect()
@@ -239,11 +274,20 @@ impl ServiceContext {
     ) -> pb::ShardStanding {
         let placed = registry.placed.get(shard).cloned().unwrap_or_default();
         let region = home.map(|home| self.region_name(home)).unwrap_or_default();
+        let kind = match home {
+            Some(_) => pb::ShardKind::Accounts,
+            None if map.is_metadata(*shard) => pb::ShardKind::Metadata,
+            None => pb::ShardKind::Directory,
+        };
         let encoded = pb::ShardStanding {
+            kind: kind.into(),
+            assignment: registry.assignments.get(shard).map(assignment_to_proto),
+            bytes: self.shards().shard_bytes(*shard).unwrap_or_default(),
             shard: shard.0,
             region,
             placed,
-            slots: map.slots(*shard).count(),
+            // The first release's clients recognize the only metadata shard by its lack of slots.
+            slots: if map.directory == [*shard] { 0 } else { map.slots(*shard).count() },
             ..pb::ShardStanding::default()
         };
         let Some(status) = status else { return encoded };
@@ -268,11 +312,18 @@ impl ServiceContext {
         let all = (0..).map(RegionIndex).zip(self.shards().map().regions.clone());
         let encoded = all.map(|(index, region)| {
             let Policy { survives, voters } = registry.policy(Some(index));
+            let replicas = registry.replica_policy(Some(index));
             let survives = match survives {
                 Survival::Region => pb::Survival::Region,
                 Survival::Zone => pb::Survival::Zone,
             };
-            pb::RegionStanding { region: region.name, survives: survives.into(), voters: voters.into() }
+            pb::RegionStanding {
+                region: region.name,
+                survives: survives.into(),
+                voters: voters.into(),
+                learners: replicas.learners.map(u32::from),
+                is_confined: replicas.is_confined,
+            }
         });
         encoded.collect()
     }

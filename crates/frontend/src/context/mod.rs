@@ -2,6 +2,7 @@
 
 mod activity_tracker;
 mod home_cache;
+pub(crate) mod nearby;
 mod unreachable_shards;
 mod version_gates;
 
@@ -35,6 +36,7 @@ use self::home_cache::HomeCache;
 use self::unreachable_shards::UnreachableShards;
 use crate::ServiceLimits;
 use crate::admission::Admission;
+use crate::edge::feed_reads::FeedReads;
 use crate::edge::signing::TokenSigner;
 use crate::status::Monitor;
 
@@ -65,6 +67,9 @@ struct Inner {
     activity: ActivityTracker,
     signing: Arc<TokenSigner>,
     unreachable_shards: UnreachableShards,
+    /// The shards of which no replica answers.
+    unreadable_shards: UnreachableShards,
+    feed_reads: FeedReads,
     call_timeout: Duration,
     await_permits: Semaphore,
     bulk_throttle: BulkThrottle,
@@ -152,6 +157,8 @@ impl ServiceContext {
             activity: ActivityTracker::default(),
             signing,
             unreachable_shards: UnreachableShards::default(),
+            unreadable_shards: UnreachableShards::default(),
+            feed_reads: FeedReads::default(),
             call_timeout: limits.call_timeout,
             await_permits: Semaphore::new(CONCURRENT_AWAITS_MAX),
             bulk_throttle: BulkThrottle::default(),
@@ -182,6 +189,14 @@ impl ServiceContext {
 
     pub(crate) fn unreachable_shards(&self) -> &UnreachableShards {
         &self.0.unreachable_shards
+    }
+
+    pub(crate) fn unreadable_shards(&self) -> &UnreachableShards {
+        &self.0.unreadable_shards
+    }
+
+    pub(crate) fn feed_reads(&self) -> &FeedReads {
+        &self.0.feed_reads
     }
 
     pub(crate) fn await_permits(&self) -> &Semaphore {
@@ -376,8 +391,17 @@ impl ServiceContext {
         if let Some(home) = self.likely_home(account, hint) {
             return Ok(HomeSearch::new(self.shards(), account, home, MIGRATION_WAIT));
         }
-        let entry = Box::pin(self.directory_entry(account)).await?;
-        Ok(HomeSearch::new(self.shards(), account, entry.home, MIGRATION_WAIT).with_entry(&entry))
+        match Box::pin(self.directory_entry(account)).await {
+            Ok(entry) => Ok(HomeSearch::new(self.shards(), account, entry.home, MIGRATION_WAIT).with_entry(&entry)),
+            // The metadata shard has a replica on this node, but a directory shard may have none within reach.
+            Err(failure)
+                if failure.reason == Reason::ShardUnavailable && self.shards().map().is_directory_partitioned() =>
+            {
+                let home = Box::pin(self.guess_home(account)).await.ok_or(failure)?;
+                Ok(HomeSearch::new(self.shards(), account, home, MIGRATION_WAIT))
+            }
+            Err(failure) => Err(failure),
+        }
     }
 
     pub(crate) async fn account(

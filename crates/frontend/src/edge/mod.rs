@@ -2,6 +2,7 @@
 
 mod await_acks;
 mod document;
+pub(crate) mod feed_reads;
 pub mod keys;
 pub(crate) mod revocations;
 pub mod signing;

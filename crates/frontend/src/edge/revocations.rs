@@ -21,8 +21,7 @@ use kindred_core::limits::{
 };
 use kindred_core::model::RevocationBatch;
 use kindred_core::recovery::incarnation::of;
-use kindred_core::state_machine::outcome::Aggregate;
-use kindred_core::state_machine::query::{Answer, Query};
+use kindred_core::state_machine::query::Answer;
 use kindred_wire::caller::Caller;
 use kindred_wire::convert;
 use kindred_wire::pb::edge::v1 as pb;
@@ -36,9 +35,10 @@ use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status, Streaming};
 
 use crate::context::{ServiceContext, invalid, position_to_proto};
+use crate::edge::feed_reads::FeedRead;
 
 /// Heartbeat interval per shard.
-const HEARTBEAT_MS: u64 = 1_000;
+pub(super) const HEARTBEAT_MS: u64 = 1_000;
 const FULL_RETRY_MS: u64 = 1_000;
 /// Assumed maximum transit time of a Raft append. A replica's reported staleness does not include this time.
 const APPEND_TRANSIT_MS: u64 = 2_000;
@@ -390,11 +390,8 @@ async fn poll_shard(ctx: ServiceContext, cursor: ShardCursor, changed: Option<Bo
     if let Some(changed) = changed {
         changed.await;
     }
-    // Subscribe before reading, or a change in between would be delivered late.
-    let changed = ctx.shards().changed(cursor.shard, Aggregate::Revoked, HEARTBEAT_MS);
-    let polled_ms = ctx.env().clock.monotonic_ms();
     let consistency = if cursor.needs_confirmation { Consistency::Linearizable } else { Consistency::Local };
-    let read = ctx.query(cursor.shard, Query::Revoked(cursor.log_index), consistency).await;
+    let FeedRead { changed, read, polled_ms } = ctx.read_feed(cursor.shard, cursor.log_index, consistency).await;
     if let Ok(ReadResult { answer: Answer::Revoked { entries, .. }, .. }) = &read
         && entries.is_empty()
     {

@@ -1,4 +1,4 @@
-//! This node's cache of the region keys in the directory shard. The node signs tokens with the active keys that it can
+//! This node's cache of the region keys in the metadata shard. The node signs tokens with the active keys that it can
 //! decrypt, and otherwise asks a leader in the account's home region to sign.
 //!
 //! **Invariant:** a signing key was its region's active key within the last 30 minutes, so no token outlives the key's
@@ -27,7 +27,7 @@ use crate::edge::document::StatusListCache;
 const REFRESH_INTERVAL_MS: u64 = 1_000;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The region keys at one point in the directory shard's log.
+/// The region keys at one point in the metadata shard's log.
 pub(crate) struct KeyRing {
     /// The public keys that verify tokens.
     pub(crate) set: KeySet,
@@ -166,7 +166,7 @@ impl TokenSigner {
         }
     }
 
-    /// Estimates the directory shard's current shard time.
+    /// Estimates the metadata shard's current shard time.
     pub(crate) fn shard_time_ms(&self) -> u64 {
         self.peek_cache().map_or(0, |cached| cached.shard_time_ms + self.now_ms().saturating_sub(cached.read_at_ms))
     }

@@ -39,7 +39,7 @@ impl TokenSigner {
         else {
             return Ok(None);
         };
-        // Before taking the lock: this takes seconds if the directory shard is down, and waiters would add up those
+        // Before taking the lock: this takes seconds if the metadata shard is down, and waiters would add up those
         // delays.
         let (ring, key) = self.active_key(region).await?;
         let Some(list) = number.checked_sub(self.shards().instance().first_status_list()) else { return Ok(None) };

@@ -1,6 +1,6 @@
 //! The task that advances a rollout, or rolls it back when the guardrail is breached.
 //!
-//! Every node runs it, and the directory shard's leader acts. It keeps no state: a step names the rollout and stage
+//! Every node runs it, and the metadata shard's leader acts. It keeps no state: a step names the rollout and stage
 //! that were measured, so a step from a former leader is harmless.
 
 use std::time::Duration;

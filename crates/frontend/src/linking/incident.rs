@@ -1,7 +1,7 @@
 //! What an open incident does to account calls: idle sweeps pause, and calls that end several sessions or the
 //! primary's need a confirmation. Unlinking one named session is never checked.
 //!
-//! The checks read this node's copy of the registry, so they work while the directory shard has no leader.
+//! The checks read this node's copy of the registry, so they work while the metadata shard has no leader.
 
 use kindred_core::id::{AccountId, RegionIndex, RequestId};
 use kindred_core::linking::Incident;

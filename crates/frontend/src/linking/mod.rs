@@ -31,7 +31,7 @@ use self::convert::{decode_action, decode_plan, policy_to_proto, refusal};
 use crate::context::{ServiceContext, unexpected};
 use crate::principal::require_operator;
 
-/// How long GetLinking waits for the directory shard before it answers from an older copy.
+/// How long GetLinking waits for the metadata shard before it answers from an older copy.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[tonic::async_trait]
@@ -108,7 +108,7 @@ fn decode_request_id(bytes: &[u8]) -> Result<RequestId, Failure> {
 }
 
 impl ServiceContext {
-    /// Returns the linking state and the directory shard's time.
+    /// Returns the linking state and the metadata shard's time.
     async fn read_linking(&self, level: Consistency) -> Result<(Linking, u64), Failure> {
         let read = self.query(self.directory_shard()?, Query::Registry, level).await?;
         match read.answer {

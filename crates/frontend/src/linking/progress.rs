@@ -14,7 +14,7 @@ pub(super) enum Decision {
 }
 
 impl ServiceContext {
-    /// Assesses the rollout in progress, if there is one. `now_ms` is the directory shard's time.
+    /// Assesses the rollout in progress, if there is one. `now_ms` is the metadata shard's time.
     pub(super) async fn assess_rollout(&self, linking: &Linking, now_ms: u64) -> Option<(RolloutProgress, Decision)> {
         let rollout = linking.rollout()?;
         let stage = rollout.current_stage()?;

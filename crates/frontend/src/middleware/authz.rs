@@ -64,6 +64,8 @@ pub const METHODS: &[MethodRule] = &[
     MethodRule("kindred.admin.v1.Linking/GetLinking", OPERATORS),
     MethodRule("kindred.admin.v1.Linking/OpenIncident", OPERATORS),
     MethodRule("kindred.admin.v1.Linking/StartRollout", OPERATORS),
+    MethodRule("kindred.admin.v1.Placement/AbortSlotTransfer", OPERATORS),
+    MethodRule("kindred.admin.v1.Placement/SetReplicaPolicy", OPERATORS),
     MethodRule("kindred.edge.v1.Keys/GetKeys", DEVICES),
     MethodRule("kindred.edge.v1.Revocations/Await", DEVICES),
     MethodRule("kindred.edge.v1.Revocations/Remind", DEVICES),

@@ -28,6 +28,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use crate::account::saturating_u32;
 use crate::admission::{Applicant, Origin};
+use crate::context::nearby::query_nearest;
 use crate::context::{NonceResult, ServiceContext, SignedRequest, reply, unexpected};
 use crate::pairing::approve::{linked_message, outcome_to_result};
 use crate::pairing::policy::NewTicket;
@@ -286,8 +287,8 @@ impl ServiceContext {
         signed: &SignedRequest,
     ) -> Result<Option<(Arc<Ticket>, Vec<u8>)>, Failure> {
         let Ok(shard) = self.ticket_shard(id) else { return Ok(None) };
-        // The local replica goes first, so that cancelling a live ticket costs no extra round trip.
-        let local = self.query_local_now(shard, Query::Ticket(*id)).map(|read| read.answer);
+        // The nearest replica goes first, so that cancelling a live ticket costs no ReadIndex.
+        let local = query_nearest(self.shards(), shard, Query::Ticket(*id)).await.map(|read| read.answer);
         if !matches!(local, Some(Answer::Ticket(Some(answer))) if answer.ticket.state.is_terminal()) {
             return Ok(None);
         }

@@ -1,4 +1,4 @@
-//! The three sources of a ticket's state: a linearizable read, the local replica and the result of a command.
+//! The three sources of a ticket's state: a linearizable read, the nearest replica and the result of a command.
 //!
 //! **Invariant:** only a linearizable read reports that a ticket or its key does not exist.
 
@@ -40,10 +40,10 @@ impl ServiceContext {
         }
     }
 
-    /// Reads a ticket from the local replica. The state is committed, but may be outdated, and the derived secrets are
-    /// missing if this node lacks the ticket's key. `None` decides nothing.
-    pub(super) fn applied_ticket(&self, shard: ShardId, id: &TicketId) -> Option<TicketRead> {
-        let read = self.shards().query_applied(shard, &Query::Ticket(*id))?;
+    /// Reads a ticket from the nearest replica. The state is committed, but may be outdated, and the derived secrets
+    /// are missing if that node lacks the ticket's key. `None` decides nothing.
+    pub(super) async fn applied_ticket(&self, shard: ShardId, id: &TicketId) -> Option<TicketRead> {
+        let read = self.query_recent(shard, Query::Ticket(*id)).await?;
         let Answer::Ticket(Some(answer)) = read.answer else { return None };
         self.note_ticket_for_admission(&answer.ticket);
         Some(TicketRead { answer, shard, applied_index: read.applied_index })

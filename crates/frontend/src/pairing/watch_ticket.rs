@@ -1,7 +1,7 @@
 //! `WatchTicket`: streams the ticket's current state and each later one. The stream is pull-based: nothing runs or is
 //! buffered while the client is not reading, and a disconnect frees everything.
 //!
-//! A watch follows the local replica, and reads linearizably once a second and whenever that replica cannot answer.
+//! A watch follows the nearest replica, and reads linearizably once a second and whenever that replica cannot answer.
 //!
 //! **Invariant:** no event is older than an earlier one of the watch, or than the version that its caller has seen.
 
@@ -34,7 +34,7 @@ use crate::pairing::ticket_read::TicketRead;
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
-/// How often the ticket is read linearizably, since the local replica may be cut off or miss a notification.
+/// How often the ticket is read linearizably, since the nearest replica may be cut off or miss a notification.
 const POLL_INTERVAL_MS: u64 = 1_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
@@ -82,9 +82,10 @@ pub(super) fn seen_version(metadata: &MetadataMap) -> Result<Option<u64>, Failur
     version.transpose()
 }
 
-/// Starts from the local replica, if it has caught up with the caller. Every refusal is left to a linearizable read.
-fn start_locally(ctx: &ServiceContext, shard: ShardId, id: &TicketId, seen_version: u64) -> Option<TicketRead> {
-    let read = ctx.applied_ticket(shard, id)?;
+/// Starts from the nearest replica, if it has caught up with the caller. Every refusal is left to a linearizable read.
+async fn start_nearby(ctx: &ServiceContext, shard: ShardId, id: &TicketId, seen: Option<u64>) -> Option<TicketRead> {
+    let seen_version = seen?;
+    let read = ctx.applied_ticket(shard, id).await?;
     let answer = &read.answer;
     let is_usable = match answer.ticket.state {
         // This replica's clock lags a little, so another node may already have shown the next reference.
@@ -124,11 +125,10 @@ pub(crate) async fn watch(
     let ticket = convert::ticket_id(&request.ticket, "ticket")?;
     let shard = ctx.ticket_shard(&ticket)?;
     #[cfg(kindred_mutants)]
-    mutant_trust_local_absence(&ctx, shard, &ticket)?;
+    mutant_trust_local_absence(&ctx, shard, &ticket).await?;
     // Subscribe before reading, or a change in between would be missed.
     let changed = ctx.shards().changed(shard, Aggregate::Ticket(ticket), POLL_INTERVAL_MS);
-    let local = seen_version.and_then(|version| start_locally(&ctx, shard, &ticket, version));
-    let read = match local {
+    let read = match start_nearby(&ctx, shard, &ticket, seen_version).await {
         Some(read) => read,
         None => Box::pin(ctx.read_ticket_unless_outage(&ticket)).await?,
     };
@@ -136,7 +136,7 @@ pub(crate) async fn watch(
     let nonce = authenticate(&ctx, request.access.as_ref(), &read.answer)?;
     // A proof unlocks the envelope and token, so check the nonce to prevent a replay.
     let next = match &nonce {
-        Some(nonce) => match ctx.accept_recent_nonce(read.shard, nonce) {
+        Some(nonce) => match ctx.accept_recent_nonce(read.shard, nonce).await {
             Some(next) => next,
             None => Box::pin(ctx.check_nonce(read.shard, nonce)).await?,
         },
@@ -164,11 +164,12 @@ pub(crate) async fn watch(
 
 /// Mutant: a ticket that the local replica lacks is reported as missing.
 #[cfg(kindred_mutants)]
-fn mutant_trust_local_absence(ctx: &ServiceContext, shard: ShardId, id: &TicketId) -> Result<(), Failure> {
+async fn mutant_trust_local_absence(ctx: &ServiceContext, shard: ShardId, id: &TicketId) -> Result<(), Failure> {
     use kindred_core::state_machine::query::{Answer, Query};
-    let read = kindred_core::mutants::is("watch-trusts-local-absence")
-        .then(|| ctx.query_local_now(shard, Query::Ticket(*id)))
-        .flatten();
+    if !kindred_core::mutants::is("watch-trusts-local-absence") {
+        return Ok(());
+    }
+    let read = crate::context::nearby::query_nearest(ctx.shards(), shard, Query::Ticket(*id)).await;
     match read.map(|read| read.answer) {
         Some(Answer::Ticket(None)) => Err(Failure::new(Reason::TicketNotFound)),
         _ => Ok(()),
@@ -231,7 +232,8 @@ impl TicketWatch {
             let shard = self.ctx.ticket_shard(&self.ticket)?;
             self.changed = Some(self.ctx.shards().changed(shard, Aggregate::Ticket(self.ticket), POLL_INTERVAL_MS));
             let may_follow = Instant::now() < self.poll_at && shard == self.position.0;
-            match may_follow.then(|| self.ctx.applied_ticket(shard, &self.ticket)).flatten() {
+            let read = if may_follow { self.ctx.applied_ticket(shard, &self.ticket).await } else { None };
+            match read {
                 // An open ticket changes only with time, and this replica's clock could bring back an old reference.
                 Some(read) if read.answer.ticket.state == TicketState::Open => {}
                 Some(read) if read.applied_index >= self.position.1 => return Ok(read),

@@ -1,7 +1,7 @@
 //! Suspends a session when its primary unlinks it while the home region is unreachable (I23,
 //! [`kindred_core::account::suspension`]).
 //!
-//! Another region stores the signed unlink. Every node whose replica has it then reports the session as SUSPENDED.
+//! Another region stores the signed unlink. Nodes whose nearest replica has it then report the session as SUSPENDED.
 //!
 //! **Invariant:** a suspension affects only the session that it names and is never reported as a sign-out. SIGNED_OUT
 //! takes precedence over it.
@@ -27,6 +27,7 @@ use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use tokio::time::timeout;
 
+use crate::context::nearby::REMOTE_READ_TIMEOUT;
 use crate::context::{ServiceContext, SignedRequest, feed_position};
 use crate::metrics;
 use crate::principal::RequestPrincipal;
@@ -48,7 +49,7 @@ pub(crate) enum UnlinkResult {
     Suspended(pb::UnlinkReply, Vec<u8>),
 }
 
-/// An account as read from a local replica, and its staleness.
+/// An account as read from the nearest replica, and its staleness.
 struct LocalAccount {
     home: RegionIndex,
     shard: ShardId,
@@ -130,8 +131,12 @@ impl ServiceContext {
         }
     }
 
-    /// Reads the account from local replicas, since the directory shard may be unreachable too. A replica of a former
-    /// home region may still have a record, so the highest `home_epoch` wins.
+    fn read_timeout(&self, shard: ShardId) -> Duration {
+        if self.shards().has_replica(shard) { READ_TIMEOUT } else { REMOTE_READ_TIMEOUT }
+    }
+
+    /// Reads the account from the nearest replicas, since the directory shard may be unreachable too. A replica of a
+    /// former home region may still have a record, so the highest `home_epoch` wins.
     async fn local_account(&self, account: &AccountId) -> Option<LocalAccount> {
         let map = self.shards().map();
         let mut latest: Option<LocalAccount> = None;
@@ -139,7 +144,7 @@ impl ServiceContext {
             let Some(shard) = map.account(home, account) else { continue };
             let read = self.query(shard, Query::Account(account.clone()), Consistency::Local);
             if let Ok(Ok(ReadResult { answer: Answer::Account(Some(record)), age_ms, shard_time_ms, .. })) =
-                timeout(READ_TIMEOUT, read).await
+                timeout(self.read_timeout(shard), read).await
                 && latest.as_ref().is_none_or(|known| known.record.home_epoch < record.home_epoch)
             {
                 latest = Some(LocalAccount { home, shard, record, age_ms, shard_time_ms });
@@ -198,7 +203,7 @@ impl ServiceContext {
         }
     }
 
-    /// The session's suspension, according to the local replicas.
+    /// The session's suspension, according to the nearest replicas.
     pub(crate) async fn suspension(&self, account: &AccountId, session: &SessionId) -> Option<pb::Suspension> {
         let is_match = |suspension: &pb::Suspension| suspension.session == session.as_bytes();
         #[cfg(kindred_mutants)]
@@ -226,7 +231,7 @@ impl ServiceContext {
             let Some(shard) = map.account(region, account).filter(|shard| suspending.contains(shard)) else { continue };
             let read = self.query(shard, Query::Suspensions(account.clone()), Consistency::Local);
             if let Ok(Ok(ReadResult { answer: Answer::Suspensions(suspended), shard_time_ms, age_ms, .. })) =
-                timeout(READ_TIMEOUT, read).await
+                timeout(self.read_timeout(shard), read).await
                 && age_ms < SUSPENSION_NOTICE_TTL_MS
             {
                 all.extend(

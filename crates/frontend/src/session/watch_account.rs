@@ -1,8 +1,8 @@
 //! `WatchAccount`: streams every membership change after a version, in order and without gaps. It also sends the
 //! current state after any other change, and requests to link by code.
 //!
-//! A watch starts with a linearizable read and repeats one every few seconds. In between it follows the local replica,
-//! but never to a state older than one that it has read.
+//! A watch starts with a linearizable read and repeats one every few seconds. In between it follows the nearest
+//! replica, but never to a state older than one that it has read.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -31,7 +31,7 @@ use crate::session::link_requests::LinkRequests;
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
 pub(crate) const HEARTBEAT_MS: u64 = 30_000;
-/// How often the account is read linearizably, since the local replica may be cut off or miss a notification.
+/// How often the account is read linearizably, since the nearest replica may be cut off or miss a notification.
 const POLL_INTERVAL_MS: u64 = 5_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
@@ -168,13 +168,13 @@ impl AccountWatch {
         }
     }
 
-    /// Reads the changes from the local replica, if it has the account and is not behind the previous read. A deletion,
-    /// a migration and a heartbeat are left to a linearizable read.
-    fn read_applied(&mut self) -> Option<AccountRead> {
+    /// Reads the changes from the nearest replica, if it has the account and is not behind the previous read. A
+    /// deletion, a migration and a heartbeat are left to a linearizable read.
+    async fn read_applied(&mut self) -> Option<AccountRead> {
         if Instant::now() >= self.poll_at || self.ctx.env().clock.monotonic_ms() >= self.heartbeat_due_ms {
             return None;
         }
-        let read = self.ctx.shards().query_applied(self.shard, &Query::Changes(self.account.clone(), self.version))?;
+        let read = self.ctx.query_recent(self.shard, Query::Changes(self.account.clone(), self.version)).await?;
         match read.answer {
             Answer::Changes { account: Some(account), changes } if read.applied_index >= self.applied_index => {
                 self.applied_index = read.applied_index;
@@ -186,7 +186,7 @@ impl AccountWatch {
 
     /// Reads the account's changes, retrying transient failures and following migrations.
     async fn read(&mut self) -> Result<AccountRead, Failure> {
-        if let Some(read) = self.read_applied() {
+        if let Some(read) = self.read_applied().await {
             return Ok(read);
         }
         let mut failures = 0;

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use kindred_admission::AddressPrefix;
 use kindred_core::crypto::canonical::REF_LEN;
 use kindred_core::id::{PublicKey, RequestId, Slot, TicketId};
-use kindred_core::model::{Device, TicketState};
+use kindred_core::model::{Device, Ticket, TicketState};
 use kindred_health::recorder::{Observation, label};
 use kindred_health::snapshot::Stage;
 use kindred_wire::pb::pairing::v1 as pb;
@@ -19,6 +19,7 @@ use kindred_wire::status::Failure;
 use super::classify::{Class, classify};
 use super::endings::{Refusal, account_attempt, device_attempt, ending, invalid_attempt};
 use super::monitor::{Monitor, origin, ticket_origin};
+use super::remote::Deferred;
 use crate::context::ServiceContext;
 
 /// What is kept of a request, which has not been validated.
@@ -35,6 +36,16 @@ pub(super) enum Call {
         account: Bytes,
         ticket: Option<TicketId>,
     },
+}
+
+impl Call {
+    /// The existing ticket that the call names.
+    pub(super) fn ticket(&self) -> Option<TicketId> {
+        match self {
+            Self::Open { .. } => None,
+            Self::Step { ticket, .. } => *ticket,
+        }
+    }
 }
 
 /// A call in progress. If it is dropped unfinished, its caller has timed out or left, and saw no outcome.
@@ -89,7 +100,7 @@ impl TrackedCall {
     /// Records the result and returns it. The funnel's steps are counted where they commit, not here.
     pub(crate) fn finish<T>(mut self, result: Result<T, Failure>) -> Result<T, Failure> {
         match (self.call.take(), &result) {
-            (Some(call), Err(failure)) => self.monitor.refused(&call, failure),
+            (Some(call), Err(failure)) => self.monitor.refused(call, failure),
             (Some(Call::Open { key, device, .. }), Ok(_)) => {
                 let ms = self.monitor.now_ms().saturating_sub(self.started_ms);
                 if let (Some(shards), Some(key)) = (self.monitor.shards.upgrade(), PublicKey::from_slice(&key)) {
@@ -106,20 +117,41 @@ impl TrackedCall {
 impl Drop for TrackedCall {
     fn drop(&mut self) {
         if let Some(call) = self.call.take() {
-            self.monitor.interrupted(call);
+            // This may run at shutdown, so the rest waits for the flush.
+            self.monitor.defer(Deferred::Refusal(call, Failure::new(Reason::OutcomeUnknown)));
         }
     }
 }
 
 impl Monitor {
-    pub(super) fn refused(self: &Arc<Self>, call: &Call, failure: &Failure) {
+    fn refused(self: &Arc<Self>, call: Call, failure: &Failure) {
         let Some(shards) = self.shards.upgrade() else { return };
+        match call {
+            Call::Step { stage, .. } if classify(stage, failure).is_none() => {}
+            Call::Step { ticket: Some(id), .. } if self.is_remote(&id) => {
+                self.defer(Deferred::Refusal(call, failure.clone()));
+            }
+            _ => {
+                let ticket = call.ticket().and_then(|id| self.local_ticket(&id));
+                self.attribute(shards.as_ref(), &call, ticket.as_ref(), failure);
+            }
+        }
+    }
+
+    /// Queues the refusal of `call`, whose `ticket` has been read if it exists.
+    pub(super) fn attribute(
+        self: &Arc<Self>,
+        shards: &dyn Shards,
+        call: &Call,
+        ticket: Option<&Ticket>,
+        failure: &Failure,
+    ) {
         let refusal = match call {
             Call::Open { key, request, device, address } => {
-                self.open_refusal(shards.as_ref(), (key, *request, *address), device, failure)
+                self.open_refusal(shards, (key, *request, *address), device, failure)
             }
-            Call::Step { stage, account, ticket } => {
-                self.step_refusal(shards.as_ref(), *stage, (account, *ticket), failure)
+            Call::Step { stage, account, ticket: id } => {
+                self.step_refusal(shards, *stage, (account, *id, ticket), failure)
             }
         };
         if let Some(refusal) = refusal {
@@ -160,12 +192,12 @@ impl Monitor {
         &self,
         shards: &dyn Shards,
         stage: Stage,
-        (account, id): (&Bytes, Option<TicketId>),
+        (account, id, ticket): (&Bytes, Option<TicketId>, Option<&Ticket>),
         failure: &Failure,
     ) -> Option<Refusal> {
         let mut class = classify(stage, failure)?;
         let map = shards.map();
-        let (attempt, origin, stage, shard) = match id.and_then(|id| self.local_ticket(&id)) {
+        let (attempt, origin, stage, shard) = match ticket {
             Some(ticket) => {
                 let stage = match ticket.state {
                     TicketState::Open | TicketState::Scanned(_) | TicketState::Expired => stage,

@@ -11,24 +11,23 @@ use kindred_admission::AddressPrefix;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{PublicKey, ShardId, TicketId};
 use kindred_core::model::TicketState;
-use kindred_core::state_machine::events::{Event, TicketStep};
+use kindred_core::state_machine::events::{Event, TicketEvent, TicketStep};
 use kindred_health::recorder::retries::{Held, RecentKeys};
 use kindred_health::snapshot::Stage;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::{Arm, Ending, HealthRequest, Origin};
 use kindred_wire::shards::Shards;
-use kindred_wire::status::Failure;
 
-use super::calls::Call;
 use super::classify::Class;
 use super::monitor::Monitor;
+use super::remote::{Deferred, Tickets, read_tickets};
 
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Endings per flush. Beyond that, this node counts them itself, and another node may count the same attempt.
 const READY_MAX: usize = 4_096;
-/// Interrupted calls per flush. Further ones are not counted.
-const INTERRUPTED_MAX: usize = 4_096;
+/// Interrupted calls and reads of remote tickets per flush. Further ones are not counted.
+const DEFERRED_MAX: usize = 4_096;
 /// How long this node ignores the repeats of an ending that it has passed on.
 const SENT_KEPT_MS: u64 = 10_000;
 /// The attempts that all invalid OpenTicket calls from one address prefix count as.
@@ -44,7 +43,7 @@ pub(super) struct Refusal {
 }
 
 pub(super) struct Queue {
-    interrupted: Vec<Call>,
+    deferred: Vec<Deferred>,
     held: Held<Refusal>,
     ready: Vec<Refusal>,
     sent: RecentKeys,
@@ -54,7 +53,7 @@ pub(super) struct Queue {
 impl Default for Queue {
     fn default() -> Self {
         let sent = RecentKeys::new(SENT_KEPT_MS);
-        Self { interrupted: Vec::new(), held: Held::default(), ready: Vec::new(), sent, is_flushing: false }
+        Self { deferred: Vec::new(), held: Held::default(), ready: Vec::new(), sent, is_flushing: false }
     }
 }
 
@@ -93,14 +92,13 @@ impl Monitor {
         self.start_flushing();
     }
 
-    /// Notes a call that was dropped. This runs in a destructor, maybe at shutdown, so the rest waits for the flush.
-    pub(super) fn interrupted(self: &Arc<Self>, call: Call) {
+    pub(super) fn defer(&self, item: Deferred) {
         let mut queue = self.queue.lock();
-        if queue.interrupted.len() < INTERRUPTED_MAX {
-            queue.interrupted.push(call);
+        if queue.deferred.len() < DEFERRED_MAX {
+            queue.deferred.push(item);
         }
         drop(queue);
-        self.start_flushing();
+        self.this.upgrade().iter().for_each(Self::start_flushing);
     }
 
     /// Drops the held errors of the pairings that `events` move on. Every replica sees them, whichever node was called.
@@ -111,18 +109,35 @@ impl Monitor {
                 return;
             }
             let Event::Ticket(event) = event else { continue };
-            let (reached, account) = match &event.step {
-                TicketStep::Opened => (pb::Stage::Open, None),
-                TicketStep::Scanned { account, .. } => (pb::Stage::Scan, Some(account_attempt(account.as_bytes()))),
-                TicketStep::Approved { .. } => (pb::Stage::Approve, None),
-                TicketStep::Linked { .. } | TicketStep::Ended { .. } => (pb::Stage::Link, None),
-            };
-            for attempt in account.into_iter().chain([device_attempt(event.device_key.as_bytes())]) {
+            let (reached, attempts) = progress_of(event);
+            for attempt in attempts {
                 if queue.held.get(attempt).is_some_and(|held| held.ending.stage <= reached as i32) {
                     queue.held.remove(attempt);
                 }
             }
         }
+    }
+
+    /// Remembers the steps in `events`, if some nodes do not apply them.
+    pub(super) fn remember_progress(&self, events: &[Event]) {
+        if !self.shards.upgrade().is_some_and(|shards| shards.registry().is_partial()) {
+            return;
+        }
+        let (now_ms, mut progress) = (self.now_ms(), self.progress.lock());
+        for event in events {
+            let Event::Ticket(event) = event else { continue };
+            let (reached, attempts) = progress_of(event);
+            attempts.for_each(|attempt| _ = progress.insert(now_ms, attempt ^ reached as u64));
+        }
+    }
+
+    /// Whether this node has recently proposed the step at which `held` failed, or a later one.
+    pub(super) fn has_progressed(&self, held: &Ending) -> bool {
+        let (now_ms, mut progress) = (self.now_ms(), self.progress.lock());
+        let stages = [pb::Stage::Open, pb::Stage::Scan, pb::Stage::Approve, pb::Stage::Link];
+        stages
+            .into_iter()
+            .any(|stage| held.stage <= stage as i32 && progress.contains(now_ms, held.attempt ^ stage as u64))
     }
 
     fn start_flushing(self: &Arc<Self>) {
@@ -138,39 +153,33 @@ impl Monitor {
         loop {
             tokio::time::sleep(FLUSH_INTERVAL).await;
             let Some(shards) = self.shards.upgrade() else { return };
-            let interrupted = std::mem::take(&mut self.queue.lock().interrupted);
-            interrupted.iter().for_each(|call| self.refused(call, &Failure::new(Reason::OutcomeUnknown)));
-            self.deliver(shards.as_ref(), self.take_due()).await;
+            let deferred = std::mem::take(&mut self.queue.lock().deferred);
+            self.count_deferred(shards.as_ref(), deferred).await;
+            let due = self.take_due(shards.as_ref()).await;
+            self.deliver(shards.as_ref(), due).await;
             let mut queue = self.queue.lock();
-            if queue.interrupted.is_empty() && queue.held.is_empty() && queue.ready.is_empty() {
+            if queue.deferred.is_empty() && queue.held.is_empty() && queue.ready.is_empty() {
                 queue.is_flushing = false;
                 return;
             }
         }
     }
 
-    fn take_due(&self) -> Vec<Refusal> {
-        let (now_ms, mut queue) = (self.now_ms(), self.queue.lock());
-        let mut due = std::mem::take(&mut queue.ready);
-        let matured: Vec<_> = std::iter::from_fn(|| queue.held.take_due(now_ms)).take(READY_MAX).collect();
-        drop(queue);
-        for refusal in matured.into_iter().filter(|refusal| !self.has_moved_on(refusal)) {
-            self.queue.lock().mark_sent(now_ms, &refusal.ending);
-            due.push(refusal);
-        }
-        due
-    }
-
-    /// Whether the refused step has committed. Its event may have come before the error, as with a lost reply.
-    fn has_moved_on(&self, refusal: &Refusal) -> bool {
-        let Some(ticket) = refusal.ticket.and_then(|id| self.local_ticket(&id)) else { return false };
-        let reached = match ticket.state {
-            TicketState::Open | TicketState::Expired => pb::Stage::Open,
-            TicketState::Scanned(_) => pb::Stage::Scan,
-            TicketState::Approved { .. } => pb::Stage::Approve,
-            _ => pb::Stage::Link,
+    async fn take_due(&self, shards: &dyn Shards) -> Vec<Refusal> {
+        let now_ms = self.now_ms();
+        let (mut due, mut matured) = {
+            let mut queue = self.queue.lock();
+            let matured: Vec<_> = std::iter::from_fn(|| queue.held.take_due(now_ms)).take(READY_MAX).collect();
+            (std::mem::take(&mut queue.ready), matured)
         };
-        refusal.ending.stage <= reached as i32
+        let held = matured.iter().map(|refusal| refusal.ending.clone()).collect();
+        let ids = matured.iter().filter_map(|refusal| refusal.ticket).collect();
+        let (overcome, tickets) =
+            futures::future::join(self.overcome_anywhere(shards, held), read_tickets(shards, ids)).await;
+        matured.retain(|refusal| !overcome.contains(&refusal.ending.attempt) && !has_moved_on(refusal, &tickets));
+        matured.iter().for_each(|refusal| self.queue.lock().mark_sent(now_ms, &refusal.ending));
+        due.append(&mut matured);
+        due
     }
 
     /// Sends each ending to the leader of its ticket's shard, which also counts the outcome that the shard commits.
@@ -198,6 +207,29 @@ impl Monitor {
         });
         futures::future::join_all(sends.collect::<Vec<_>>()).await;
     }
+}
+
+/// The stage that an event reaches, and the attempts that it belongs to.
+fn progress_of(event: &TicketEvent) -> (pb::Stage, impl Iterator<Item = u64>) {
+    let (reached, account) = match &event.step {
+        TicketStep::Opened => (pb::Stage::Open, None),
+        TicketStep::Scanned { account, .. } => (pb::Stage::Scan, Some(account_attempt(account.as_bytes()))),
+        TicketStep::Approved { .. } => (pb::Stage::Approve, None),
+        TicketStep::Linked { .. } | TicketStep::Ended { .. } => (pb::Stage::Link, None),
+    };
+    (reached, account.into_iter().chain([device_attempt(event.device_key.as_bytes())]))
+}
+
+/// Whether the refused step has committed. Its event may have come before the error, as with a lost reply.
+fn has_moved_on(refusal: &Refusal, tickets: &Tickets) -> bool {
+    let Some(ticket) = refusal.ticket.and_then(|id| tickets.get(&id)) else { return false };
+    let reached = match ticket.state {
+        TicketState::Open | TicketState::Expired => pb::Stage::Open,
+        TicketState::Scanned(_) => pb::Stage::Scan,
+        TicketState::Approved { .. } => pb::Stage::Approve,
+        _ => pb::Stage::Link,
+    };
+    refusal.ending.stage <= reached as i32
 }
 
 pub(super) fn ending(attempt: u64, origin: Origin, (stage, reason): (Stage, Reason), is_declined: bool) -> Ending {

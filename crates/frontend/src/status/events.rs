@@ -1,7 +1,7 @@
 //! Counts what the shards commit. The state machine reports each change once, whatever retried or completed it.
 
 use kindred_core::handoff::{SESSION_ENDED, Side, State};
-use kindred_core::id::ShardId;
+use kindred_core::id::{ShardId, TicketId};
 use kindred_core::state_machine::events::{Event, HandoffEnd, TicketEvent, TicketStep};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_health::recorder::Observation;
@@ -13,6 +13,7 @@ use kindred_wire::status::Failure;
 use super::classify::{Class, classify};
 use super::endings::{device_attempt, ending};
 use super::monitor::{Monitor, origin, ticket_origin};
+use super::remote::Deferred;
 
 impl Monitor {
     pub(super) fn count_event(&self, shard: ShardId, event: &Event) {
@@ -64,13 +65,16 @@ impl Monitor {
                 None => "EXPIRED",
             })],
         };
-        if let Some(origin) = self.handoff_origin(shard, end) {
-            self.count(&origin, &observations);
+        match self.handoff_origin(shard, end) {
+            Some((origin, Some(id))) if self.is_remote(&id) => self.defer(Deferred::Handoff(id, origin, observations)),
+            Some((origin, _)) => self.count(&origin, &observations),
+            None => {}
         }
     }
 
-    /// The segment of the ticket that linked the companion. Once the ticket is removed, its cohort is not known.
-    fn handoff_origin(&self, shard: ShardId, end: &HandoffEnd) -> Option<Origin> {
+    /// The segment of the ticket that linked the companion, and that ticket's id. If no local replica has the ticket,
+    /// the cohort is not known.
+    fn handoff_origin(&self, shard: ShardId, end: &HandoffEnd) -> Option<(Origin, Option<TicketId>)> {
         let query = Query::Session(end.account.clone(), end.companion);
         let Answer::Session { status, .. } = self.read_local(shard, query)? else { return None };
         let session = match status {
@@ -79,9 +83,9 @@ impl Monitor {
             SessionStatus::Unknown | SessionStatus::Stub(_) => return None,
         };
         if let Some(ticket) = session.ticket.and_then(|id| self.local_ticket(&id)) {
-            return Some(ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref()));
+            return Some((ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref()), session.ticket));
         }
         let region = session.ticket.map(|id| id.region()).or_else(|| self.shards.upgrade()?.map().home(shard))?;
-        Some(origin(region, &session.device, session.policy_version, None))
+        Some((origin(region, &session.device, session.policy_version, None), session.ticket))
     }
 }

@@ -15,6 +15,7 @@ mod diagnoses;
 mod endings;
 mod events;
 mod monitor;
+mod remote;
 mod ticket;
 
 use kindred_health::diagnosis::{self, Cause, Diagnosis, Report};

@@ -9,7 +9,7 @@ use kindred_core::linking::terms::{TicketTerms, Trial};
 use kindred_core::model::{Device, Ticket};
 use kindred_core::state_machine::events::Event;
 use kindred_core::state_machine::query::{Answer, Query};
-use kindred_health::limits::REPEAT_MS;
+use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
 use kindred_health::recorder::retries::RecentKeys;
 use kindred_health::recorder::{Observation, Recorder, SegmentKey, UNKNOWN, common_platform};
 use kindred_health::snapshot::{Cohort, Stage};
@@ -25,7 +25,11 @@ use super::diagnoses::DiagnosisCache;
 use super::endings::{Queue, repeat_key};
 use crate::metrics;
 
+/// How long a pairing's progress is remembered: the grace period of an error before it, and the delay of a flush.
+const PROGRESS_KEPT_MS: u64 = RETRY_GRACE_MS + 3_000;
+
 pub(crate) struct Monitor {
+    pub(super) this: Weak<Self>,
     /// Weak, because the shards hold this monitor as their observer.
     pub(super) shards: Weak<dyn Shards>,
     env: Env,
@@ -35,6 +39,8 @@ pub(crate) struct Monitor {
     trials: Mutex<TrialLedger>,
     /// The endings that this node has counted.
     counted: Mutex<RecentKeys>,
+    /// The steps that this node has recently proposed, for the nodes that lack their shards.
+    pub(super) progress: Mutex<RecentKeys>,
     pub(super) queue: Mutex<Queue>,
     pub(super) cache: SnapshotCache,
     pub(super) diagnoses: DiagnosisCache,
@@ -43,13 +49,15 @@ pub(crate) struct Monitor {
 impl Monitor {
     /// Creates the monitor and makes it the observer of `shards`.
     pub(crate) fn start(shards: &Arc<dyn Shards>, env: &Env) -> Arc<Self> {
-        let monitor = Arc::new(Self {
+        let monitor = Arc::new_cyclic(|this| Self {
+            this: this.clone(),
             shards: Arc::downgrade(shards),
             env: env.clone(),
             clock_offset_ms: env.clock.wall_ms().saturating_sub(env.clock.monotonic_ms()),
             recorder: Mutex::default(),
             trials: Mutex::default(),
             counted: Mutex::new(RecentKeys::new(REPEAT_MS)),
+            progress: Mutex::new(RecentKeys::new(PROGRESS_KEPT_MS)),
             queue: Mutex::default(),
             cache: SnapshotCache::default(),
             diagnoses: DiagnosisCache::default(),
@@ -102,7 +110,7 @@ impl Monitor {
 
     /// Queries the local replica. Returns `None` unless the answer is immediately available.
     pub(super) fn read_local(&self, shard: ShardId, query: Query) -> Option<Answer> {
-        let shards = self.shards.upgrade()?;
+        let shards = self.shards.upgrade().filter(|shards| shards.has_replica(shard))?;
         let read = shards.query(shard, query, Consistency::Local).now_or_never()?;
         Some(read.ok()?.answer)
     }
@@ -113,6 +121,11 @@ impl Monitor {
             Answer::Ticket(answer) => Some(answer?.ticket.as_ref().clone()),
             _ => None,
         }
+    }
+
+    /// Whether reading the ticket takes a request to another node.
+    pub(super) fn is_remote(&self, id: &TicketId) -> bool {
+        self.shards.upgrade().is_some_and(|shards| shards.map().ticket(id).is_some_and(|it| !shards.has_replica(it)))
     }
 
     fn arm_totals(&self, arm: &Arm) -> ArmTotals {
@@ -127,6 +140,7 @@ impl HealthObserver for Monitor {
     fn applied(&self, shard: ShardId, events: &[Event], is_proposer: bool) {
         self.forget_overcome(events);
         if is_proposer {
+            self.remember_progress(events);
             events.iter().for_each(|event| self.count_event(shard, event));
         }
     }
@@ -137,7 +151,8 @@ impl HealthObserver for Monitor {
             let windows = self.recorder.lock().windows();
             windows.snapshot(self.now_ms(), request.window_seconds).into()
         });
-        HealthReply { snapshot, arms: request.arms.iter().map(|arm| self.arm_totals(arm)).collect() }
+        let overcome = request.held.iter().filter(|held| self.has_progressed(held)).map(|held| held.attempt).collect();
+        HealthReply { snapshot, arms: request.arms.iter().map(|arm| self.arm_totals(arm)).collect(), overcome }
     }
 }
 

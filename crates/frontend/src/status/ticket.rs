@@ -14,7 +14,7 @@ use kindred_wire::status::{Failure, WHY};
 use super::monitor::cohort;
 use crate::context::{ServiceContext, unexpected};
 
-/// How long to wait for the shard's leader before reading the local replica.
+/// How long to wait for the shard's leader before reading the nearest replica.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl ServiceContext {
@@ -27,7 +27,7 @@ impl ServiceContext {
         };
         let answer = match read.answer {
             Answer::Ticket(Some(answer)) => answer,
-            // The local replica may not have applied the ticket yet.
+            // The nearest replica may not have applied the ticket yet.
             Answer::Ticket(None) if is_stale => return Err(ShardError::Unavailable { retry_after_ms: 500 }.into()),
             Answer::Ticket(None) => {
                 let why = "no such ticket: it was never opened, or it has ended and was removed";

@@ -11,6 +11,7 @@ mod manage;
 mod middleware;
 mod pairing;
 mod recovery;
+mod remote_shards;
 mod revocations;
 mod services;
 mod session;

@@ -72,7 +72,7 @@ async fn only_open_incident(client: &Client) -> anyhow::Result<u64> {
     let state = client.get_linking().await.rpc_context("close")?;
     let open: Vec<_> = state.incidents.iter().filter(|incident| incident.closed.is_none()).collect();
     match open.as_slice() {
-        _ if state.is_stale => Err(Exit::unavailable("close: the directory shard has no leader; try again")),
+        _ if state.is_stale => Err(Exit::unavailable("close: the metadata shard has no leader; try again")),
         [] => Err(Exit::refused("close: no incident is open")),
         [only] => Ok(only.id),
         all => {

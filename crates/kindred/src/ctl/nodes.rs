@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use kindred_cli::connect::{ClusterArgs, RpcContext as _};
 use kindred_cli::output::{self, Exit, Output, table};
-use kindred_cli::topology::{has_leader, node_state};
+use kindred_cli::topology::{has_leader, node_state, pending_change, size};
 use kindred_client::Client;
 use kindred_wire::pb::admin::v1::{
     GetClusterStatusReply, GetTopologyReply, NodeDetails, NodeStanding, NodeState, ShardStanding,
@@ -17,11 +17,12 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List all nodes with their location, state, shard counts and version.
+    /// List all nodes with their location, state, shard counts, size and version.
     List,
     /// Move leadership and votes off a node, so that stopping it affects no shard.
     ///
-    /// The node keeps its replicas as learners.
+    /// With partial placement its replicas move to other nodes too, except that of the metadata shard. Otherwise it
+    /// keeps them as learners.
     Drain(NodeArgs),
     /// Return a drained or leaving node to service, or free the name of a decommissioned node.
     Undrain(NodeArgs),
@@ -110,7 +111,7 @@ impl ClusterStatus {
     pub(super) async fn get(client: &Client) -> anyhow::Result<Self> {
         let mut details = observe::cluster_status(client).await.rpc_context("get cluster status")?;
         if details.is_stale {
-            eprintln!("The directory shard has no quorum. This is the last state known to the node that answered.");
+            eprintln!("The metadata shard has no quorum. This is the last state known to the node that answered.");
         }
         Ok(Self { topology: details.topology.take().unwrap_or_default(), details })
     }
@@ -132,10 +133,12 @@ fn find<'a>(topology: &'a GetTopologyReply, node: &str) -> Option<&'a NodeStandi
 /// Describes what remains until the node reaches the requested state; `None` when done.
 pub(super) fn remaining_work(topology: &GetTopologyReply, node: &str, desired: NodeState) -> Option<String> {
     let current = find(topology, node)?;
+    let has_replica = |shard: &&ShardStanding| shard.members.iter().any(|member| member.node == node);
+    let is_drained = |shard: &ShardStanding| has_leader(shard) && !(shard.assignment.is_some() && has_replica(&shard));
     // Stop waiting if another operator has requested a different state.
     let is_done = match desired {
         NodeState::Draining => {
-            current.state() != desired || (current.votes == 0 && topology.shards.iter().all(has_leader))
+            current.state() != desired || (current.votes == 0 && topology.shards.iter().all(is_drained))
         }
         NodeState::Leaving => current.state() != desired,
         _ => true,
@@ -143,10 +146,9 @@ pub(super) fn remaining_work(topology: &GetTopologyReply, node: &str, desired: N
     if is_done {
         return None;
     }
-    let leaderless = topology.shards.iter().find(|shard| !has_leader(shard)).map(|shard| (shard, "no known leader"));
-    let has_replica = |shard: &&ShardStanding| shard.members.iter().any(|member| member.node == node);
-    let waiting = topology.shards.iter().filter(has_replica).find(|shard| !shard.waits.is_empty());
-    let blocker = leaderless.or(waiting.map(|shard| (shard, shard.waits.as_str())));
+    let affected = topology.shards.iter().filter(|shard| !has_leader(shard) || has_replica(shard));
+    let pending = affected.filter_map(|shard| Some((shard, pending_change(shard)?)));
+    let blocker = pending.min_by_key(|(shard, _)| (has_leader(shard), shard.waits.is_empty()));
     let blocker = blocker.map(|(shard, blocker)| format!("; shard {}: {blocker}", shard.shard)).unwrap_or_default();
     Some(format!("{node}: {} replicas, {} voting, {} leading{blocker}", current.replicas, current.votes, current.leads))
 }
@@ -173,6 +175,7 @@ fn node_json(node: &NodeStanding) -> Value {
         "votes": node.votes,
         "leads": node.leads,
         "heard": node.is_heard,
+        "bytes": node.bytes,
     })
 }
 
@@ -197,6 +200,7 @@ fn list(status: &ClusterStatus, output: Output) -> anyhow::Result<()> {
         "replicas",
         "voting",
         "leading",
+        "size",
         "reachable",
         "version",
         "commit",
@@ -212,6 +216,7 @@ fn list(status: &ClusterStatus, output: Output) -> anyhow::Result<()> {
             node.replicas.to_string(),
             node.votes.to_string(),
             node.leads.to_string(),
+            size(node.bytes),
             if node.is_heard { "yes" } else { "no" }.to_owned(),
             or_dash(&details.version),
             or_dash(&details.commit),

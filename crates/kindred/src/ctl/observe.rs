@@ -15,7 +15,7 @@ use kindred_wire::reason::Reason;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Code, Status};
 
-/// A node without a quorum may take 8 s to give up on the directory shard and on the other shards' leaders.
+/// A node without a quorum may take 8 s to give up on the metadata shard and on the other shards' leaders.
 const READ_TIMEOUT: Duration = Duration::from_secs(12);
 /// After a reply from a node that has no current view, how long the other nodes have to give a better one.
 const GRACE: Duration = Duration::from_secs(2);

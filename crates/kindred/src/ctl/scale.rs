@@ -83,7 +83,7 @@ async fn safe_plan(observer: &Observer, target: Target<'_>, deadline: Instant) -
             Err(Refusal::TooFewNodes(why)) => return Err(refusal(&plan, &why)),
             Err(Refusal::Degraded(why)) => refusal(&plan, &why),
             Ok(()) if status.is_stale && !plan.is_empty() => Exit::unavailable(
-                "scale: the directory shard has no quorum, so nothing was changed; run `kindred ctl status`",
+                "scale: the metadata shard has no quorum, so nothing was changed; run `kindred ctl status`",
             ),
             Ok(()) => {
                 warn(target, &topology, status.is_stale);
@@ -100,7 +100,7 @@ fn refusal(plan: &Plan, why: &str) -> anyhow::Error {
 
 fn warn(target: Target<'_>, topology: &GetTopologyReply, is_stale: bool) {
     if is_stale {
-        eprintln!("The directory shard has no quorum. This is the last state known to the node that answered.");
+        eprintln!("The metadata shard has no quorum. This is the last state known to the node that answered.");
     }
     if topology.nodes.iter().all(|node| target.keeps(&node.name).is_none()) {
         let names: Vec<_> = topology.nodes.iter().map(|node| &node.name).collect();
@@ -137,7 +137,7 @@ async fn step(observer: &Observer, target: Target<'_>) -> anyhow::Result<Option<
     let Observation { status, client } = observer.observe().await?;
     let topology = status.topology.unwrap_or_default();
     if status.is_stale {
-        return Ok(Some("waiting for a node that can read the directory shard".to_owned()));
+        return Ok(Some("waiting for a node that can read the metadata shard".to_owned()));
     }
     let plan = target.plan(&topology);
     // First, because a decommission is refused unless enough nodes are active.

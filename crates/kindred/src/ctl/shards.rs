@@ -3,12 +3,15 @@
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::records::json_list;
+use kindred_cli::topology::balance::{is_queued, pending_move};
 use kindred_cli::topology::{
-    Tolerance, has_leader, join_names, lag, members, pending_change, progress, quorum, voters,
+    Tolerance, has_leader, join_names, lag, members, pending_change, progress, quorum, region_or_kind, shard_kind,
+    size, transfer_json, voters,
 };
 use kindred_client::Client;
+use kindred_core::limits::LEARNERS_MAX;
 use kindred_wire::pb::admin::v1::{
-    GetTopologyReply, MemberStanding, RegionStanding, ShardStanding, SlotTransfer, Survival,
+    GetTopologyReply, MemberStanding, RegionStanding, ShardAssignment, ShardStanding, Survival,
 };
 use serde_json::{Value, json};
 
@@ -16,7 +19,7 @@ use super::nodes::{ClusterStatus, WaitArgs, or_dash, topology};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List all shards with their leader, members, quorum, lag, fault tolerance and pending changes.
+    /// List all shards with their size, leader, members, quorum, lag, fault tolerance and pending changes.
     List,
     /// Choose a shard's voters manually, overriding the region's policy.
     Move {
@@ -32,6 +35,8 @@ pub(super) enum Command {
         wait_args: WaitArgs,
     },
     /// Move half of a shard's slots (hash partitions) to a new shard, online.
+    ///
+    /// Splitting the metadata shard moves the whole account directory to a new shard.
     Split {
         /// Shard id.
         shard: u32,
@@ -40,13 +45,18 @@ pub(super) enum Command {
     },
     /// Move all of a shard's slots (hash partitions) to another shard of the same region, online.
     ///
-    /// The empty shard is removed automatically two days later.
+    /// Directory shards merge with each other. The empty shard is removed automatically two days later.
     Merge {
         /// Id of the source shard.
         shard: u32,
         /// Id of the destination shard.
         #[arg(long, value_name = "SHARD", value_parser = clap::value_parser!(u32).range(1..))]
         into: u32,
+        #[command(flatten)]
+        wait_args: WaitArgs,
+    },
+    /// Abort the split or merge in progress. No account is lost.
+    Abort {
         #[command(flatten)]
         wait_args: WaitArgs,
     },
@@ -74,9 +84,29 @@ pub(super) enum RegionCommand {
         /// Voters per shard, 3 or 5. Unchanged if omitted.
         #[arg(long)]
         voters: Option<u32>,
+        /// Non-voting replicas per shard: 0 to 8, or `default` for one in each region without a voter. Unchanged if
+        /// omitted.
+        #[arg(long, value_name = "COUNT", value_parser = parse_learners)]
+        learners: Option<Learners>,
+        /// Keep every replica of the region's shards in the region. Its accounts are then unavailable while the region
+        /// is. Unchanged if omitted.
+        #[arg(long, value_name = "true|false", hide_possible_values = true)]
+        confined: Option<bool>,
         #[command(flatten)]
         wait_args: WaitArgs,
     },
+}
+
+/// A number of learners, or `None` for the default.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Learners(Option<u32>);
+
+fn parse_learners(text: &str) -> Result<Learners, String> {
+    match text.parse::<u8>() {
+        Ok(count) if count <= LEARNERS_MAX => Ok(Learners(Some(count.into()))),
+        _ if text == "default" => Ok(Learners(None)),
+        _ => Err(format!("expected 0 to {LEARNERS_MAX}, or `default`")),
+    }
 }
 
 #[derive(Debug, Clone, Copy, clap::ValueEnum)]
@@ -94,6 +124,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         Command::Merge { shard, into, wait_args } => {
             return move_slots(client, (shard, Some(into)), wait_args, output).await;
         }
+        Command::Abort { wait_args } => return abort(client, wait_args, output).await,
         Command::Move { shard, to, wait_args, .. } => {
             client.move_shard(shard, &to).await.rpc_context("move")?;
             (shard, wait_args.wait(client, |topology| remaining_work(topology, |known| known.shard == shard)).await?)
@@ -121,8 +152,22 @@ async fn move_slots(
     list(&after, |known| Some(&known.region) == region, output)
 }
 
+async fn abort(client: &Client, wait_args: WaitArgs, output: Output) -> anyhow::Result<()> {
+    let before = topology(client).await?;
+    let Some(aborted) = before.transfer else {
+        return Err(Exit::refused("abort: no split or merge is in progress"));
+    };
+    client.abort_slot_transfer(before.map_epoch).await.rpc_context("abort")?;
+    let remaining = |now: &GetTopologyReply| {
+        let transfer = now.transfer.filter(|transfer| (transfer.from, transfer.to) == (aborted.from, aborted.to))?;
+        Some(format!("aborting the transfer from shard {} to shard {}", transfer.from, transfer.to))
+    };
+    let after = wait_args.wait(client, remaining).await?;
+    list(&after, |known| [aborted.from, aborted.to].contains(&known.shard), output)
+}
+
 pub(super) async fn run_region(client: &Client, command: RegionCommand, output: Output) -> anyhow::Result<()> {
-    let RegionCommand::Set { region, survives, voters, wait_args } = command else {
+    let RegionCommand::Set { region, survives, voters, learners, confined, wait_args } = command else {
         return list_regions(&ClusterStatus::get(client).await?.topology, |_| true, output);
     };
     let before = topology(client).await?;
@@ -135,21 +180,50 @@ pub(super) async fn run_region(client: &Client, command: RegionCommand, output: 
         Some(FailureDomain::Zone) => Survival::Zone,
         None => known.survives(),
     };
-    let set = client.set_region_policy(&region, survives, voters.unwrap_or(known.voters)).await;
-    set.rpc_context("set")?;
-    // Also wait for the directory shard, which has as many voters as the largest shard.
+    let wanted = RegionStanding {
+        region: region.clone(),
+        survives: survives.into(),
+        voters: voters.unwrap_or(known.voters),
+        learners: learners.map_or(known.learners, |learners| learners.0),
+        is_confined: confined.unwrap_or(known.is_confined),
+    };
+    set_policies(client, known, &wanted).await?;
+    // Also wait for the shards without a region, which have as many voters as the largest shard.
     let is_selected = |shard: &ShardStanding| shard.region == region || shard.region.is_empty();
     let after = wait_args.wait(client, |topology| remaining_work(topology, is_selected)).await?;
     list_regions(&after, |known| known.region == region, output)
 }
 
+/// Changes the voter policy and the replica policy, which are separate calls.
+async fn set_policies(client: &Client, known: &RegionStanding, wanted: &RegionStanding) -> anyhow::Result<()> {
+    let set_voters = || client.set_region_policy(&wanted.region, wanted.survives(), wanted.voters);
+    let set_replicas = || client.set_replica_policy(&wanted.region, wanted.learners, wanted.is_confined);
+    if (known.learners, known.is_confined) == (wanted.learners, wanted.is_confined) {
+        return set_voters().await.rpc_context("set");
+    }
+    if (known.survives, known.voters) == (wanted.survives, wanted.voters) {
+        return set_replicas().await.rpc_context("set");
+    }
+    // A confined region needs a node for each voter, so voters are lowered before confining and raised after it ends.
+    if wanted.is_confined && wanted.voters < known.voters {
+        set_voters().await.rpc_context("set")?;
+        set_replicas().await.rpc_context("set --learners and --confined, after --survives and --voters were applied")
+    } else {
+        set_replicas().await.rpc_context("set")?;
+        set_voters().await.rpc_context("set --survives and --voters, after --learners and --confined were applied")
+    }
+}
+
 /// Describes what remains until the selected shards match their placement; `None` when done.
 fn remaining_work(topology: &GetTopologyReply, is_selected: impl Fn(&ShardStanding) -> bool) -> Option<String> {
     let selected = topology.shards.iter().filter(|shard| is_selected(shard));
-    let moving = |shard: &&ShardStanding| shard.version < topology.version || pending_change(shard).is_some();
-    let mut moving = selected.filter(moving);
-    let first = moving.next()?;
-    let change = pending_change(first).unwrap_or_else(|| "its leader has not seen the change yet".to_owned());
+    let change = |shard: &ShardStanding| {
+        let unseen = || (shard.version < topology.version).then(|| "its leader has not seen the change yet".to_owned());
+        let queued = || is_queued(shard, topology).then(|| "waiting for the balancer".to_owned());
+        pending_change(shard).or_else(unseen).or_else(queued)
+    };
+    let mut moving = selected.filter_map(|shard| Some((shard, change(shard)?)));
+    let (first, change) = moving.next()?;
     let others = moving.count();
     let more = if others > 0 { format!("; {others} more shards pending") } else { String::new() };
     Some(format!("shard {}: {change}{more}", first.shard))
@@ -162,8 +236,18 @@ fn shard_json(shard: &ShardStanding, tolerance: Tolerance) -> Value {
             "lacks_keys": member.lacks_keys,
         })
     };
+    let assignment = |assignment: &ShardAssignment| {
+        json!({
+            "voters": assignment.voters, "learners": assignment.learners, "joining": assignment.joining,
+            "leader": (!assignment.leader.is_empty()).then_some(&assignment.leader),
+            "leader_pinned": assignment.is_leader_pinned,
+        })
+    };
     json!({
         "shard": shard.shard,
+        "kind": shard_kind(shard),
+        "bytes": shard.bytes,
+        "assignment": shard.assignment.as_ref().map(assignment),
         "region": if shard.region.is_empty() { Value::Null } else { json!(shard.region) },
         "leader": if has_leader(shard) { json!(shard.leader) } else { Value::Null },
         "members": json_list(&shard.members, member),
@@ -184,9 +268,7 @@ fn list(
 ) -> anyhow::Result<()> {
     let shards = topology.shards.iter().filter(|shard| is_selected(shard));
     if output == Output::Json {
-        let transfer = topology.transfer.map(|SlotTransfer { from, to, slots, moved, is_founding }| {
-            json!({ "from": from, "to": to, "slots": slots, "moved": moved, "founding": is_founding })
-        });
+        let transfer = topology.transfer.map(transfer_json);
         let shards: Vec<_> = shards.map(|shard| shard_json(shard, Tolerance::of(shard, topology))).collect();
         return output::json(&json!({ "shards": shards, "map_epoch": topology.map_epoch, "transfer": transfer }));
     }
@@ -194,6 +276,7 @@ fn list(
         "shard",
         "region",
         "slots",
+        "size",
         "leader",
         "voters",
         "learners",
@@ -206,16 +289,17 @@ fn list(
     for shard in shards {
         rows.add_row([
             shard.shard.to_string(),
-            if shard.region.is_empty() { "directory".to_owned() } else { shard.region.clone() },
-            if shard.region.is_empty() { "-".to_owned() } else { shard.slots.to_string() },
+            region_or_kind(shard).to_owned(),
+            if shard.region.is_empty() && shard.slots == 0 { "-".to_owned() } else { shard.slots.to_string() },
+            size(shard.bytes),
             or_dash(&shard.leader),
             voters(shard),
             join_names(&members(shard, false)),
             quorum(shard),
             lag(shard).map_or_else(|| "-".to_owned(), |lag| lag.to_string()),
             Tolerance::of(shard, topology).to_string(),
-            if shard.placed.is_empty() { "policy" } else { "manual" }.to_owned(),
-            pending_change(shard).unwrap_or_else(|| "-".to_owned()),
+            placement(shard),
+            pending_move(shard).unwrap_or_else(|| "-".to_owned()),
         ]);
     }
     println!("{rows}");
@@ -223,6 +307,12 @@ fn list(
         println!("{}", progress(transfer));
     }
     Ok(())
+}
+
+fn placement(shard: &ShardStanding) -> String {
+    let voters = if shard.placed.is_empty() { "policy" } else { "manual" };
+    let is_pinned = shard.assignment.as_ref().is_some_and(|assignment| assignment.is_leader_pinned);
+    format!("{voters}{}", if is_pinned { ", leader pinned" } else { "" })
 }
 
 fn list_regions(
@@ -237,14 +327,31 @@ fn list_regions(
     });
     if output == Output::Json {
         let regions = regions.map(|(region, goal, tolerance)| {
-            json!({ "region": region.region, "survives": goal, "voters": region.voters, "tolerance": tolerance })
+            json!({
+                "region": region.region, "survives": goal, "voters": region.voters, "tolerance": tolerance,
+                "learners": region.learners, "confined": region.is_confined,
+            })
         });
         return output::json(&json!({ "regions": regions.collect::<Vec<_>>() }));
     }
-    let mut rows = table(&["region", "policy: spread over", "policy: voters", "now survives loss of"]);
+    let mut rows = table(&[
+        "region",
+        "policy: spread over",
+        "policy: voters",
+        "policy: learners",
+        "confined",
+        "now survives loss of",
+    ]);
     for (region, goal, tolerance) in regions {
         let tolerance = tolerance.map(|tolerance| tolerance.to_string()).unwrap_or_default();
-        rows.add_row([region.region.clone(), format!("{goal}s"), region.voters.to_string(), or_dash(&tolerance)]);
+        rows.add_row([
+            region.region.clone(),
+            format!("{goal}s"),
+            region.voters.to_string(),
+            region.learners.map_or_else(|| "default".to_owned(), |count| count.to_string()),
+            if region.is_confined { "yes" } else { "no" }.to_owned(),
+            or_dash(&tolerance),
+        ]);
     }
     println!("{rows}");
     Ok(())

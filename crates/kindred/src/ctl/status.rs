@@ -18,7 +18,7 @@ const LINKING_TIMEOUT: Duration = Duration::from_secs(3);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Wait until the cluster is healthy, for at most --timeout (default: 5m).
+    /// Wait until the cluster is healthy and balanced, for at most --timeout (default: 5m).
     #[arg(long)]
     wait: bool,
     /// Require at least this many active nodes. With 1 or 2, a vote on each of them is enough for a shard.
@@ -35,7 +35,10 @@ pub(super) async fn run(nodes: &ClusterArgs, args: &Args, output: Output) -> any
     while let Ok(result) = timeout_at(deadline, read(&observer, args)).await {
         last = result;
         let cause = match &last {
-            Ok(report) => report.problems.first().map(|worst| escaped(&worst.message)),
+            Ok(report) => {
+                let unbalanced = || (!report.balance.balanced).then(|| report.balance.to_string());
+                report.problems.first().map(|worst| escaped(&worst.message)).or_else(unbalanced)
+            }
             Err(error) => is_unavailable(error).then(|| format!("{error:#}")),
         };
         let Some(cause) = cause.filter(|_| args.wait && Instant::now() + POLL_INTERVAL < deadline) else { break };
@@ -50,12 +53,13 @@ pub(super) async fn run(nodes: &ClusterArgs, args: &Args, output: Output) -> any
         Output::Json => output::json(&report)?,
         Output::Table => print!("{report}"),
     }
+    let waited = output::duration(u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX));
     match report.status {
-        Level::Healthy => Ok(()),
-        level if args.wait => {
-            let waited = output::duration(u64::try_from(time_limit.as_millis()).unwrap_or(u64::MAX));
-            Err(Exit::failed(format!("the cluster is still {level} after {waited}")))
+        Level::Healthy if args.wait && !report.balance.balanced => {
+            Err(Exit::failed(format!("the cluster is healthy, but still rebalancing after {waited}")))
         }
+        Level::Healthy => Ok(()),
+        level if args.wait => Err(Exit::failed(format!("the cluster is still {level} after {waited}"))),
         level => Err(Exit::failed(format!("the cluster is {level}"))),
     }
 }

@@ -5,7 +5,10 @@ use std::time::Duration;
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::records::json_list;
+use kindred_cli::topology::balance::Balance;
 use kindred_client::Client;
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::limits::VOTERS_DEFAULT;
 use kindred_wire::pb::admin::v1::{GetClusterStatusReply, NodeDetails, NodeStanding, NodeState};
 use serde_json::json;
 
@@ -58,7 +61,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         }));
     }
     let mut rows = table(&["node", "version", "commit", "supports", "data directory"]);
-    for node in members {
+    for node in &members {
         let cell = |value: fn(&NodeDetails) -> String| or_dash(&status.node(&node.name).map(value).unwrap_or_default());
         rows.add_row([
             node.name.clone(),
@@ -69,6 +72,11 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         ]);
     }
     println!("{rows}\n{}", summary(&status.details));
+    if *cluster_version < ClusterVersion::PARTIAL_PLACEMENT.0 && members.len() > usize::from(VOTERS_DEFAULT) {
+        println!("Every node has every shard until then. Finalizing starts to remove the surplus replicas.");
+    } else if !Balance::of(&status.topology).balanced {
+        println!("Replicas are moving; `kindred ctl status` shows the progress.");
+    }
     Ok(())
 }
 

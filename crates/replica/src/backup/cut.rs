@@ -1,105 +1,114 @@
 //! Chooses the state of each shard that a backup holds. docs/design/backup.md shows why the result is complete.
 //!
-//! 1. Every shard starts to collect the accounts that migrate away from it.
-//! 2. Each account shard, independently, catches up with its leader and is frozen. Then the directory shard is.
+//! 1. One replica of every shard, on any node, starts to collect the accounts that migrate away from it.
+//! 2. Each account shard, independently, catches up with its leader and is frozen. Then the directory shards are, and
+//!    last the metadata shard.
 //! 3. If a slot migration has left a slot without a complete copy, or has moved a slot that an account left meanwhile,
 //!    the cut is discarded and taken again.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::future::{try_join, try_join_all};
+use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::slots::Slots;
-use kindred_core::id::{AccountId, ShardId};
+use kindred_core::id::{ShardId, Slot};
 use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
-use kindred_store::engine::Column;
-use kindred_store::{codec, keys};
+use kindred_store::codec;
 use kindred_wire::shards::{Consistency, Shards as _};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout};
 
-use super::{CUT_TIMEOUT, QUORUM_TIMEOUT, RELEASED_BYTES_MAX};
+use super::messages::Summary;
+use super::source::{FailedNodes, Source, watch_all};
+use super::{CUT_TIMEOUT, QUORUM_TIMEOUT};
 use crate::error::Error;
 use crate::host::Replicas;
 use crate::recovery::slots::{CutMaps, slot_holders};
-use crate::state::health::Health;
-use crate::state::release_tap::{ReleasedAccounts, Releases};
-use crate::state::{State, StateSnapshot};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Why there is no cut.
+/// Why there is no cut, or why it cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum CutError {
     #[error("shard {0} has no quorum that this node can reach; `kindred ctl status` shows which nodes are down")]
     NoQuorum(ShardId),
+    #[error("shard {0} has no replica that this node can reach; `kindred ctl status` shows which nodes are down")]
+    Unreachable(ShardId),
     #[error("this node has no up-to-date replica of shard {0}; try again, or use another node")]
     Lagging(ShardId),
     #[error("migrations changed the shards while they were read ({0}); try again")]
     Migrating(String),
     #[error("this node cannot read its data ({0}); use another node")]
     Storage(#[from] Error),
+    #[error("shard {shard} cannot be read from node {node} ({cause}); try again")]
+    Peer { shard: ShardId, node: String, cause: String },
+    #[error("the steps that read shard {0} were out of order; try again")]
+    OutOfOrder(ShardId),
+}
+
+impl CutError {
+    /// The text for the peer that takes the backup, which adds its own advice.
+    pub(super) fn cause(&self) -> String {
+        match self {
+            Self::Lagging(_) => "its replica lags or has moved".into(),
+            Self::Migrating(cause) => cause.clone(),
+            Self::Storage(error) => error.to_string(),
+            other => other.to_string(),
+        }
+    }
 }
 
 /// One shard's part of a backup.
 pub(super) struct FrozenShard {
-    pub(super) shard: ShardId,
-    pub(super) snapshot: StateSnapshot,
-    pub(super) health: Arc<Health>,
-    /// The accounts that left the shard since the backup began, and of which the snapshot has nothing newer.
-    released: ReleasedAccounts,
-    /// The slots of all accounts that left the shard before the last account shard was frozen.
-    released_from: Slots,
+    pub(super) source: Source,
+    /// Its `released_from` also covers the accounts that left before the last account shard was frozen.
+    pub(super) summary: Summary,
 }
 
 impl FrozenShard {
-    pub(super) fn get(&self, key: &Key) -> Result<Option<Record>, Error> {
-        let stored = self.snapshot.read.get(Column::State, &keys::state(self.shard, self.snapshot.generation, key))?;
-        Ok(stored.map(|stored| codec::decode_record(key, &stored)).transpose()?)
-    }
-
-    /// The records of the released accounts, by key.
-    pub(super) fn take_released(&mut self) -> BTreeMap<Bytes, Bytes> {
-        std::mem::take(&mut self.released).into_values().flatten().collect()
-    }
-
-    fn map(&self) -> Result<Option<ShardMap>, Error> {
-        Ok(match self.get(&Key::Map)? {
-            Some(Record::Map(map)) => Some(*map),
+    pub(super) fn registry(&self) -> Result<Option<Registry>, Error> {
+        Ok(match decode(&Key::Registry, self.summary.registry.as_ref())? {
+            Some(Record::Registry(registry)) => Some(registry),
             _ => None,
         })
     }
 
-    /// Whether the account has come back, or is on its way.
-    fn has_returned(&self, id: &AccountId) -> Result<bool, Error> {
-        for key in [Key::Account, Key::StagedPayload, Key::Deleted] {
-            if self.get(&key(id.clone()))?.is_some() {
-                return Ok(true);
-            }
-        }
-        Ok(false)
+    fn map(&self) -> Result<Option<ShardMap>, Error> {
+        Ok(match decode(&Key::Map, self.summary.map.as_ref())? {
+            Some(Record::Map(map)) => Some(*map),
+            _ => None,
+        })
     }
+}
+
+fn decode(key: &Key, stored: Option<&Bytes>) -> Result<Option<Record>, Error> {
+    Ok(stored.map(|stored| codec::decode_record(key, stored)).transpose()?)
 }
 
 /// Freezes every shard, in order of id, with all writes that were acknowledged before this call.
 pub(super) async fn take(replicas: &Replicas) -> Result<Vec<FrozenShard>, CutError> {
-    let deadline = Instant::now() + CUT_TIMEOUT;
+    let (deadline, mut failed) = (Instant::now() + CUT_TIMEOUT, FailedNodes::new());
     loop {
         let map = replicas.map();
-        let error = match attempt(replicas, &map, deadline).await {
+        let error = match attempt(replicas, &map, &failed, deadline).await {
             Ok(cut) => return Ok(cut),
             Err(error) => error,
         };
-        let is_final = match error {
+        let is_final = match &error {
             // The shard may have been removed.
-            CutError::NoQuorum(shard) => replicas.map().shards().iter().any(|(listed, _)| *listed == shard),
-            CutError::Storage(_) => true,
-            CutError::Lagging(_) | CutError::Migrating(_) => false,
+            CutError::NoQuorum(shard) => replicas.map().shards().iter().any(|(listed, _)| listed == shard),
+            CutError::Storage(_) | CutError::OutOfOrder(_) => true,
+            CutError::Unreachable(_) | CutError::Migrating(_) => false,
+            CutError::Lagging(_) => {
+                failed.insert(None);
+                false
+            }
+            CutError::Peer { node, .. } => {
+                failed.insert(Some(node.clone()));
+                false
+            }
         };
         // A late attempt would have too little time to tell whether a shard has a quorum.
         if is_final || Instant::now() + RETRY_INTERVAL + QUORUM_TIMEOUT > deadline {
@@ -110,109 +119,83 @@ pub(super) async fn take(replicas: &Replicas) -> Result<Vec<FrozenShard>, CutErr
     }
 }
 
-/// A local replica, and the accounts that have left it since the attempt began.
-struct WatchedShard {
-    state: Arc<State>,
-    releases: Arc<Releases>,
-}
-
-impl WatchedShard {
-    fn take_released(&self, generation: u32) -> Result<ReleasedAccounts, CutError> {
-        let shard = self.state.shard;
-        let untracked = || CutError::Migrating(format!("shard {shard} lost track of the accounts that left it"));
-        self.releases.take(generation).ok_or_else(untracked)
+async fn attempt(
+    replicas: &Replicas,
+    map: &ShardMap,
+    failed: &FailedNodes,
+    deadline: Instant,
+) -> Result<Vec<FrozenShard>, CutError> {
+    let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
+    let (mut homes, mut directory, mut metadata) = (Vec::new(), Vec::new(), Vec::new());
+    for source in watch_all(replicas, shards.into_iter(), failed).await? {
+        match map.home(source.shard) {
+            Some(_) => homes.push(source),
+            None if map.is_metadata(source.shard) => metadata.push(source),
+            None => directory.push(source),
+        }
     }
-}
-
-async fn attempt(replicas: &Replicas, map: &ShardMap, deadline: Instant) -> Result<Vec<FrozenShard>, CutError> {
-    let budget = Arc::new(AtomicUsize::new(RELEASED_BYTES_MAX));
-    let (mut directory, mut homes) = (Vec::new(), Vec::new());
-    for (shard, home) in map.shards() {
-        let state = replicas.replica(shard).ok_or(CutError::Lagging(shard))?.state.clone();
-        let releases = state.watch_releases(budget.clone());
-        let group = if home.is_some() { &mut homes } else { &mut directory };
-        group.push(WatchedShard { state, releases });
-    }
-    let mut cut = try_join_all(homes.iter().map(|watched| freeze(replicas, watched, deadline))).await?;
-    // The directory shard comes last, so that it has every key, map and cluster version that the others rely on.
-    let last = try_join_all(directory.iter().map(|watched| freeze(replicas, watched, deadline)));
-    let later = try_join_all(homes.iter().map(|watched| later_releases(replicas, watched, deadline)));
-    let (last, later) = try_join(last, later).await?;
-    for (frozen, slots) in cut.iter_mut().zip(later) {
-        frozen.released_from = frozen.released_from.with(&slots);
-    }
+    let mut cut = freeze_all(replicas, homes, deadline).await?;
+    // The metadata shard comes last, so that it has every key, map and cluster version that the others rely on.
+    let last = async {
+        let mut frozen = freeze_all(replicas, directory, deadline).await?;
+        frozen.extend(freeze_all(replicas, metadata, deadline).await?);
+        Ok::<_, CutError>(frozen)
+    };
+    let later: Vec<_> = cut.iter_mut().map(|frozen| add_later_releases(replicas, frozen, deadline)).collect();
+    let (last, _) = try_join(last, try_join_all(later)).await?;
     cut.extend(last);
-    cut.sort_by_key(|frozen| frozen.shard);
+    cut.sort_by_key(|frozen| frozen.source.shard);
     check_slots(map, &cut)?;
     Ok(cut)
 }
 
-/// Waits until the replica has applied every entry that was committed before this call.
-async fn catch_up(replicas: &Replicas, state: &State, deadline: Instant) -> Result<(), CutError> {
-    let shard = state.shard;
-    let committed = timeout_at(Instant::now() + QUORUM_TIMEOUT, read_index(replicas, shard)).await;
-    let committed = committed.map_err(|_| CutError::NoQuorum(shard))?;
-    #[cfg(kindred_mutants)]
-    let committed = if kindred_core::mutants::is("backup-reads-stale-replica") { 1 } else { committed };
-    while state.applied_index() < committed {
-        // A closed replica applies nothing more. The next attempt reads the one that replaces it.
-        if Instant::now() >= deadline || state.health().check().is_err() {
-            return Err(CutError::Lagging(shard));
-        }
-        sleep(CATCH_UP_POLL_INTERVAL).await;
-    }
+async fn freeze_all(
+    replicas: &Replicas,
+    sources: Vec<Source>,
+    deadline: Instant,
+) -> Result<Vec<FrozenShard>, CutError> {
+    try_join_all(sources.into_iter().map(|source| freeze(replicas, source, deadline))).await
+}
+
+async fn freeze(replicas: &Replicas, mut source: Source, deadline: Instant) -> Result<FrozenShard, CutError> {
+    let committed = read_index(replicas, source.shard).await?;
+    let summary = source.freeze(committed, deadline).await?;
+    Ok(FrozenShard { source, summary })
+}
+
+/// Adds the slots of the accounts that left a shard after it was frozen. If such a slot has migrated since, the
+/// snapshot of its new owner may have it without the account.
+async fn add_later_releases(replicas: &Replicas, frozen: &mut FrozenShard, deadline: Instant) -> Result<(), CutError> {
+    let committed = read_index(replicas, frozen.source.shard).await?;
+    let slots = frozen.source.later_releases(committed, deadline).await?;
+    frozen.summary.released_from.extend(slots);
     Ok(())
 }
 
-/// The slots of the accounts that left a shard after it was frozen. If such a slot has migrated since, the snapshot of
-/// its new owner may have it without the account.
-async fn later_releases(replicas: &Replicas, watched: &WatchedShard, deadline: Instant) -> Result<Slots, CutError> {
-    catch_up(replicas, &watched.state, deadline).await?;
-    let generation = watched.state.read(|_, live| live.generation);
-    Ok(watched.take_released(generation)?.keys().map(AccountId::slot).collect())
-}
-
-async fn freeze(replicas: &Replicas, watched: &WatchedShard, deadline: Instant) -> Result<FrozenShard, CutError> {
-    let (state, shard) = (&watched.state, watched.state.shard);
-    catch_up(replicas, state, deadline).await?;
-    let snapshot = state.freeze()?;
-    // A replica that was closed before the freeze may have lost its records.
-    state.health().check().map_err(|_| CutError::Lagging(shard))?;
-    let released = watched.take_released(snapshot.generation)?;
-    let (health, released_from) = (state.health().clone(), released.keys().map(AccountId::slot).collect());
-    let mut frozen = FrozenShard { shard, snapshot, health, released: BTreeMap::new(), released_from };
-    for (id, records) in released {
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("backup-drops-moving-account") {
-            continue;
+/// A log index that is at least as high as every entry committed before this call.
+async fn read_index(replicas: &Replicas, shard: ShardId) -> Result<u64, CutError> {
+    let read = async {
+        loop {
+            match replicas.query(shard, Query::Map, Consistency::Linearizable).await {
+                Ok(read) => return read.applied_index,
+                Err(_) => sleep(RETRY_INTERVAL).await,
+            }
         }
-        if !frozen.has_returned(&id)? {
-            frozen.released.insert(id, records);
-        }
-    }
-    if !frozen.released.is_empty() {
-        tracing::debug!(shard = shard.0, accounts = frozen.released.len(), "the backup keeps accounts that migrated");
-    }
-    Ok(frozen)
-}
-
-/// A log index that is at least as high as every entry committed before this call. Waits for a quorum.
-async fn read_index(replicas: &Replicas, shard: ShardId) -> u64 {
-    loop {
-        match replicas.query(shard, Query::Map, Consistency::Linearizable).await {
-            Ok(read) => return read.applied_index,
-            Err(_) => sleep(RETRY_INTERVAL).await,
-        }
-    }
+    };
+    let committed = timeout(QUORUM_TIMEOUT, read).await.map_err(|_| CutError::NoQuorum(shard))?;
+    #[cfg(kindred_mutants)]
+    let committed = if kindred_core::mutants::is("backup-reads-stale-replica") { 1 } else { committed };
+    Ok(committed)
 }
 
 /// Checks that a restore finds every slot complete, and with it every released account.
 fn check_slots(map: &ShardMap, cut: &[FrozenShard]) -> Result<(), CutError> {
     let regions: Vec<_> = map.regions.iter().map(|region| region.name.clone()).collect();
-    let maps = cut.iter().map(|frozen| Ok((frozen.shard, frozen.map()?))).collect::<Result<CutMaps, Error>>()?;
+    let maps = cut.iter().map(|frozen| Ok((frozen.source.shard, frozen.map()?))).collect::<Result<CutMaps, Error>>()?;
     let first = ShardMap::initial(&regions, map.initial_per_region);
     let (_, holders) = slot_holders(&first, &maps).map_err(CutError::Migrating)?;
-    for FrozenShard { shard, released_from, .. } in cut {
+    for FrozenShard { source: Source { shard, .. }, summary } in cut {
+        let released_from: Slots = summary.released_from.iter().copied().map(Slot).collect();
         if !released_from.without(&holders.get(shard).copied().unwrap_or_default()).is_empty() {
             return Err(CutError::Migrating(format!("an account and its slot have both left shard {shard}")));
         }

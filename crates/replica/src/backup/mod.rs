@@ -1,16 +1,19 @@
 //! Online backups: streams a frozen view of every shard, as a header, chunks of stored records and a trailer. `cut`
-//! chooses the views, and [`crate::recovery`] reads the stream. See docs/design/backup.md.
+//! chooses the views, and [`crate::recovery`] reads the stream. A shard that this node lacks is read from a peer
+//! (`source`, `sessions`). See docs/design/backup.md.
 //!
 //! **Invariant:** a backup writes nothing, proposes nothing and pauses no replica.
 
 mod cut;
+pub(crate) mod messages;
+mod reader;
+pub(crate) mod sessions;
+mod source;
 
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::{Key, Record};
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
 use kindred_wire::pb::admin::v1::{
     BackupChunk, BackupHeader, BackupRecord, BackupShard, BackupTrailer, TakeBackupReply,
@@ -19,13 +22,13 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::{BackupMessages, Shards as _};
 use kindred_wire::status::{Failure, WHY};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
 use self::cut::{CutError, FrozenShard};
+use self::messages::{Page, PageRecord, Summary};
 use crate::error::Error;
 use crate::host::Replicas;
-use crate::raft::snapshot_data::{Cursor, SnapshotData};
 use crate::recovery::BACKUP_FORMAT;
 
 /// Backups that a node takes at once.
@@ -34,7 +37,11 @@ pub(crate) const CONCURRENT_MAX: usize = 1;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to freeze all shards, including waits for lagging replicas and repeated attempts.
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Memory for the accounts that migrate while the shards are being frozen.
+/// Backups of other nodes for which a node holds snapshots at once.
+const SESSIONS_MAX: usize = 4;
+/// A node drops the snapshots of a peer's backup after this long without a frame for it.
+const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Memory, on each node, for the accounts that migrate while a backup's shards are being frozen.
 const RELEASED_BYTES_MAX: usize = 32 << 20;
 /// A backup pins the engine's files for at most this long. It is below the maximum age of a gateway connection.
 const DURATION_MAX: Duration = Duration::from_secs(20 * 60);
@@ -42,7 +49,9 @@ const DURATION_MAX: Duration = Duration::from_secs(20 * 60);
 const STALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// A chunk is sent once it reaches this size.
 const CHUNK_BYTES: usize = 1 << 20;
-/// Pause between chunks, which leaves the thread to Raft and to requests.
+/// A chunk is also sent at this many records, which must fit the 16-bit count of a page.
+const CHUNK_RECORDS_MAX: usize = 1 << 15;
+/// Pause between reads of the engine, which leaves the thread to Raft and to requests.
 const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 /// A caller that cancels a backup and starts another can arrive before the first has ended.
 const PERMIT_WAIT: Duration = Duration::from_secs(1);
@@ -68,7 +77,7 @@ impl Replicas {
         let cut = cut::take(self).await.map_err(failed)?;
         header.incarnation = self.identity().incarnations().own.number;
         header.cluster_version = self.cluster_version().0;
-        describe(&mut header, &cut).map_err(unreadable)?;
+        describe(&mut header, &cut).map_err(|error| failed(CutError::Storage(error)))?;
         let (sender, receiver) = mpsc::channel(1);
         // A task of its own, so that the time limits hold even if the caller stops reading.
         let task = tokio::spawn(async move {
@@ -87,16 +96,12 @@ fn failed(cause: impl std::fmt::Display) -> Failure {
     Failure::new(Reason::ShardUnavailable).after(RETRY_AFTER_MS).with(WHY, format!("the backup failed: {cause}"))
 }
 
-fn unreadable(error: Error) -> Failure {
-    failed(CutError::Storage(error))
-}
-
 /// Adds the shards to the header, and what the node registry knows better than this node.
 fn describe(header: &mut BackupHeader, cut: &[FrozenShard]) -> Result<(), Error> {
     for frozen in cut {
-        let (term, index) = frozen.snapshot.applied.map_or((0, 0), |id| (id.leader_id.term, id.index));
-        header.shards.push(BackupShard { shard: frozen.shard.0, term, index });
-        if let Some(Record::Registry(registry)) = frozen.get(&Key::Registry)? {
+        let Summary { term, index, .. } = frozen.summary;
+        header.shards.push(BackupShard { shard: frozen.source.shard.0, term, index });
+        if let Some(registry) = frozen.registry()? {
             header.cluster_version = header.cluster_version.max(registry.cluster_version.0);
             header.settings.extend(registry.settings.0);
         }
@@ -112,47 +117,24 @@ async fn send_all(
 ) -> Result<(), Failure> {
     send(sender, Part::Header(header)).await?;
     let mut totals = BackupTrailer::default();
-    for mut frozen in cut {
-        let mut released = frozen.take_released();
-        let FrozenShard { shard, snapshot, health, .. } = frozen;
-        let data = SnapshotData::Frozen { read: snapshot.read, shard, generation: snapshot.generation, health };
-        let mut cursor = Cursor::default();
-        while let Some(pairs) = data.chunk(&mut cursor).map_err(unreadable)? {
-            // Merge in the released records that sort before the next page.
-            let later = match pairs.last() {
-                Some((last, _)) if !cursor.done => released.split_off(&[&last[..], &[0]].concat()[..]),
-                _ => Default::default(),
-            };
-            let mut page = std::mem::replace(&mut released, later);
-            page.extend(pairs);
-            send_records(sender, shard, page.into_iter(), &mut totals).await?;
-            sleep(CHUNK_PAUSE).await;
+    for FrozenShard { mut source, .. } in cut {
+        for number in 0.. {
+            let Page { records, is_last } = source.page(number).await.map_err(failed)?;
+            totals.records += records.len() as u64;
+            totals.bytes += records.iter().map(|record| (record.key.len() + record.value.len()) as u64).sum::<u64>();
+            let records: Vec<_> =
+                records.into_iter().map(|PageRecord { key, value }| BackupRecord { key, value }).collect();
+            if !records.is_empty() {
+                send(sender, Part::Chunk(BackupChunk { shard: source.shard.0, records })).await?;
+            }
+            if is_last {
+                break;
+            }
         }
     }
     // Before the trailer, so that its receiver can start another backup at once.
     drop(permit);
     send(sender, Part::Trailer(totals)).await
-}
-
-async fn send_records(
-    sender: &mpsc::Sender<Part>,
-    shard: ShardId,
-    mut pairs: impl ExactSizeIterator<Item = (Bytes, Bytes)>,
-    totals: &mut BackupTrailer,
-) -> Result<(), Failure> {
-    while pairs.len() > 0 {
-        let (mut records, mut bytes) = (Vec::new(), 0);
-        while bytes < CHUNK_BYTES
-            && let Some((key, value)) = pairs.next()
-        {
-            bytes += key.len() + value.len();
-            records.push(BackupRecord { key, value });
-        }
-        totals.records += records.len() as u64;
-        totals.bytes += bytes as u64;
-        send(sender, Part::Chunk(BackupChunk { shard: shard.0, records })).await?;
-    }
-    Ok(())
 }
 
 async fn send(sender: &mpsc::Sender<Part>, part: Part) -> Result<(), Failure> {

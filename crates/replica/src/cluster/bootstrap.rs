@@ -343,20 +343,29 @@ impl Replicas {
     }
 }
 
-/// Keeps this node's replica a member of the shard. It never stops checking: an uncommitted membership can be rolled
-/// back, and a rebuilt replica has a new id.
+/// Keeps this node's replica a member of the shard, or deletes it if the shard is assigned to other nodes. It never
+/// stops checking: an uncommitted membership can be rolled back, and a rebuilt replica has a new id.
 pub async fn maintain_membership(replicas: Arc<Replicas>, shard: ShardId) {
     loop {
-        let delay = match try_join(&replicas, shard).await {
+        let registry_changed = replicas.registry_changed.notified();
+        let step = match replicas.should_host(shard) {
+            true => try_join(&replicas, shard).await,
+            false => replicas.try_delete(shard).await,
+        };
+        let delay = match step {
             Ok(true) => MEMBERSHIP_CHECK_INTERVAL,
             Ok(false) => RETRY_INTERVAL,
             Err(Error::ShardRemoved) => return,
             Err(error) => {
-                tracing::debug!(shard = shard.0, %error, "cannot open replica");
+                tracing::debug!(shard = shard.0, %error, "cannot open or delete the replica");
                 MEMBERSHIP_CHECK_INTERVAL
             }
         };
-        sleep(delay).await;
+        if replicas.registry().is_partial() {
+            let _ = tokio::time::timeout(delay, registry_changed).await;
+        } else {
+            sleep(delay).await;
+        }
     }
 }
 
@@ -382,7 +391,7 @@ async fn try_join(replicas: &Arc<Replicas>, shard: ShardId) -> Result<bool, Erro
         return Ok(replicas.serve_join(shard, name, payload).await.is_ok());
     }
     // The leader handles the request; other nodes refuse at once.
-    for peer in replicas.peer_pool.all() {
+    for peer in replicas.route(shard).leader.clone().into_iter().chain(replicas.peer_pool.all()) {
         let frame = Frame::request(shard.0, 0, Kind::Join, payload.clone());
         if peer.call(frame, JOIN_TIMEOUT).await.is_ok() {
             return Ok(true);

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::cluster::balancer;
 use crate::cluster::registry::{finish_decommissions, load_local};
 use crate::error::RequestError;
 use crate::host::Replicas;
@@ -55,6 +56,9 @@ const RPC_TIMEOUT: Duration = Duration::from_secs(2);
 const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the leader asks voters whether they have the region keys. That changes only when a node restarts.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a leader stays before it hands over for the sake of balance. A slow node that keeps losing leadership gets
+/// it back no more often than this.
+const BALANCE_LEADER_AFTER: Duration = Duration::from_secs(5);
 
 /// Pending join requests and the latest shard status, kept by the leader.
 #[derive(Default)]
@@ -150,6 +154,8 @@ pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
 struct Monitor {
     term: u64,
     polled_at: Option<Instant>,
+    /// How long this replica has led.
+    tenure: Duration,
     /// How long each replica has been unreachable.
     downtime: BTreeMap<u64, Duration>,
     /// Voters that reported missing region keys.
@@ -213,6 +219,12 @@ impl Monitor {
                 if is_directory {
                     finish_decommissions(replica, replicas, &registry).await;
                 }
+                if self.tenure >= BALANCE_LEADER_AFTER {
+                    let assigned = registry.assignments.get(&replica.shard()).and_then(|it| it.leader.as_ref());
+                    let others = assigned.filter(|node| **node != status.leader);
+                    let to = others.map(|node| eligible_replicas(&status, node)).unwrap_or_default();
+                    replica.transfer_leadership_to(&replicas.peer_pool, &to).await;
+                }
                 false
             }
         }
@@ -253,6 +265,7 @@ impl Monitor {
             *self = Self { term: metrics.current_term, ..Self::default() };
         }
         let since = self.polled_at.replace(now).map_or(Duration::ZERO, |at| (now - at).min(POLL_GAP_MAX));
+        self.tenure += since;
         let before = std::mem::take(&mut self.downtime);
         let stored = &metrics.membership_config;
         let voters: Vec<u64> = stored.membership().voter_ids().collect();
@@ -293,6 +306,12 @@ fn successors(status: &ShardStatus) -> Vec<u64> {
     let mut voters: Vec<_> = status.members.iter().filter(|m| m.is_voter && m.node != status.leader).collect();
     voters.sort_by_key(|member| (!status.may_lead.contains(&member.node), member.lag));
     voters.into_iter().map(|member| member.replica).collect()
+}
+
+/// The id of the voter on `node`, if it may lead.
+fn eligible_replicas(status: &ShardStatus, node: &String) -> Vec<u64> {
+    let named = status.members.iter().filter(|member| member.is_voter && member.node == *node);
+    named.filter(|_| status.may_lead.contains(node)).map(|member| member.replica).collect()
 }
 
 async fn execute_step(replica: &Replica, replicas: &Replicas, step: Step, at: Option<LogId>) -> bool {
@@ -349,13 +368,20 @@ impl Replicas {
         if registry.is_name_taken(caller, member.node_id) {
             return Err(Failure::Unavailable.into());
         }
-        // Wait until the node is registered. The directory shard is exempt, because it carries the registry.
+        // Wait until the node is registered. The metadata shard is exempt, because it carries the registry.
         if !registry.nodes.contains_key(caller) && self.map().directory.first() != Some(&shard) {
             return Err(Failure::Unavailable.into());
         }
         let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
         if !replica.is_leader() {
             return Err(RequestError::NotLeader(replica.leader()).into());
+        }
+        let may_join = match registry.assignments.get(&shard) {
+            Some(assignment) => assignment.has(caller),
+            None => self.is_on_every_node(shard) || replica.members().iter().any(|member| member.node == caller),
+        };
+        if !may_join {
+            return Err(Failure::Unavailable.into());
         }
         // A member that the leader cannot reach would never catch up.
         if caller != self.identity().name && self.peer_pool.get(caller).is_none() {
@@ -386,6 +412,9 @@ impl Replicas {
     /// quorum does not answer.
     pub(crate) async fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
         let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
+        if !replica.is_leader() {
+            return Err(RequestError::NotLeader(replica.leader()).into());
+        }
         let polled = async {
             while leads_with_quorum(&replica) {
                 if let Some(status) = &*replica.join_queue.status.lock() {
@@ -407,11 +436,7 @@ impl Replicas {
         if !replica.is_leader() {
             return Err(RequestError::NotLeader(replica.leader()).into());
         }
-        let voters = replica.join_queue.status.lock().as_ref().map(|status| {
-            let is_target = |member: &&membership::Member| member.is_voter && member.node == to;
-            let named = status.members.iter().filter(|member| is_target(member) && status.may_lead.contains(&to));
-            named.map(|member| member.replica).collect::<Vec<_>>()
-        });
+        let voters = replica.join_queue.status.lock().as_ref().map(|status| eligible_replicas(status, &to));
         let voters = voters.unwrap_or_default();
         let transferred = voters.contains(&replica.id)
             || (replica.transfer_leadership_to(&self.peer_pool, &voters).await
@@ -428,18 +453,23 @@ impl Replicas {
         ShardStatus::decode(response).ok()
     }
 
-    /// Asks the shard's leader to transfer leadership to node `to`.
+    /// Asks the shard's leader to transfer leadership to node `to`, and the balancer to leave it there.
     pub(crate) async fn request_leadership_transfer(&self, shard: ShardId, to: &str) -> bool {
         let payload = to.to_owned().encode();
-        if self.replica(shard).is_some_and(|replica| replica.is_leader()) {
-            return self.serve_transfer_leadership(shard, payload).await.is_ok();
+        let is_done = if self.replica(shard).is_some_and(|replica| replica.is_leader()) {
+            self.serve_transfer_leadership(shard, payload).await.is_ok()
+        } else {
+            self.call_leader(shard, Kind::HandOver, payload, RPC_TIMEOUT + LEADER_TRANSFER_TIMEOUT).await.is_some()
+        };
+        if is_done {
+            balancer::pin_leader(self, shard, to).await;
         }
-        self.call_leader(shard, Kind::HandOver, payload, RPC_TIMEOUT + LEADER_TRANSFER_TIMEOUT).await.is_some()
+        is_done
     }
 
     async fn call_leader(&self, shard: ShardId, kind: Kind, payload: Bytes, time_limit: Duration) -> Option<Bytes> {
-        let leader = self.replica(shard)?.leader()?;
-        self.peer_pool.get(&leader)?.call(Frame::request(shard.0, 0, kind, payload), time_limit).await.ok()
+        let leader = self.replica(shard).and_then(|replica| replica.leader());
+        self.send_to_leader(shard, leader, Frame::request(shard.0, 0, kind, payload), time_limit).await.1.ok()
     }
 }
 

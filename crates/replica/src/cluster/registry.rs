@@ -1,12 +1,12 @@
-//! Registers this node and tracks peer addresses, from the configuration and the directory shard's node registry. Every
+//! Registers this node and tracks peer addresses, from the configuration and the metadata shard's node registry. Every
 //! node replicates that shard, so every node learns of a new one and connects to it.
 //!
 //! ```text
-//!   new node ─ ANNOUNCE ─► any node ─ Registry(Announce) ─► directory shard ─► every node's peer pool
+//!   new node ─ ANNOUNCE ─► any node ─ Registry(Announce) ─► metadata shard ─► every node's peer pool
 //!            ◄─ addresses ┘
 //! ```
 //!
-//! A node whose replica of the directory shard is stale or missing polls the leader instead. Otherwise it would not
+//! A node whose replica of the metadata shard is stale or missing polls the leader instead. Otherwise it would not
 //! learn that it, or a member of a shard that it leads, is being decommissioned.
 //!
 //! **Invariant:** a name belongs to one data directory at a time. No other can take the name while that one responds,
@@ -36,7 +36,7 @@ use crate::transport::client::{CallError, PeerConnection, rejection_reason};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// Timeout for an ANNOUNCE call, which may probe the name's previous owner and write to the directory shard.
+/// Timeout for an ANNOUNCE call, which may probe the name's previous owner and write to the metadata shard.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(6);
 /// Timeout for the registry write. Below [`ANNOUNCE_TIMEOUT`], so that a node can respond even without a leader.
 const REGISTER_TIMEOUT: Duration = Duration::from_secs(3);
@@ -162,6 +162,7 @@ fn apply_registry(replicas: &Replicas, registry: Registry) {
         }
     }
     *current = Arc::new(registry);
+    replicas.registry_changed.notify_waiters();
 }
 
 /// The addresses to try for a peer: the advertised one, then the configured one.
@@ -179,7 +180,7 @@ fn is_up_to_date(replicas: &Replicas) -> bool {
 
 async fn announce(replicas: &Arc<Replicas>) -> bool {
     let announcement = Announcement(replicas.identity().name.clone(), replicas.node());
-    // Register directly if the directory shard's leader is known.
+    // Register directly if the metadata shard's leader is known.
     if replicas.directory_replica().is_some_and(|directory| directory.leader().is_some())
         && replicas.register(announcement.clone()).await.is_ok()
     {
@@ -228,7 +229,7 @@ impl Replicas {
     }
 
     /// Handles ANNOUNCE: registers the caller under its authenticated name. The address book is returned even if the
-    /// directory shard has no leader, because its voters may all have moved and need to find each other.
+    /// metadata shard has no leader, because its voters may all have moved and need to find each other.
     pub(crate) async fn serve_announce(&self, caller: &str, payload: Bytes) -> Result<Bytes, PeerError> {
         let announcement = Announcement::decode(payload)?;
         let Node { address, site, .. } = &announcement.1;
@@ -279,7 +280,7 @@ impl Replicas {
     }
 }
 
-/// On the directory shard's leader: marks a decommissioning node as removed once no shard has a replica on it.
+/// On the metadata shard's leader: marks a decommissioning node as removed once no shard has a replica on it.
 pub(crate) async fn finish_decommissions(replica: &Replica, replicas: &Replicas, registry: &Registry) {
     for (name, record) in registry.nodes.iter().filter(|(_, record)| record.state == NodeState::Leaving) {
         let shards = replicas.map().hosted();

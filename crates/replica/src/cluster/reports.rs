@@ -24,6 +24,7 @@ use crate::host::region_keys::Keyring;
 use crate::raft::log_store::LogStore;
 use crate::replica::Replica;
 use crate::state::State;
+use crate::state::shard_map::SharedShardMap;
 use crate::transport::direct_addresses::DirectAddresses;
 use crate::transport::frames::proto::{NodeReport, ReplicaReport};
 
@@ -32,6 +33,7 @@ use crate::transport::frames::proto::{NodeReport, ReplicaReport};
 pub(crate) struct PeerReport {
     pub(crate) info: NodeInfo,
     pub(crate) replicas: Vec<ReplicaReport>,
+    pub(crate) map_epoch: u64,
     remembered: Vec<ReplicaReport>,
     direct_address: String,
     relayed_addresses: BTreeMap<String, String>,
@@ -56,6 +58,7 @@ impl PeerReport {
         Some(Self {
             info,
             replicas: report.replicas,
+            map_epoch: report.map_epoch,
             remembered: report.remembered,
             direct_address: report.direct_address,
             relayed_addresses: report.relayed_addresses,
@@ -91,6 +94,7 @@ pub struct Reports {
     disk_space: Arc<DiskSpace>,
     keyring: Arc<Keyring>,
     pub(crate) direct_addresses: DirectAddresses,
+    shard_map: SharedShardMap,
     replicas: Mutex<Replicas>,
 }
 
@@ -116,8 +120,9 @@ impl Reports {
         disk_space: Arc<DiskSpace>,
         keyring: Arc<Keyring>,
         direct_addresses: DirectAddresses,
+        shard_map: SharedShardMap,
     ) -> Self {
-        Self { identity, build, settings, disk_space, keyring, direct_addresses, replicas: Mutex::default() }
+        Self { identity, build, settings, disk_space, keyring, direct_addresses, shard_map, replicas: Mutex::default() }
     }
 
     pub(crate) fn settings(&self) -> &Settings {
@@ -182,6 +187,7 @@ impl Reports {
             settings: settings.0,
             is_short_of_disk,
             has_wrong_keys,
+            map_epoch: self.shard_map.latest().epoch,
             replicas: self.replicas.lock().open.values().map(LocalReplica::report).collect(),
             ..NodeReport::default()
         }
@@ -230,6 +236,9 @@ impl LocalReplica {
         let (checksum, running) = (self.state.checksums.latest(), self.running.upgrade());
         ReplicaReport {
             has_leader: running.as_ref().is_some_and(|replica| replica.has_live_leader()),
+            is_readable: running.as_ref().is_some_and(|replica| replica.is_readable()),
+            has_suspensions: self.state.has_suspensions(),
+            state_bytes: self.state.bytes().unwrap_or(0),
             is_leader: running.is_some_and(|replica| replica.is_leader()),
             shard: self.state.shard.0,
             replica: self.id,

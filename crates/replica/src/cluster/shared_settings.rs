@@ -66,7 +66,7 @@ pub fn check_data_dir(
     }
 }
 
-/// Lists what would keep a node with these settings and keys unready, judged by its own copy of the directory shard.
+/// Lists what would keep a node with these settings and keys unready, judged by its own copy of the metadata shard.
 /// That copy may be out of date.
 pub fn stored_differences(
     engine: &dyn Engine,

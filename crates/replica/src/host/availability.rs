@@ -3,8 +3,8 @@
 //! Orchestrators read this answer in two ways: route calls here, and it is safe to stop the next node. A shard without
 //! a quorum is no reason to withhold either, but a replica that lags behind a leader is.
 //!
-//! **Invariant:** after a restart, a node is available only once it has caught up with every shard, or has evidence
-//! that the shard has no quorum, or was already cut off from that shard before the restart.
+//! **Invariant:** after a restart, a node is available only once it has caught up with each of its shards, or has
+//! evidence that the shard has no quorum, or was already cut off from that shard before the restart.
 
 use core::net::SocketAddr;
 use std::collections::{BTreeMap, BTreeSet};
@@ -161,8 +161,12 @@ impl Replicas {
         {
             return Quorum::Exists;
         }
-        let members = replica.map(|replica| replica.members()).unwrap_or_default();
+        let members = replica.filter(|_| self.should_host(shard)).map(|it| it.members()).unwrap_or_default();
         let mut voters: Vec<_> = members.iter().filter(|member| member.is_voter).map(|member| &*member.node).collect();
+        let registry = self.registry();
+        if let Some(assignment) = registry.assignments.get(&shard).filter(|_| voters.is_empty()) {
+            voters = assignment.voters.iter().map(String::as_str).collect();
+        }
         if voters.is_empty() {
             // Without a membership, any node may be a voter.
             voters = peers.iter().map(|peer| peer.name()).chain([self.identity.name.as_str()]).collect();

@@ -47,9 +47,25 @@ impl DiskSpace {
 
 #[cfg(test)]
 mod tests {
-    use kindred_core::id::{AccountId, SessionId};
+    use kindred_core::cluster::shard_map::{ShardMap, Stage};
+    use kindred_core::id::{AccountId, SessionId, ShardId};
+    use kindred_core::migration::slots::SlotMigrationStep;
 
     use super::*;
+
+    #[test]
+    fn low_disk_lets_a_slot_migration_end_but_not_advance() {
+        let (source, destination, disk) = (ShardId(100), ShardId(10_000), DiskSpace::default());
+        disk.update(200 << 20);
+        let requested = ShardMap::initial(&["north".to_owned()], 1).split(source).unwrap();
+        let moving = requested.with_stage(Stage::Moving);
+        let admits = |step| disk.admits(&Command::Transfer(step));
+        let learns = |shard, map: &ShardMap| admits(SlotMigrationStep::Learn { shard, map: Box::new(map.clone()) });
+        assert!(!learns(destination, &moving));
+        assert!(learns(source, &moving) && learns(destination, &moving.aborted().unwrap()));
+        assert!(admits(SlotMigrationStep::Decide(Box::new(requested.aborted().unwrap()))));
+        assert!(!admits(SlotMigrationStep::Decide(Box::new(requested))));
+    }
 
     #[test]
     fn reserve_is_kept_for_sign_outs() {

@@ -22,10 +22,10 @@ impl Replicas {
         let set = |name: &'static str, value: u64| metrics::gauge!(name).set(value as f64);
         let replicas = self.all();
         let shards = self.shard_map.latest().shards();
-        let has_quorum = |shard| self.replica(shard).is_some_and(|replica| replica.has_recent_leader_contact());
-        set(names::SHARDS_WITHOUT_QUORUM, shards.iter().filter(|(shard, _)| !has_quorum(*shard)).count() as u64);
+        set(names::SHARDS_WITHOUT_QUORUM, shards.iter().filter(|(shard, _)| !self.has_leader(*shard)).count() as u64);
         set(names::CLUSTER_VERSION, self.identity.cluster_version().0.into());
-        let staleness_ms = replicas.iter().filter_map(|replica| replica.age_ms()).max().unwrap_or(0);
+        let staleness_ms =
+            shards.iter().filter_map(|(shard, _)| self.assigned_replica(*shard)?.age_ms()).max().unwrap_or(0);
         metrics::gauge!(names::LAG_SECONDS).set(staleness_ms as f64 / 1_000.0);
 
         // A deposed leader may not know it yet, and would count its shard a second time.

@@ -2,16 +2,19 @@
 
 pub(crate) mod availability;
 pub(crate) mod batch_verifier;
+mod changes;
 pub(crate) mod disk_space;
 mod divergence;
 mod events;
+mod forwarding;
 mod gauges;
 mod pairing_health;
 pub(crate) mod readiness;
 pub(crate) mod region_keys;
+pub(crate) mod routes;
 mod routing;
 pub(crate) mod shard_sync;
-mod supervisor;
+pub(crate) mod supervisor;
 mod verified;
 
 use core::net::SocketAddr;
@@ -43,13 +46,15 @@ use crate::cluster::bootstrap::{self, BootstrapWindow};
 use crate::cluster::identity::{Identity, random_id};
 use crate::cluster::reports::Reports;
 use crate::cluster::shared_settings::{self, SettingsCheck};
-use crate::cluster::{fencing, membership, registry};
+use crate::cluster::{balancer, fencing, membership, registry};
 use crate::error::Error;
 use crate::failpoints::LinkFailpoints;
 use crate::host::availability::{Gate, PeerCache};
 use crate::host::batch_verifier::BatchVerifier;
+use crate::host::changes::RemoteWatchers;
 use crate::host::disk_space::DiskSpace;
 use crate::host::region_keys::Keyring;
+use crate::host::routes::Routes;
 use crate::host::supervisor::Fault;
 use crate::leader::{self, slot_migration};
 use crate::raft::election::{self, Timings};
@@ -58,6 +63,7 @@ use crate::raft::log_store::LogStore;
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::network::Network;
 use crate::raft::purge::{self, Retention};
+use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::raft::types::Member;
 use crate::replica::{Replica, ReplicaParts};
 use crate::state::cache::RecordCache;
@@ -101,6 +107,10 @@ pub struct Options {
     pub timings: Timings,
     /// Log entries that a purge by count keeps, and entries between such purges.
     pub snapshot_every: u64,
+    /// Bytes per second of all snapshots that the node sends.
+    pub snapshot_rate: u64,
+    /// A shard with more bytes is split. `None` turns that off.
+    pub split_above: Option<u64>,
     pub failpoints: Arc<dyn FailpointHook>,
     /// Generates and decrypts the secret keys of the regions whose shards this node may lead.
     pub vault: Arc<dyn Vault>,
@@ -139,10 +149,14 @@ pub struct Replicas {
     pub(crate) replace_after: Duration,
     /// The latest known copy of the node registry.
     pub(crate) registry: RwLock<Arc<Registry>>,
+    /// Notified when [`Self::registry`] changes.
+    pub(crate) registry_changed: tokio::sync::Notify,
     pub(crate) shard_map: SharedShardMap,
+    routes: Routes,
     keyring: Arc<Keyring>,
     raft_config: Arc<openraft::Config>,
     retention: Retention,
+    snapshots: Arc<SnapshotThrottle>,
     identity: Arc<Identity>,
     pub(crate) peer_pool: Arc<PeerPool>,
     pub(crate) leader_streams: LeaderStreams,
@@ -161,9 +175,11 @@ pub struct Replicas {
     /// Shards whose replica is down.
     failed_shards: Mutex<BTreeMap<ShardId, Fault>>,
     pub(crate) gateways: Arc<Subscribers>,
+    remote_watchers: RemoteWatchers,
     observer: ObserverSlot,
     /// One permit for each backup that the node may take at once.
     pub(crate) backups: Arc<tokio::sync::Semaphore>,
+    pub(crate) backup_sessions: crate::backup::sessions::Sessions,
     /// Becomes true at shutdown, to end long-lived streams.
     pub(crate) stopping: watch::Sender<bool>,
     /// Set permanently once the cluster was recovered without this data directory.
@@ -197,7 +213,9 @@ impl Replicas {
         let keyring = Keyring::new(options.vault, shard_map.latest());
         let own = (options.build, options.settings);
         let addresses = DirectAddresses::new(options.direct_address, &options.peer_cache.addresses);
-        let reports = Arc::new(Reports::new(identity.clone(), own, disk_space.clone(), keyring.clone(), addresses));
+        let reports =
+            Reports::new(identity.clone(), own, disk_space.clone(), keyring.clone(), addresses, shard_map.clone());
+        let reports = Arc::new(reports);
         let peer_pool = Arc::new(PeerPool::new(&reports, &options.net, &options.critical, options.timings));
         options.seed_peers.iter().for_each(|(name, address)| peer_pool.upsert(name, std::slice::from_ref(address)));
         let replicas = Arc::new(Self {
@@ -211,10 +229,13 @@ impl Replicas {
             zone: options.zone,
             replace_after: options.replace_after,
             registry: RwLock::default(),
+            registry_changed: tokio::sync::Notify::new(),
+            routes: Routes::default(),
             keyring,
             shard_map,
             raft_config,
             retention: Retention::new(options.snapshot_every),
+            snapshots: Arc::new(SnapshotThrottle::new(options.snapshot_rate)),
             identity,
             peer_pool,
             leader_streams: LeaderStreams::new(options.timings),
@@ -231,16 +252,21 @@ impl Replicas {
             failpoints: LinkFailpoints::new(options.failpoints),
             failed_shards: Mutex::default(),
             gateways: Arc::default(),
+            remote_watchers: RemoteWatchers::default(),
             observer: Arc::default(),
             backups: Arc::new(tokio::sync::Semaphore::new(crate::backup::CONCURRENT_MAX)),
+            backup_sessions: Default::default(),
             stopping: watch::Sender::new(false),
             fenced: watch::Sender::new(false),
             tasks: Mutex::new(vec![verifier_task]),
         });
         if !replicas.identity.incarnations().is_fenced() {
             replicas.open_stored().await?;
+            // Without the assignments, the node would create a replica of every shard.
+            registry::load_local(&replicas);
         }
         replicas.start_tasks(options.timings);
+        replicas.spawn("splitter", crate::cluster::splitter::run(replicas.clone(), options.split_above));
         Ok(replicas)
     }
 
@@ -251,12 +277,19 @@ impl Replicas {
         let host = self.clone();
         let tick_all = move |quiet_ticks| {
             for replica in host.all() {
-                replica.election_timer.tick(&replica.raft, replica.is_leader(), quiet_ticks);
+                let leads = replica.is_leader();
+                replica.election_timer.tick(&replica.raft, leads, quiet_ticks);
+                if leads {
+                    replica.record_leader_age();
+                }
             }
         };
         self.spawn("heartbeats", election::run(timings, tick_all));
         self.spawn("replica supervisor", supervisor::run(self.clone()));
+        self.spawn("remote changes", changes::run(self.clone()));
         self.spawn("region keys", region_keys::run(self.clone(), self.keyring.clone()));
+        self.spawn("balancer", balancer::run(self.clone()));
+        self.spawn("shard map", forwarding::follow_maps(self.clone()));
         self.spawn("shared settings", shared_settings::run(self.clone()));
     }
 
@@ -387,7 +420,7 @@ impl Replicas {
             disk_space: self.disk_space.clone(),
             verifier: self.verifier.clone(),
         };
-        let network = Network::new(self.peer_pool.clone(), shard.0);
+        let network = Network::new(self.peer_pool.clone(), self.snapshots.clone(), shard.0);
         let started = Replica::start(parts, self.raft_config.clone(), network).await;
         // openraft reads the log at startup and reports corruption only as text.
         let classify = |error: Error| if health.is_corrupt() { Error::Corrupt(error.to_string()) } else { error };
@@ -467,7 +500,7 @@ async fn run_replica_tasks(replica: Arc<Replica>, log: LogStore, replicas: Arc<R
     tokio::join!(
         leader::run(replica.clone(), replicas.clone()),
         membership::run(replica.clone(), replicas.clone()),
-        purge::run(replica.clone(), log, replicas.peer_pool.clone(), replicas.retention),
+        purge::run(replica.clone(), log, (replicas.peer_pool.clone(), replicas.snapshots.clone()), replicas.retention),
         slot_migration::run(replica.clone(), replicas),
         checksum::run(replica.state.clone()),
     );

@@ -1,9 +1,13 @@
 //! Readiness and startup checks.
 
+use std::sync::Arc;
+
+use kindred_core::cluster::assignment::Assignment;
 use kindred_core::id::ShardId;
 use kindred_wire::shards::Shards as _;
 
 use crate::host::Replicas;
+use crate::replica::Replica;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ShardCounts {
@@ -14,7 +18,7 @@ pub struct ShardCounts {
 
 impl Replicas {
     /// Lists why the node is not ready; empty if it is. Each local replica must be a committed member and have recent
-    /// contact with a leader that has a quorum.
+    /// contact with a leader that has a quorum, and the other shards must have a leader.
     pub fn unready_reasons(&self) -> Vec<String> {
         let mut reasons = self.unstarted_reasons();
         reasons.extend(self.identity().rejection());
@@ -36,7 +40,7 @@ impl Replicas {
         if !outside.is_empty() {
             return outside;
         }
-        // While the directory shard has no leader, there is no newer registry to compare with.
+        // While the metadata shard has no leader, there is no newer registry to compare with.
         let settings = match self.directory_replica().is_some_and(|directory| directory.has_recent_leader_contact()) {
             true => self.settings_check.unready_reason(),
             false => self.settings_check.provisional_reason(self.reports.settings(), &self.registry.read().settings),
@@ -63,6 +67,9 @@ impl Replicas {
     pub(super) fn unready_shards(&self) -> Vec<(ShardId, String)> {
         let (name, is_decommissioning) = (&self.identity().name, self.is_leaving());
         let unready = self.map().shards().into_iter().filter_map(|(shard, _)| {
+            if !self.needs_replica(shard) {
+                return (!self.has_leader(shard)).then(|| (shard, "no connected node knows a leader".to_owned()));
+            }
             let reason = match self.replica(shard) {
                 None => return Some((shard, self.missing_replica_reason(shard))),
                 Some(replica) if replica.leader().is_none() => "no leader is known",
@@ -79,6 +86,15 @@ impl Replicas {
             Some((shard, reason.to_owned()))
         });
         unready.collect()
+    }
+
+    /// Whether readiness depends on the local replica. One that the balancer is still filling takes no node out of
+    /// service, because others answer for it. One that still votes counts, although it is assigned elsewhere.
+    fn needs_replica(&self, shard: ShardId) -> bool {
+        let is_joining = |assignment: &Assignment| assignment.joining.contains(&self.identity.name);
+        let votes = |replica: Arc<Replica>| replica.members().iter().any(|it| it.is_voter && it.replica == replica.id);
+        (self.should_host(shard) && !self.registry().assignments.get(&shard).is_some_and(is_joining))
+            || self.replica(shard).is_some_and(votes)
     }
 
     fn missing_replica_reason(&self, shard: ShardId) -> String {
@@ -98,12 +114,13 @@ impl Replicas {
         is_fenced.then(|| "the cluster was recovered without this data directory".to_owned())
     }
 
-    /// Lists why startup is incomplete; empty once the node is in a cluster and runs a replica of every shard.
+    /// Lists why startup is incomplete; empty once the node is in a cluster and runs the replicas assigned to it.
     pub fn unstarted_reasons(&self) -> Vec<String> {
         if let Some(reason) = self.no_cluster_reason() {
             return vec![reason];
         }
         let missing = self.map().shards().into_iter().filter(|(shard, _)| self.replica(*shard).is_none());
+        let missing = missing.filter(|(shard, _)| self.needs_replica(*shard));
         missing.map(|(shard, _)| format!("shard {shard}: {}", self.missing_replica_reason(shard))).collect()
     }
 

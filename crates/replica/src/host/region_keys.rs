@@ -1,11 +1,11 @@
-//! Loads, generates and rotates region keys, which the directory shard stores encrypted.
+//! Loads, generates and rotates region keys, which the metadata shard stores encrypted.
 //!
-//! - The leader of a region's first shard generates missing keys and publishes them to the directory shard.
-//! - The directory shard's leader advances rotations.
+//! - The leader of a region's first shard generates missing keys and publishes them to the metadata shard.
+//! - The metadata shard's leader advances rotations.
 //! - Every node decrypts the ticket keys of the regions that it may lead into its [`Keyring`]. Replicas derive nonces,
 //!   QR references and codes from them.
 //!
-//! **Invariant:** loaded keys stay usable during a directory shard outage; they take days to go stale.
+//! **Invariant:** loaded keys stay usable during a metadata shard outage; they take days to go stale.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock, Weak};
@@ -36,7 +36,7 @@ pub(crate) struct Keyring {
     vault: Arc<dyn Vault>,
     map: Arc<ShardMap>,
     cache: RwLock<KeyCache>,
-    /// The node's replicas, for querying the directory shard. Set after startup.
+    /// The node's replicas, for querying the metadata shard. Set after startup.
     replicas: OnceLock<Weak<Replicas>>,
 }
 
@@ -88,7 +88,7 @@ impl Keyring {
         Some(self.vault.decrypt(Purpose::Token, region, key, sealed)?.signer().sign(message))
     }
 
-    /// Reloads the keys from the directory shard's leader, in case an unknown key is new. False if it is unreachable.
+    /// Reloads the keys from the metadata shard's leader, in case an unknown key is new. False if it is unreachable.
     pub(crate) async fn refresh(&self) -> bool {
         let Some(replicas) = self.replicas.get().and_then(Weak::upgrade) else { return false };
         let keys = fetch_from_leader(&replicas).await;
@@ -149,7 +149,7 @@ impl Keyring {
     }
 }
 
-/// Follows the directory shard, and proposes new keys and rotations where this node leads.
+/// Follows the metadata shard, and proposes new keys and rotations where this node leads.
 pub(crate) async fn run(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
     let _ = keyring.replicas.set(Arc::downgrade(&replicas));
     loop {
@@ -171,7 +171,7 @@ pub(crate) async fn run(replicas: Arc<Replicas>, keyring: Arc<Keyring>) {
     }
 }
 
-/// Reads the region keys from the local directory shard replica, however stale, so that they are available before any
+/// Reads the region keys from the local metadata shard replica, however stale, so that they are available before any
 /// election. Asks the leader if that replica is missing or empty.
 async fn read(replicas: &Replicas) -> RegionKeys {
     match replicas.directory_replica().and_then(|replica| read_local(&replica)) {
@@ -198,7 +198,7 @@ fn read_local(replica: &Replica) -> Option<(RegionKeys, u64)> {
     }
 }
 
-/// The rotation step, if this node leads the directory shard and one is due.
+/// The rotation step, if this node leads the metadata shard and one is due.
 fn due_rotation(replicas: &Replicas) -> Option<KeyStep> {
     let (keys, now_ms) =
         replicas.directory_replica().filter(|replica| replica.is_leader()).and_then(|replica| read_local(&replica))?;

@@ -1,12 +1,13 @@
-//! Implements [`Shards`]: handles a request locally if this node is the leader, otherwise forwards it once.
+//! Implements [`Shards`]: handles a request locally if this node is the leader, otherwise forwards it.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::assignment::Assignment;
 use kindred_core::cluster::instance::Instance;
-use kindred_core::cluster::membership::ShardStatus;
+use kindred_core::cluster::membership::{Member, ShardStatus};
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
@@ -24,18 +25,12 @@ use kindred_store::codec::{
 use kindred_wire::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
 use kindred_wire::shards::{BackupMessages, BoxFuture, Consistency, LocalView, ReadResult, ShardError, Shards};
-use kindred_wire::trace::Span;
 use tokio::time::{Instant, sleep};
 
 use crate::error::{NO_LEADER, RequestError};
 use crate::host::Replicas;
 use crate::raft::codec::{Compact as _, read_list, write_list};
-use crate::transport::client::CallError;
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
-
-/// Timeout for a command forwarded to the leader, including queueing and commit there.
-const FORWARD_SUBMIT_TIMEOUT: Duration = Duration::from_secs(12);
-const FORWARD_QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long a request waits for a slot that is migrating.
 const SLOT_MIGRATION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,6 +42,8 @@ const ACK_WAIT_MAX_MS: u64 = 2_000;
 const ACK_ROUND_TRIP: Duration = Duration::from_millis(500);
 /// How long a request is repeated while its shard changes leaders.
 const TRANSFER_WAIT: Duration = Duration::from_millis(200);
+/// The same for reads where the balancer makes transfers routine. It covers one between regions.
+const BALANCED_READ_WAIT: Duration = Duration::from_secs(2);
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 impl Replicas {
@@ -115,15 +112,26 @@ impl Replicas {
     ) -> Result<ReadResult, ShardError> {
         let mut deadline = None;
         loop {
-            // The replicas of a decommissioned node no longer receive entries.
-            let is_local = level == Consistency::Local && !self.is_leaving();
-            let local = is_local.then(|| self.replica(shard)?.query_local(&query).ok()).flatten();
+            let is_local = level == Consistency::Local;
+            let mut local = is_local.then(|| self.assigned_replica(shard)?.query_local(&query).ok()).flatten();
+            if is_local && local.is_none() && self.is_remote(shard) {
+                local = Box::pin(self.read_nearby(shard, &query)).await;
+            }
             // A local replica that does not know its new slots yet is lagging, so ask the leader.
             let is_lagging = |read: &ReadResult| matches!(read.answer, Answer::WrongShard) && deadline.is_some();
             let observed = match local.filter(|read| !is_lagging(read)) {
                 Some(observed) => observed,
                 None => {
                     let observed = self.query_leader(shard, &query).await;
+                    // A replica that was about to be removed may be the last one within reach.
+                    if observed.is_err()
+                        && is_local
+                        && self.is_remote(shard)
+                        && let Some(read) = self.replica(shard).and_then(|replica| replica.query_local(&query).ok())
+                        && !matches!(read.answer, Answer::WrongShard)
+                    {
+                        return Ok(read);
+                    }
                     let observed =
                         observed.or_else(|error| self.read_of_unknown_age(shard, &query, level).ok_or(error))?;
                     // A reader of the revocation feed must also learn which shards took slots from this one.
@@ -161,10 +169,7 @@ impl Replicas {
         if Instant::now() >= *deadline.get_or_insert_with(|| Instant::now() + SLOT_MIGRATION_TIMEOUT) {
             return Err(NO_LEADER);
         }
-        let owner = || {
-            let map = self.shard_map.latest();
-            map.slot(map.home(wrong)?, slot)
-        };
+        let owner = || self.shard_map.latest().redirect(wrong, slot);
         if owner() == Some(wrong) {
             sleep(SLOT_POLL_INTERVAL).await;
         }
@@ -219,8 +224,9 @@ impl Replicas {
     /// Reads at the leader. A leadership transfer leaves a shard without one for a few round trips, so the read is
     /// repeated briefly if the shard had a leader a moment ago.
     async fn query_leader(&self, shard: ShardId, query: &Query) -> Result<ReadResult, ShardError> {
-        let deadline = Instant::now() + TRANSFER_WAIT;
-        let had_leader = || self.is_leaving() || self.replica(shard).is_some_and(|it| it.has_recent_leader_contact());
+        let is_partial = self.registry.read().is_partial();
+        let deadline = Instant::now() + if is_partial { BALANCED_READ_WAIT } else { TRANSFER_WAIT };
+        let had_leader = || self.is_leaving() || self.has_leader(shard);
         loop {
             match self.query_leader_once(shard, query).await {
                 Err(ShardError::Unavailable { .. }) if Instant::now() < deadline && had_leader() => {}
@@ -261,47 +267,8 @@ impl Replicas {
         }
         Ok(ReadResult { shard, answer, age_ms, shard_time_ms, applied_index })
     }
-
-    /// Forwards to the known leader once. Only a node that is being decommissioned follows a redirect.
-    async fn forward(
-        &self,
-        shard: ShardId,
-        leader: Option<String>,
-        kind: Kind,
-        payload: Bytes,
-    ) -> Result<Bytes, ShardError> {
-        let span = Span::client(if kind == Kind::Submit { "forward submit" } else { "forward query" });
-        span.set_number("kindred.shard", shard.0.into());
-        // A removed replica is not told of later leaders.
-        let reported = self.is_leaving().then(|| self.peer_pool.reported_leader(shard)).flatten();
-        let Some(peer) = reported.or_else(|| self.peer_pool.get(&leader?)) else {
-            span.fail(&NO_LEADER);
-            return Err(NO_LEADER);
-        };
-        span.set_text("kindred.leader", peer.name());
-        let timeout = if kind == Kind::Submit { FORWARD_SUBMIT_TIMEOUT } else { FORWARD_QUERY_TIMEOUT };
-        let request = || Frame::request(shard.0, 0, kind, payload.clone()).in_span(&span);
-        let mut response = peer.call(request(), timeout).await;
-        // Reports lag, so just after a leadership transfer a leaving node still asks the previous leader.
-        if let Err(CallError::Peer(PeerError { failure: Failure::NotLeader, detail })) = &response
-            && self.is_leaving()
-            && let Some(next) = String::decode(detail.clone()).ok().and_then(|name| self.peer_pool.get(&name))
-        {
-            span.set_text("kindred.leader", next.name());
-            response = next.call(request(), timeout).await;
-        }
-        response.inspect_err(|error| span.fail(error)).map_err(|error| match error {
-            CallError::NotSent => NO_LEADER,
-            CallError::ConnectionLost | CallError::Timeout => ShardError::OutcomeUnknown,
-            CallError::Peer(failed) => match failed.failure {
-                Failure::Unknown => ShardError::OutcomeUnknown,
-                Failure::Overloaded => ShardError::Overloaded { retry_after_ms: 100 },
-                Failure::DiskFull => ShardError::DiskFull,
-                _ => NO_LEADER,
-            },
-        })
-    }
 }
+
 impl From<RequestError> for PeerError {
     fn from(error: RequestError) -> Self {
         match error {
@@ -315,6 +282,21 @@ impl From<RequestError> for PeerError {
             RequestError::Shard(ShardError::DiskFull) => Failure::DiskFull.into(),
         }
     }
+}
+
+/// The members of a shard according to its assignment, ordered by node. Their replica ids are unknown.
+fn members_of(assignment: &Assignment, registry: &Registry) -> Vec<Member> {
+    let members = registry.nodes.iter().filter(|(name, _)| assignment.has(name)).map(|(name, record)| Member {
+        replica: 0,
+        node: name.clone(),
+        region: record.node.site.region,
+        is_voter: assignment.voters.contains(name) && !assignment.joining.contains(name),
+        is_reachable: false,
+        is_dead: false,
+        lag: 0,
+        lacks_keys: false,
+    });
+    members.collect()
 }
 
 impl Shards for Replicas {
@@ -358,7 +340,11 @@ impl Shards for Replicas {
     }
 
     fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
-        self.replica(shard).filter(|_| !self.is_leaving())?.query_applied(query)
+        self.assigned_replica(shard)?.query_applied(query)
+    }
+
+    fn has_replica(&self, shard: ShardId) -> bool {
+        !self.is_remote(shard)
     }
 
     fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys> {
@@ -370,16 +356,7 @@ impl Shards for Replicas {
     }
 
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {
-        let watcher = self.replica(shard).map(|replica| replica.state.watch(aggregate));
-        Box::pin(async move {
-            let changed = async {
-                match watcher {
-                    Some(mut watcher) => watcher.changed().await,
-                    None => std::future::pending().await,
-                }
-            };
-            let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), changed).await;
-        })
+        self.watch_changes(shard, aggregate, Duration::from_millis(timeout_ms))
     }
 
     fn subscribers(&self) -> &Arc<Subscribers> {
@@ -395,8 +372,12 @@ impl Shards for Replicas {
     }
 
     fn shards_with_suspensions(&self) -> Vec<ShardId> {
+        let mut shards = self.reported_suspensions();
         let hosted = self.hosted.read();
-        hosted.iter().filter(|(_, hosted)| hosted.replica.state.has_suspensions()).map(|(shard, _)| *shard).collect()
+        shards.extend(hosted.iter().filter(|(_, hosted)| hosted.replica.state.has_suspensions()).map(|(id, _)| *id));
+        shards.sort_unstable();
+        shards.dedup();
+        shards
     }
 
     fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
@@ -424,7 +405,16 @@ impl Shards for Replicas {
     }
 
     fn leader(&self, shard: ShardId) -> Option<String> {
-        self.replica(shard).filter(|replica| replica.has_recent_leader_contact())?.leader()
+        let local = self.replica(shard).filter(|replica| replica.has_recent_leader_contact());
+        if self.is_remote(shard) && !local.as_ref().is_some_and(|replica| replica.is_leader()) {
+            let route = self.route(shard);
+            return route.leader.as_ref().filter(|_| route.has_leader).map(|peer| peer.name().to_owned());
+        }
+        local?.leader()
+    }
+
+    fn shard_bytes(&self, shard: ShardId) -> Option<u64> {
+        self.measured_bytes(shard)
     }
 
     fn set_observer(&self, observer: Arc<dyn HealthObserver>) {
@@ -442,12 +432,16 @@ impl Shards for Replicas {
     fn local_view(&self) -> LocalView {
         let peers = self.peer_pool.all().into_iter().filter_map(|peer| Some((peer.name().to_owned(), peer.info()?)));
         let nodes: BTreeMap<_, _> = peers.chain([(self.identity.name.clone(), self.reports.info())]).collect();
-        let members = self.all().into_iter().map(|replica| {
-            let mut members = replica.members();
-            members.iter_mut().for_each(|member| member.is_reachable = nodes.contains_key(&member.node));
-            (replica.shard(), members)
-        });
-        LocalView { registry: self.registry(), members: members.collect(), nodes }
+        let registry = self.registry();
+        let assigned = registry.assignments.iter().map(|(shard, assigned)| (*shard, members_of(assigned, &registry)));
+        let mut members: BTreeMap<_, _> = assigned.collect();
+        for replica in self.all() {
+            if !self.is_remote(replica.shard()) || !members.contains_key(&replica.shard()) {
+                members.insert(replica.shard(), replica.members());
+            }
+        }
+        members.values_mut().flatten().for_each(|member| member.is_reachable = nodes.contains_key(&member.node));
+        LocalView { registry, members, nodes }
     }
 
     fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>> {

@@ -1,23 +1,91 @@
-//! Creates and deletes local replicas to match the shard map.
+//! Creates and deletes local replicas to match the shard map and the assignments.
+//!
+//! **Invariant:** a node deletes its replica of an existing shard only after the leader has confirmed that the replica
+//! is no member, or in order to rebuild it (I37).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
+use bytes::Bytes;
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, Stage};
 use kindred_core::id::ShardId;
 use kindred_core::recovery::incarnation;
 use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
+use openraft::async_runtime::WatchReceiver as _;
 use tokio::task::JoinSet;
 
 use super::Replicas;
 use super::supervisor::SUPERVISE_INTERVAL;
 use crate::error::Error;
+use crate::raft::codec::Compact as _;
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{LogId, Member, Membership, StoredMembership, Vote, log_id};
 use crate::state::{AppliedMeta, FIRST_GENERATION};
+use crate::transport::frames::{Failure, Frame, Kind, PeerError};
+
+const MAY_DELETE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Replicas {
+    /// Whether the shard needs no assignment: the metadata shard, and every shard of a small cluster.
+    pub(crate) fn is_on_every_node(&self, shard: ShardId) -> bool {
+        !self.registry.read().is_partial() || self.shard_map.latest().directory.first() == Some(&shard)
+    }
+
+    /// Whether this node should have a replica of the shard. Until a shard is assigned, its replicas stay as they are.
+    pub(crate) fn should_host(&self, shard: ShardId) -> bool {
+        match self.registry().assignments.get(&shard) {
+            Some(assignment) => assignment.has(&self.identity.name),
+            None => self.is_on_every_node(shard) || self.is_stored(shard),
+        }
+    }
+
+    fn is_stored(&self, shard: ShardId) -> bool {
+        self.replica(shard).is_some() || self.is_failed(shard)
+    }
+
+    /// Deletes the replica of a shard that is assigned to other nodes. Returns false if it must stay for now.
+    pub(crate) async fn try_delete(&self, shard: ShardId) -> Result<bool, Error> {
+        if !self.shard_map.latest().hosted().iter().any(|(id, _)| *id == shard) {
+            return Err(Error::ShardRemoved);
+        }
+        if !self.is_stored(shard) {
+            return Ok(true);
+        }
+        let Some(id) = self.stored_id(shard)? else { return Ok(true) };
+        let frame = Frame::request(shard.0, 0, Kind::MayDelete, id.encode());
+        let is_confirmed = self.send_to_leader(shard, None, frame, MAY_DELETE_TIMEOUT).await.1.is_ok();
+        #[cfg(kindred_mutants)]
+        let is_confirmed = is_confirmed || kindred_core::mutants::is("replica-dropped-early");
+        let _guard = self.open_lock.lock().await;
+        if !is_confirmed || self.should_host(shard) || self.stored_id(shard)? != Some(id) {
+            return Ok(false);
+        }
+        self.discard(shard).await?;
+        self.failed_shards.lock().remove(&shard);
+        tracing::info!(shard = shard.0, replica = id, "deleted a replica that is assigned to other nodes");
+        Ok(true)
+    }
+
+    /// Handles MAY_DELETE on the leader: succeeds if neither the committed nor the latest membership has the replica.
+    pub(crate) async fn serve_may_delete(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
+        let (id, replica) = (u64::decode(payload)?, self.replica(shard).ok_or(Failure::NoReplica)?);
+        let is_member = || {
+            let metrics = replica.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let memberships = [&metrics.membership_config, &metrics.committed_membership_config];
+            memberships.iter().any(|stored| stored.membership().get_node(&id).is_some())
+        };
+        if !replica.is_leader() || !is_member() {
+            replica.read_index().await?;
+            if !is_member() {
+                return Ok(Bytes::new());
+            }
+        }
+        Err(Failure::Unavailable.into())
+    }
+
     /// Creates and deletes local replicas as the shard map changes, until aborted.
     pub(crate) async fn sync_shards(self: &Arc<Self>) {
         let (mut maps, mut joins) = (self.shard_map.watch(), JoinSet::new());

@@ -30,9 +30,9 @@ pub(super) struct Fault {
 }
 
 /// The stored verdict on a diverged replica. It names the replica, since a recovery keeps the shard's other records.
-struct Verdict {
-    replica: u64,
-    cause: String,
+pub(crate) struct Verdict {
+    pub(crate) replica: u64,
+    pub(crate) cause: String,
 }
 
 compact_struct!(Verdict: replica, cause);

@@ -1,5 +1,6 @@
-//! Drives shard splits and merges ([`kindred_core::migration::slots`]). The directory shard's leader bootstraps the new
-//! shard, the source shard's leader copies the slots, and the leader of an emptied shard requests its removal.
+//! Drives shard splits and merges ([`kindred_core::migration::slots`]). The metadata shard's leader bootstraps the new
+//! shard, the source shard's leader copies the slots, and the leader of an emptied shard requests its removal. After an
+//! abort, the leaders of both shards delete their leftovers.
 //!
 //! **Invariant:** every step is idempotent and logged by the shard it affects, so the driver needs no durable state.
 
@@ -10,6 +11,7 @@ use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap, SlotMigration, Sta
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::ShardId;
 use kindred_core::limits::{REVOCATION_TTL_MS, SLOT_BATCH_BYTES_MAX, SLOT_BATCH_RECORDS_MAX};
+use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::Query;
@@ -36,7 +38,7 @@ const FROZEN_SLOTS_MAX: usize = 128;
 /// Drives this shard's part of splits and merges whenever the replica is the leader, until aborted.
 pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
     let mut maps = replicas.shard_map.watch();
-    let mut driver = MigrationDriver { replica, replicas, leaderless_since: None };
+    let mut driver = MigrationDriver { replica, replicas, leaderless_since: None, cleanup: None };
     loop {
         let map = maps.borrow_and_update().clone();
         match driver.step(&map).await {
@@ -51,42 +53,64 @@ struct MigrationDriver {
     replicas: Arc<Replicas>,
     /// The shard being bootstrapped, and since when it has had no leader.
     leaderless_since: Option<(ShardId, Instant)>,
+    /// How far this replica has come with the shard's leftovers.
+    cleanup: Option<(Leftovers, Cleanup)>,
+}
+
+#[derive(Clone, Copy)]
+enum Cleanup {
+    /// A source waits until the destination's replicas have the entry at this index.
+    Waiting(u64),
+    Deleted,
 }
 
 impl MigrationDriver {
     /// Does this shard's part of the migration. Returns when to poll again; `None` waits for a new map.
     async fn step(&mut self, map: &ShardMap) -> Option<Duration> {
         let shard = self.replica.shard();
-        let is_directory = map.directory.first() == Some(&shard);
+        let Some(own) = self.read(ShardMap::of) else { return Some(RETRY_INTERVAL) };
+        let is_metadata = map.is_metadata(shard);
         let is_participant = map.moving().is_some_and(|transfer| [transfer.from, transfer.to].contains(&shard));
-        if !is_directory && !is_participant {
+        let leftovers = map.leftovers_of(shard);
+        // A recovery reads from the shard's own map whether it still has copies of slots that have moved.
+        let lists_leftovers = own.as_ref().is_some_and(|own| own.leftovers_of(shard).is_some());
+        if !is_metadata && !is_participant && leftovers.is_none() && !lists_leftovers {
             let without = map.without(shard)?;
             self.retire(without).await;
             return Some(EMPTY_SHARD_POLL_INTERVAL);
         }
-        let Some(own) = self.read(ShardMap::of) else { return Some(RETRY_INTERVAL) };
         let is_behind = own.map_or(FIRST_EPOCH, |own| own.epoch) < map.epoch;
         if !self.replica.is_leader() {
             self.leaderless_since = None;
         } else if is_behind {
             self.send_map(shard, map).await;
-        } else if let Some(split) = map.bootstrapping() {
+        } else if let Some(split) = map.bootstrapping().filter(|_| is_metadata) {
             self.bootstrap_destination(map, split).await;
         } else if let Some(transfer) = map.moving().filter(|transfer| transfer.from == shard) {
-            self.migrate_slots(transfer).await;
+            let mut maps = self.replicas.shard_map.watch();
+            let ended = async { drop(maps.wait_for(|map| map.moving() != Some(transfer)).await) };
+            // An abort must end the retries to a destination that may never respond.
+            tokio::select! {
+                biased;
+                _ = self.migrate_slots(transfer) => {}
+                () = ended => {}
+            }
+        } else if let Some(leftovers) = leftovers {
+            self.clean_up(map, leftovers).await;
         }
-        (is_behind || map.transfer.is_some()).then_some(RETRY_INTERVAL)
+        (is_behind || map.transfer.is_some() || leftovers.is_some()).then_some(RETRY_INTERVAL)
     }
 
-    /// On the directory leader: starts the new shard as one local replica. Slots move once it has as many reachable
-    /// voters as the source has voters.
+    /// On the metadata shard's leader: starts the new shard as one replica. Slots move once it has as many reachable
+    /// voters as the source has, or as the policy asks for if that is fewer.
     async fn bootstrap_destination(&mut self, map: &ShardMap, split: SlotMigration) -> Option<()> {
-        let new = self.replicas.replica(split.to)?;
-        let leaderless =
-            self.leaderless_since.filter(|(shard, _)| *shard == split.to && !new.has_recent_leader_contact());
+        let has_leader = self.replicas.leader(split.to).is_some();
+        let leaderless = self.leaderless_since.filter(|(shard, _)| *shard == split.to && !has_leader);
         let (_, since) = *self.leaderless_since.insert(leaderless.unwrap_or((split.to, Instant::now())));
         let next = if split.stage == Stage::Requested {
-            map.with_stage(Stage::Bootstrapping(new.id))
+            // The timeout runs from when a replica is chosen.
+            self.leaderless_since = None;
+            map.with_stage(Stage::Bootstrapping(self.bootstrap_replica(split.to)?))
         } else if since.elapsed() >= BOOTSTRAP_TIMEOUT {
             tracing::warn!(shard = split.to.0, "new shard has no leader; bootstrapping a replacement");
             map.with_new_shard(split.from, split.slots)
@@ -94,10 +118,27 @@ impl MigrationDriver {
             let (old, new) =
                 (self.replicas.shard_status(split.from).await?, self.replicas.shard_status(split.to).await?);
             let votes = new.members.iter().filter(|member| member.is_voter && member.is_reachable).count();
-            (votes >= old.members.iter().filter(|member| member.is_voter).count())
-                .then(|| map.with_stage(Stage::Moving))?
+            let needed = old.members.iter().filter(|member| member.is_voter).count();
+            let wanted = self.replicas.registry().policy(map.home(split.from)).voters;
+            (votes >= needed.min(wanted.into())).then(|| map.with_stage(Stage::Moving))?
         };
         self.submit_step(self.replica.shard(), SlotMigrationStep::Decide(Box::new(next))).await
+    }
+
+    /// The id of the replica that is to bootstrap a new shard: that of an assigned voter, or else the local one. `None`
+    /// until the shard is assigned and such a replica is open.
+    fn bootstrap_replica(&self, shard: ShardId) -> Option<u64> {
+        let (registry, local) = (self.replicas.registry(), self.replicas.replica(shard).map(|replica| replica.id));
+        if !registry.is_partial() {
+            return local;
+        }
+        let assignment = registry.assignments.get(&shard)?;
+        assignment.leader.iter().chain(&assignment.voters).find_map(|node| {
+            if *node == self.replicas.identity().name {
+                return local;
+            }
+            Some(self.replicas.peer_pool.get(node)?.replica_report(shard)?.replica)
+        })
     }
 
     /// On the source shard's leader: moves slots to the destination in batches. Returns `None` if interrupted.
@@ -142,26 +183,14 @@ impl MigrationDriver {
         }
     }
 
-    /// Deletes the migrated records, but only once every node has the destination's copy. A recovery may have only one
-    /// node's data directory.
+    /// Deletes the migrated records, but only once all replicas of the destination have them. A recovery may have only
+    /// one of those.
     async fn finish(&self, epoch: u64, transfer: SlotMigration) -> Option<()> {
         let copied_at = self.applied_index_of(transfer.to).await?;
         while self.is_replicated(transfer.to, copied_at).await != Some(true) {
             self.backoff().await?;
         }
-        let mut remaining = transfer.slots;
-        while !remaining.is_empty() {
-            let scan = self.replica.ok_or_report(SlotScan::run(&self.replica.state, remaining).await)?;
-            let slots = scan.lowest(&remaining, usize::MAX, usize::MAX);
-            while let keys = scan.take(&slots)?
-                && !keys.is_empty()
-            {
-                for keys in keys.rchunks(SLOT_BATCH_RECORDS_MAX) {
-                    self.submit_step(transfer.from, SlotMigrationStep::Clear { epoch, keys: keys.to_vec() }).await?;
-                }
-            }
-            remaining = remaining.without(&slots);
-        }
+        self.clear(epoch, transfer.slots).await?;
         tracing::info!(
             from = transfer.from.0,
             to = transfer.to.0,
@@ -169,6 +198,50 @@ impl MigrationDriver {
             "slot migration finished"
         );
         self.submit_step(transfer.from, SlotMigrationStep::Finish { epoch }).await
+    }
+
+    /// Deletes what an aborted migration has left in this shard, and then its entry in the map. Returns instead of
+    /// waiting for the other shard, because the metadata shard has other migrations to drive.
+    async fn clean_up(&mut self, map: &ShardMap, leftovers: Leftovers) -> Option<()> {
+        let progress = self.cleanup.filter(|(of, _)| *of == leftovers).map(|(_, progress)| progress);
+        if !matches!(progress, Some(Cleanup::Deleted)) {
+            if let Some(destination) = leftovers.kept_for {
+                let copied_at = match progress {
+                    Some(Cleanup::Waiting(index)) => index,
+                    // The destination may not have learned of the last fence.
+                    _ => {
+                        self.send_map(destination, map).await?;
+                        self.applied_index_of(destination).await?
+                    }
+                };
+                self.cleanup = Some((leftovers, Cleanup::Waiting(copied_at)));
+                self.is_replicated(destination, copied_at).await?.then_some(())?;
+            }
+            self.clear(map.epoch, leftovers.slots).await?;
+            self.cleanup = Some((leftovers, Cleanup::Deleted));
+            tracing::info!(shard = leftovers.shard.0, "deleted the leftovers of an aborted slot migration");
+        }
+        // While slots move between other shards, their source writes the map.
+        let metadata = map.directory.first().copied().filter(|_| map.moving().is_none())?;
+        self.submit_step(metadata, SlotMigrationStep::Decide(Box::new(map.without_leftovers(&leftovers)))).await
+    }
+
+    /// Deletes this shard's records of slots that it does not own.
+    async fn clear(&self, epoch: u64, mut remaining: Slots) -> Option<()> {
+        while !remaining.is_empty() {
+            let scan = self.replica.ok_or_report(SlotScan::run(&self.replica.state, remaining).await)?;
+            let slots = scan.lowest(&remaining, usize::MAX, usize::MAX);
+            while let keys = scan.take(&slots)?
+                && !keys.is_empty()
+            {
+                for keys in keys.rchunks(SLOT_BATCH_RECORDS_MAX) {
+                    let step = SlotMigrationStep::Clear { epoch, keys: keys.to_vec() };
+                    self.submit_step(self.replica.shard(), step).await?;
+                }
+            }
+            remaining = remaining.without(&slots);
+        }
+        Some(())
     }
 
     async fn applied_index_of(&self, shard: ShardId) -> Option<u64> {

@@ -14,5 +14,6 @@ pub mod read_index;
 pub mod runtime;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_data;
+pub(crate) mod snapshot_throttle;
 pub mod state_machine;
 pub mod types;

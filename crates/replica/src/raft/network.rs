@@ -24,6 +24,7 @@ use crate::raft::codec::{
 };
 use crate::raft::snapshot::send_snapshot;
 use crate::raft::snapshot_data::{Snapshot, SnapshotData};
+use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::raft::state_machine::Raft;
 use crate::raft::types::{Member, Types, Vote};
 use crate::transport::client::{CallError, ERROR_DELAY, PeerConnection, PeerPool, PendingCall};
@@ -37,6 +38,7 @@ const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 /// Creates the RPC clients of one replica.
 pub struct Network {
     pub peers: Arc<PeerPool>,
+    snapshots: Arc<SnapshotThrottle>,
     pub shard: u32,
     /// The Raft handle, set once the replica runs. Used to send [`leader_age_ms`] with each append.
     pub raft: Arc<OnceLock<Raft>>,
@@ -45,8 +47,8 @@ pub struct Network {
 }
 
 impl Network {
-    pub fn new(peers: Arc<PeerPool>, shard: u32) -> Self {
-        Self { peers, shard, raft: Arc::default(), is_proposing: Arc::default() }
+    pub fn new(peers: Arc<PeerPool>, snapshots: Arc<SnapshotThrottle>, shard: u32) -> Self {
+        Self { peers, snapshots, shard, raft: Arc::default(), is_proposing: Arc::default() }
     }
 }
 
@@ -86,6 +88,7 @@ pub fn decode_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>,
 
 pub struct RaftClient {
     peers: Arc<PeerPool>,
+    snapshots: Arc<SnapshotThrottle>,
     /// The target node's name. Its connection is looked up per call, because its address may not be known yet.
     node: String,
     shard: u32,
@@ -100,8 +103,8 @@ impl RaftNetworkFactory<Types> for Network {
 
     async fn new_client(&mut self, target: u64, node: &Member) -> RaftClient {
         let (peers, node, raft) = (self.peers.clone(), node.name.clone(), self.raft.clone());
-        let is_proposing = self.is_proposing.clone();
-        RaftClient { peers, node, shard: self.shard, replica: target, append_kind: Kind::Append, raft, is_proposing }
+        let (snapshots, is_proposing, append_kind) = (self.snapshots.clone(), self.is_proposing.clone(), Kind::Append);
+        RaftClient { peers, snapshots, node, shard: self.shard, replica: target, append_kind, raft, is_proposing }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> RaftClient {
@@ -143,6 +146,13 @@ impl RaftClient {
 
     pub(super) fn is_proposing(&self) -> bool {
         self.is_proposing.load(Ordering::Relaxed)
+    }
+
+    /// Whether the target replica votes.
+    fn is_voter(&self) -> bool {
+        let Some(raft) = self.raft.get() else { return false };
+        let membership = raft.metrics().borrow_watched().membership_config.clone();
+        membership.voter_ids().any(|id| id == self.replica)
     }
 
     fn connection(&self) -> Option<Arc<PeerConnection>> {
@@ -249,7 +259,8 @@ impl RaftNetworkV2<Types> for RaftClient {
             sleep(ERROR_DELAY).await;
             return Err(StreamingError::Unreachable(Unreachable::new(&CallError::NotSent)));
         };
-        let sending = send_snapshot(connection, (self.shard, self.replica), vote, snapshot);
+        let sending =
+            send_snapshot(connection, &self.snapshots, (self.shard, self.replica), self.is_voter(), vote, snapshot);
         tokio::select! {
             biased;
             closed = cancel => Err(StreamingError::Closed(closed)),

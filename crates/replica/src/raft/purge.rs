@@ -11,6 +11,7 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::timeout;
 
 use crate::raft::log_store::LogStore;
+use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::replica::Replica;
 use crate::transport::client::PeerPool;
 
@@ -20,6 +21,8 @@ const RETAINED_BYTES: u64 = 512 << 10;
 const LAGGING_FACTOR: u64 = 512;
 /// A small limit on entries lowers [`RETAINED_BYTES`] to this much per entry, so that simulations reach both limits.
 const RETAINED_BYTES_PER_ENTRY: u64 = 64;
+/// The most that a log keeps for a member that is receiving a snapshot.
+const HELD_BYTES_MAX: u64 = 4 << 30;
 /// Peers report their log positions about as often.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -108,7 +111,12 @@ impl EntrySizes {
 }
 
 /// Purges the replica's log until aborted.
-pub(crate) async fn run(replica: Arc<Replica>, log: LogStore, peers: Arc<PeerPool>, retention: Retention) {
+pub(crate) async fn run(
+    replica: Arc<Replica>,
+    log: LogStore,
+    (peers, snapshots): (Arc<PeerPool>, Arc<SnapshotThrottle>),
+    retention: Retention,
+) {
     // A leader postpones a purge while it sends the entries, so the log can start earlier than this.
     let mut first = 0;
     loop {
@@ -118,7 +126,12 @@ pub(crate) async fn run(replica: Arc<Replica>, log: LogStore, peers: Arc<PeerPoo
         first = first.max(log.first_index());
         let (range, applied) = ((first, log.last_index()), replica.state.applied_index());
         let replicated = replicated_index(&replica, &peers);
-        if let Some(index) = log.with_sizes(|sizes| retention.purge_point(sizes, range, applied, replicated))
+        let held = snapshots.held_index(replica.shard().0);
+        let point = log.with_sizes(|sizes| {
+            let limit = held.map_or(u64::MAX, |held| held.max(sizes.keeping(HELD_BYTES_MAX).unwrap_or(0)));
+            retention.purge_point(sizes, range, applied.min(limit), replicated)
+        });
+        if let Some(index) = point
             && timeout(INTERVAL, purge(&replica, index)).await == Ok(true)
         {
             first = index + 1;

@@ -21,6 +21,7 @@ use tokio::time::sleep;
 
 use crate::raft::codec::{Compact, Malformed};
 use crate::raft::snapshot_data::{Cursor, Snapshot, SnapshotData};
+use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::raft::state_machine::Raft;
 use crate::raft::types::{SnapshotMeta, Types, Vote};
 use crate::state::State;
@@ -110,19 +111,28 @@ fn to_streaming_error(error: &CallError) -> StreamingError<Types> {
 /// Sends a snapshot to `to` (shard, replica id) and returns the receiver's vote.
 pub async fn send_snapshot(
     connection: Arc<PeerConnection>,
+    throttle: &SnapshotThrottle,
     to: (u32, u64),
+    is_voter: bool,
     vote: Vote,
     snapshot: Snapshot,
 ) -> Result<Vote, StreamingError<Types>> {
     let id = crate::raft::runtime::Runtime::thread_rng().next_u64();
     let mut cursor = Cursor::default();
-    let mut sequence = 0;
+    let (mut sequence, mut large) = (0, None);
     loop {
+        // Only a receiver that has taken the first chunk gets a turn, so that an unreachable one blocks no other.
+        if sequence > 0 && large.is_none() {
+            large = Some(throttle.begin_large(to, snapshot.meta.last_log_id.map_or(0, |id| id.index), is_voter).await);
+        }
+        let started = throttle.ready().await;
         let read = snapshot.snapshot.chunk(&mut cursor);
         let pairs = read.map_err(|error| network_error(&error))?.unwrap_or_default();
         let chunk = Chunk { vote, meta: snapshot.meta.clone(), snapshot: id, sequence, last: cursor.done, pairs };
         let payload = codec::wrap_record(codec::Kind::Chunk, &chunk.encode());
-        match send_chunk(&connection, to, payload).await? {
+        let response = send_chunk(&connection, to, payload.clone()).await?;
+        throttle.count(payload.len(), started);
+        match response {
             ChunkResponse::Vote(vote) => return Ok(vote),
             ChunkResponse::Next(next) if next == sequence + 1 && !chunk.last => sequence = next,
             ChunkResponse::Next(_) => {

@@ -13,6 +13,7 @@ use openraft::{EntryPayload, OptionalSend};
 
 use crate::error::{Error, to_io_error};
 use crate::failpoints::APPLIED;
+use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_data::{Snapshot, SnapshotData};
 use crate::raft::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
 use crate::state::{EntryChanges, State, StateSnapshot};
@@ -24,11 +25,14 @@ pub type Raft = openraft::Raft<Types, StateMachine>;
 
 /// Adapts a replica's [`State`] to openraft's state machine trait. Clones share the same state.
 #[derive(Clone)]
-pub struct StateMachine(Arc<State>);
+pub struct StateMachine {
+    state: Arc<State>,
+    log: LogStore,
+}
 
 impl StateMachine {
-    pub fn new(state: Arc<State>) -> Self {
-        Self(state)
+    pub fn new(state: Arc<State>, log: LogStore) -> Self {
+        Self { state, log }
     }
 
     /// `is_proposer` is true if this replica proposed the entry and still waits for its replies.
@@ -58,9 +62,9 @@ impl StateMachine {
                 events = applied.events;
             }
         }
-        self.0.commit(change)?;
-        if let Some(observer) = self.0.observer.get().filter(|_| !events.is_empty()) {
-            observer.applied(self.0.shard, &events, is_proposer);
+        self.state.commit(change)?;
+        if let Some(observer) = self.state.observer.get().filter(|_| !events.is_empty()) {
+            observer.applied(self.state.shard, &events, is_proposer);
         }
         Ok(replies)
     }
@@ -69,13 +73,18 @@ impl StateMachine {
     fn apply_commands(&self, data: &bytes::Bytes, log_index: u64) -> Result<ApplyResult, Error> {
         let entry = decode_entry(data)?;
         #[cfg(kindred_mutants)]
-        let entry = self.0.mutant_restamp(entry);
-        let applied =
-            self.0.read(|view, _| catch_unwind(AssertUnwindSafe(|| apply(view, &entry, log_index, self.0.region))));
+        let entry = self.state.mutant_restamp(entry);
+        let applied = self
+            .state
+            .read(|view, _| catch_unwind(AssertUnwindSafe(|| apply(view, &entry, log_index, self.state.region))));
         match applied {
             Ok(applied) => applied.map_err(Error::from),
             Err(_) => {
-                tracing::error!(shard = self.0.shard.0, log_index, "an invariant was broken; stopping this replica");
+                tracing::error!(
+                    shard = self.state.shard.0,
+                    log_index,
+                    "an invariant was broken; stopping this replica"
+                );
                 Err(Error::Raft(format!("an invariant was broken at log index {log_index}")))
             }
         }
@@ -84,18 +93,19 @@ impl StateMachine {
     /// A follower learns of a commit with the next append. Applying at once would occupy its thread while the leader
     /// waits for the acknowledgement of that append, so it lets the sync finish and the response leave first.
     async fn let_acknowledgement_pass(&self) {
-        self.0.wait_for_log_writes().await;
+        self.state.wait_for_log_writes().await;
         tokio::task::yield_now().await;
     }
 
     fn record_error(&self, error: Error) -> io::Error {
-        self.0.health().record_error(&error);
+        self.state.health().record_error(&error);
         to_io_error(error)
     }
 
     fn take_snapshot(&self) -> Result<Snapshot, Error> {
-        let StateSnapshot { read, applied, membership, generation } = self.0.freeze()?;
-        let snapshot = SnapshotData::Frozen { read, shard: self.0.shard, generation, health: self.0.health().clone() };
+        let StateSnapshot { read, applied, membership, generation } = self.state.freeze()?;
+        let snapshot =
+            SnapshotData::Frozen { read, shard: self.state.shard, generation, health: self.state.health().clone() };
         Ok(Snapshot { meta: SnapshotMeta { last_log_id: applied, last_membership: membership }, snapshot })
     }
 }
@@ -109,23 +119,22 @@ impl RaftStateMachine<Types> for StateMachine {
     type SnapshotBuilder = Self;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
-        Ok(self.0.read(|_, live| (live.applied, live.membership.clone())))
+        Ok(self.state.read(|_, live| (live.applied, live.membership.clone())))
     }
 
     async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
     where
         S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + OptionalSend,
     {
-        let mut has_waited = false;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            if responder.is_none() && !has_waited && is_large(&entry) {
+            // A follower with a backlog must not wait, or a slow disk would limit it to one entry per sync.
+            if responder.is_none() && is_large(&entry) && self.log.last_index() == entry.log_id.index + 1 {
                 self.let_acknowledgement_pass().await;
-                has_waited = true;
             }
-            let (linked_accounts, index) = (self.0.failpoints().linked_accounts_in(&entry), entry.log_id.index);
+            let (linked_accounts, index) = (self.state.failpoints().linked_accounts_in(&entry), entry.log_id.index);
             let replies = self.apply_one(entry, responder.is_some()).map_err(|error| self.record_error(error))?;
-            self.0.failpoints().reach(APPLIED, &linked_accounts, index).await;
+            self.state.failpoints().reach(APPLIED, &linked_accounts, index).await;
             if let Some(responder) = responder {
                 responder.send(replies);
             }
@@ -140,11 +149,11 @@ impl RaftStateMachine<Types> for StateMachine {
     async fn install_snapshot(&mut self, meta: &SnapshotMeta, snapshot: SnapshotData) -> io::Result<()> {
         let generation = match snapshot {
             SnapshotData::Staged { generation } => generation,
-            SnapshotData::Frozen { .. } => snapshot.copy_into(&self.0).map_err(|error| self.record_error(error))?,
+            SnapshotData::Frozen { .. } => snapshot.copy_into(&self.state).map_err(|error| self.record_error(error))?,
         };
-        let installed = self.0.install(generation, meta.last_log_id, meta.last_membership.clone()).await;
+        let installed = self.state.install(generation, meta.last_log_id, meta.last_membership.clone()).await;
         installed.map_err(|error| self.record_error(error))?;
-        tracing::info!(shard = self.0.shard.0, index = meta.last_log_id.map(|id| id.index), "snapshot installed");
+        tracing::info!(shard = self.state.shard.0, index = meta.last_log_id.map(|id| id.index), "snapshot installed");
         metrics::counter!(crate::metrics::SNAPSHOTS_INSTALLED).increment(1);
         Ok(())
     }

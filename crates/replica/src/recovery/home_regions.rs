@@ -1,4 +1,4 @@
-//! Reconciles the directory shard with the account shards, which lose their latest writes independently.
+//! Reconciles the directory shards with the account shards, which lose their latest writes independently.
 //!
 //! | Directory entry | Home region | Repair |
 //! |---|---|---|
@@ -6,6 +6,8 @@
 //! | deleted | has the account | delete it again, since its devices were signed out (I9) |
 //! | not deleted | deleted the account | mark the entry deleted |
 //! | claimed or home | has nothing | mark it claimed, so that the id can be registered again |
+//! | claimed or home | was abandoned | mark it lost, so that the id stays reserved |
+//! | none, or older than a forwarding record | that record's was abandoned | mark it lost, in that region |
 //!
 //! Migrating accounts are resolved first (docs/design/sharding.md). The region with the highest `home_epoch`, staged or
 //! live, has the newest copy and becomes the home region. The others keep a forwarding record.
@@ -42,8 +44,11 @@ impl Rebuild<'_> {
             })?;
         }
         for (shard, home) in &homes {
-            self.for_each_record(*shard, keys::forwarding_range, |rebuild, key, _| match key {
-                Key::Moved(account) => rebuild.repair_forwarding(map, (*shard, *home), account),
+            self.for_each_record(*shard, keys::forwarding_range, |rebuild, key, record| match (key, record) {
+                (Key::Moved(account), Record::Moved(moved)) => {
+                    rebuild.follow_into_abandoned(map, account, moved)?;
+                    rebuild.repair_forwarding(map, (*shard, *home), account)
+                }
                 _ => Ok(()),
             })?;
         }
@@ -111,6 +116,28 @@ impl Rebuild<'_> {
         changes.push((Key::Moved(account.clone()), Some(Record::Moved(to))));
         self.report.accounts = self.report.accounts.saturating_sub(1);
         self.change(shard, &changes)
+    }
+
+    /// Records a migration into an abandoned shard that the directory has lost. `check_missing` then marks the id lost.
+    fn follow_into_abandoned(&mut self, map: &ShardMap, id: &AccountId, moved: ForwardingRecord) -> Result<(), Error> {
+        let ForwardingRecord { home, home_epoch } = moved;
+        let is_abandoned = map.account(home, id).is_some_and(|owner| self.is_abandoned(owner, home, id));
+        if !is_abandoned || self.newest_copy(map, id)?.is_some() {
+            return Ok(());
+        }
+        let Some((directory, entry)) = self.directory_entry(map, id)? else { return Ok(()) };
+        let is_outdated = entry.as_ref().is_none_or(|entry| match entry.state {
+            DirectoryState::Claimed => true,
+            DirectoryState::Home { home_epoch: known } => known < home_epoch,
+            DirectoryState::Deleted | DirectoryState::Lost => false,
+        });
+        if !is_outdated {
+            return Ok(());
+        }
+        // An import adopts the claim id of a lost account.
+        let claim = entry.map_or(ClaimId([0; ClaimId::LEN]), |entry| entry.claim);
+        let entry = DirectoryEntry { account: id.clone(), claim, home, state: DirectoryState::Home { home_epoch } };
+        self.change(directory, &[(Key::Directory(id.clone()), Some(Record::Directory(entry)))])
     }
 
     /// Points a forwarding record at the current home region. Deletes it if the account is here or nowhere.
@@ -201,19 +228,25 @@ impl Rebuild<'_> {
 
     fn check_missing(&mut self, map: &ShardMap, entry: DirectoryEntry) -> Result<(), Error> {
         let Some(shard) = map.account(entry.home, &entry.account) else { return Ok(()) };
-        if entry.state == DirectoryState::Deleted {
+        if matches!(entry.state, DirectoryState::Deleted | DirectoryState::Lost)
+            || self.view(shard)?.get(&Key::Account(entry.account.clone()))?.is_some()
+        {
             return Ok(());
         }
-        if self.view(shard)?.get(&Key::Account(entry.account.clone()))?.is_none() {
+        let state = if self.is_abandoned(shard, entry.home, &entry.account) {
+            self.report.abandoned += 1;
+            DirectoryState::Lost
+        } else {
             self.report.missing += 1;
             if self.report.missing_sample.len() < MISSING_SAMPLE_MAX {
                 self.report.missing_sample.push(entry.account.clone());
             }
-            if let (DirectoryState::Home { .. }, Some(directory)) = (entry.state, map.directory(&entry.account)) {
-                // A new registration starts from the first home epoch.
-                let (key, state) = (Key::Directory(entry.account.clone()), DirectoryState::Claimed);
-                self.change(directory, &[(key, Some(Record::Directory(DirectoryEntry { state, ..entry })))])?;
-            }
+            // A new registration starts from the first home epoch.
+            DirectoryState::Claimed
+        };
+        if let Some(directory) = map.directory(&entry.account).filter(|_| state != entry.state) {
+            let key = Key::Directory(entry.account.clone());
+            self.change(directory, &[(key, Some(Record::Directory(DirectoryEntry { state, ..entry })))])?;
         }
         Ok(())
     }

@@ -3,7 +3,8 @@
 //! (docs/how-to/disaster-recovery.md).
 //!
 //! 1. [`inspect`] reads each data directory.
-//! 2. [`plan`] picks the most up-to-date replica of each shard and reports whether a quorum of it is present.
+//! 2. [`plan`] picks the most up-to-date replica of each shard and reports whether a quorum of it is present. It
+//!    also names the shards and slots that have none, which stop the recovery unless the operator abandons them.
 //! 3. [`recover`] stages those replicas beside the live state, applies the rest of their logs and advances all
 //!    counters. It then reconciles slots and home regions, and switches over in one synced batch that gives each shard
 //!    a new sole voter and a new log.
@@ -16,9 +17,12 @@
 //! **Invariant:** the survivor's live data is unchanged until that batch is durable. Other directories are only read.
 
 mod home_regions;
+mod lost_shards;
+mod lost_slots;
 mod rebuild;
 mod restore;
 pub(crate) mod slots;
+mod space;
 #[cfg(test)]
 mod tests;
 mod verify;
@@ -26,26 +30,33 @@ mod verify;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
 use kindred_core::limits::INCARNATIONS_MAX;
+use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::codec::decode_entry as decode_data;
 use kindred_store::engine::{Column, Engine};
 use kindred_store::keys::{self, MetaKey};
+use kindred_store::state::StateView;
 use openraft::EntryPayload;
 
 use crate::cluster::identity::StoredIdentity;
 use crate::error::Error;
+use crate::host::supervisor::Verdict;
 use crate::raft::log_store::{decode_entry, last_log_id};
 use crate::raft::meta::read_meta;
 use crate::raft::types::{LogEntry, LogId, Member, Membership};
 use crate::state::AppliedMeta;
 
 pub use crate::cluster::incarnation::{Incarnation, Incarnations};
+pub use lost_shards::LostShard;
 pub use restore::{INCARNATIONS_SKIPPED, RestoreTarget, can_restore_into, plan_restore, restore};
 pub use slots::latest_map;
+pub use space::Space;
 pub use verify::{BACKUP_FORMAT, BackupSummary, verify_backup};
 
 use self::rebuild::Rebuild;
@@ -63,6 +74,8 @@ pub struct DataDirInfo {
     pub incarnations: Incarnations,
     /// The replica of each shard that has a log or applied state in this data directory.
     pub shards: BTreeMap<ShardId, ReplicaInfo>,
+    /// The node registry, as far as it is applied.
+    registry: Registry,
 }
 
 #[derive(Clone, Debug)]
@@ -76,6 +89,10 @@ pub struct ReplicaInfo {
     pub applied: u64,
     /// The leader's wall clock in the latest entry that has one, or 0. For display only.
     pub wall_ms: u64,
+    /// The replica's state was found to differ from that of the other replicas.
+    pub is_diverged: bool,
+    /// The replica's own shard map at the end of its log; `None` for the initial map.
+    map: Option<ShardMap>,
     /// Every voter set that may be in effect.
     voters: Vec<BTreeSet<u64>>,
     members: BTreeMap<u64, Member>,
@@ -86,6 +103,12 @@ impl ReplicaInfo {
     pub fn voters(&self) -> Vec<&str> {
         let voters: BTreeSet<_> = self.voters.last().into_iter().flatten().collect();
         voters.into_iter().filter_map(|id| self.members.get(id)).map(|member| member.name.as_str()).collect()
+    }
+
+    /// Whether the replica has received the entry that added it to the shard. If not, it was still copying the log,
+    /// and may lack most of the shard.
+    pub fn is_complete(&self) -> bool {
+        self.members.contains_key(&self.replica)
     }
 }
 
@@ -99,8 +122,12 @@ pub struct Plan {
     pub supersedes: Option<u64>,
     /// The replica to recover each shard from, ordered by shard id.
     pub shards: Vec<ShardSource>,
-    /// Shards from a split that no given directory has. Their slots return to the source shard if it still has them.
+    /// The shards that no given directory has. Their slots return to a source shard that still has them.
     pub missing: Vec<ShardId>,
+    /// The missing shards that the operator must abandon. That is all of them, unless every node has every shard: the
+    /// survivor then only lags behind a split. Also the shards that own slots of which no selected replica has a copy.
+    pub lost: Vec<LostShard>,
+    can_abandon: bool,
 }
 
 /// The replica from which a shard is recovered.
@@ -113,6 +140,8 @@ pub struct ShardSource {
     pub from: usize,
     /// A majority of the voters is present, so no acknowledged write is lost.
     pub is_lossless: bool,
+    /// The shard was assigned to other nodes, so this replica may have stopped receiving entries long ago.
+    pub is_unassigned: bool,
 }
 
 impl Plan {
@@ -144,6 +173,8 @@ pub struct RecoveryReport {
     pub missing: u64,
     /// Up to [`MISSING_SAMPLE_MAX`] of the missing accounts.
     pub missing_sample: Vec<AccountId>,
+    /// Accounts of abandoned shards whose ids stay reserved. They do not count as missing.
+    pub abandoned: u64,
 }
 
 /// Describes a data directory without changing it. `map` must come from [`latest_map`].
@@ -169,7 +200,18 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
             shards.insert(shard, info);
         }
     }
-    Ok(DataDirInfo { node, cluster, incarnations, shards })
+    Ok(DataDirInfo { node, cluster, incarnations, shards, registry: applied_registry(engine, map)? })
+}
+
+fn applied_registry(engine: &dyn Engine, map: &ShardMap) -> Result<Registry, Error> {
+    if let Some(&shard) = map.directory.first()
+        && let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)?
+        && let Some(Record::Registry(registry)) =
+            StateView::new(engine, shard, applied.generation).get(&Key::Registry)?
+    {
+        return Ok(registry);
+    }
+    Ok(Registry::default())
 }
 
 /// Describes the shard's replica. Returns `None` if it has no log or applied state.
@@ -182,12 +224,15 @@ fn inspect_replica(engine: &dyn Engine, shard: ShardId) -> Result<Option<Replica
     let in_log = last_log_id(engine, shard)?;
     let (Some(replica), Some(last)) = (replica, in_log.max(purged).max(at)) else { return Ok(None) };
     let applied = at.map_or(0, |id| id.index);
+    let verdict = read_meta::<Verdict>(engine, shard, MetaKey::Diverged)?;
     let mut info = ReplicaInfo {
         replica,
         term: last.leader_id.term,
         last: last.index,
         applied,
         wall_ms: wall_ms(engine, shard, last.index)?,
+        is_diverged: verdict.is_some_and(|verdict| verdict.replica == replica),
+        map: lost_slots::final_map(engine, shard, last.index)?,
         voters: Vec::new(),
         members: BTreeMap::new(),
     };
@@ -281,17 +326,23 @@ pub fn plan(inspected: &[DataDirInfo], map: &ShardMap) -> Result<Plan, Error> {
             "this cluster has reached the limit of {INCARNATIONS_MAX} recoveries; export its accounts to a new cluster"
         ));
     }
-    let is_lost = |shard: ShardId| {
-        !map.is_initial(shard) && inspected.iter().all(|inspected| !inspected.shards.contains_key(&shard))
-    };
-    let missing = map.shards().into_iter().map(|(shard, _)| shard).filter(|shard| is_lost(*shard)).collect();
-    let sources = map
-        .hosted()
-        .into_iter()
-        .filter(|(shard, _)| !is_lost(*shard))
-        .map(|(shard, home)| choose_source(inspected, shard, home));
-    let (supersedes, shards) = ((latest > own).then_some(latest), sources.collect::<Result<_, _>>()?);
-    let plan = Plan { cluster: survivor.cluster, incarnation, supersedes, shards, missing };
+    let registry = inspected.iter().map(|inspected| &inspected.registry).max_by_key(|registry| registry.version);
+    let registry = registry.unwrap_or(&survivor.registry);
+    let shards: Vec<_> =
+        map.hosted().into_iter().filter_map(|shard| choose_source(inspected, registry, shard)).collect();
+    let is_missing = |shard: &ShardId| shards.iter().all(|source| source.shard != *shard);
+    let missing: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).filter(is_missing).collect();
+    if let Some(shard) = missing.iter().find(|shard| map.is_metadata(**shard)) {
+        return unrecoverable(format!(
+            "no given data directory has shard {shard}, which holds the cluster's keys; add one that does"
+        ));
+    }
+    let lost = missing.iter().filter(|shard| registry.is_partial() || map.is_initial(**shard));
+    let lost = lost.map(|shard| LostShard::new(*shard, map, registry)).collect();
+    let (supersedes, can_abandon) =
+        ((latest > own).then_some(latest), registry.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT);
+    let mut plan = Plan { cluster: survivor.cluster, incarnation, supersedes, shards, missing, lost, can_abandon };
+    plan.add_lost_slots(inspected, map, registry);
     // A fenced node may replace a later incarnation only with a quorum, which proves that recovery was unnecessary.
     if supersedes.is_some() && !plan.is_lossless() {
         return unrecoverable(format!(
@@ -303,27 +354,53 @@ pub fn plan(inspected: &[DataDirInfo], map: &ShardMap) -> Result<Plan, Error> {
     Ok(plan)
 }
 
-fn choose_source(inspected: &[DataDirInfo], shard: ShardId, home: Option<RegionIndex>) -> Result<ShardSource, Error> {
+/// The replica with the most up-to-date log. `None` if there is none, or only ones that were still being copied. A
+/// diverged replica is chosen only if no other is complete, and never counts toward a majority.
+fn choose_source(
+    inspected: &[DataDirInfo],
+    registry: &Registry,
+    (shard, home): (ShardId, Option<RegionIndex>),
+) -> Option<ShardSource> {
     let all = || inspected.iter().enumerate().filter_map(|(at, inspected)| Some((at, inspected.shards.get(&shard)?)));
-    let Some((from, best)) = all().max_by_key(|(at, info)| (info.term, info.last, Reverse(*at))) else {
-        return unrecoverable(format!("no given data directory has shard {shard}; add one that does"));
-    };
-    let is_lossless = best.is_majority(&all().map(|(_, info)| info.replica).collect());
-    Ok(ShardSource { shard, home, from, is_lossless })
+    // An incomplete replica that is ahead of a complete one has all its entries, and may be the best.
+    if registry.assignments.contains_key(&shard) && !all().any(|(_, info)| info.is_complete()) {
+        return None;
+    }
+    let sound = || all().map(|(_, info)| info).filter(|info| !info.is_diverged);
+    let has_sound = sound().any(ReplicaInfo::is_complete);
+    let (from, best) = all().max_by_key(|(at, info)| {
+        (has_sound && !info.is_diverged, info.term, info.last, !info.is_diverged, Reverse(*at))
+    })?;
+    let is_lossless = !best.is_diverged && best.is_majority(&sound().map(|info| info.replica).collect());
+    let is_unassigned = !registry.is_assigned(shard, &inspected[from].node);
+    Some(ShardSource { shard, home, from, is_lossless, is_unassigned })
 }
 
 /// Turns the first data directory into the whole cluster, using the data of all of them.
 ///
-/// Fails like [`inspect`] and [`plan`], or with [`Error::Corrupt`]. After any error except a failed sync, nothing has
-/// changed and the recovery can be repeated.
+/// Fails like [`inspect`] and [`plan`], if a shard is lost, or with [`Error::Corrupt`]. After any
+/// error except a failed sync, nothing has changed and the recovery can be repeated.
 pub fn recover(
     disks: &[&dyn Engine],
     map: &ShardMap,
     env: &Env,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<RecoveryReport, Error> {
+    recover_without(disks, map, &[], env, on_progress)
+}
+
+/// Like [`recover`], but gives up what is lost of the `abandoned` shards, which must pass
+/// [`Plan::check_abandoned`].
+pub fn recover_without(
+    disks: &[&dyn Engine],
+    map: &ShardMap,
+    abandoned: &[ShardId],
+    env: &Env,
+    on_progress: &mut dyn FnMut(Progress),
+) -> Result<RecoveryReport, Error> {
     let inspected = disks.iter().map(|disk| inspect(*disk, map)).collect::<Result<Vec<_>, _>>()?;
     let plan = plan(&inspected, map)?;
+    plan.check_abandoned(abandoned)?;
     let Some(survivor) = disks.first() else { return unrecoverable("no data directory was given") };
     let Some(identity) = StoredIdentity::read(*survivor)? else { return unrecoverable("the data directory is empty") };
     let mut rebuild = Rebuild::new(*survivor, identity, env, plan.incarnation, on_progress);
@@ -332,6 +409,7 @@ pub fn recover(
             rebuild.stage(disks[source.from], source, info)?;
         }
     }
+    rebuild.abandon(&plan, abandoned, map)?;
     let map = rebuild.reconcile_slots(map)?;
     rebuild.reconcile_homes(&map)?;
     rebuild.activate()

@@ -1,14 +1,15 @@
 //! Stages each shard's recovered state in a new generation, like a snapshot, then activates them all in one batch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use kindred_core::cluster::slots::Slots;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::Entry;
-use kindred_core::state_machine::state::{Change, Key, Record, View as _};
+use kindred_core::state_machine::state::{Change, Key, Record, Shard, View as _};
 use kindred_store::codec::{decode_entry as decode_data, verify_checksum};
 use kindred_store::engine::{Batch, Column, Durability, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
@@ -42,6 +43,12 @@ pub(super) struct Rebuild<'a> {
     on_progress: &'a mut dyn FnMut(Progress),
     records: u64,
     staged: BTreeMap<ShardId, StagedShard>,
+    /// The staged shards that start again empty.
+    pub(super) abandoned: BTreeSet<ShardId>,
+    /// The slots that the operator has given up, with their shard and its region.
+    pub(super) given_up: Vec<(ShardId, RegionIndex, Slots)>,
+    /// The slots that a migration's source may have begun to delete. It gets back those that no other shard has.
+    pub(super) cleared: Vec<(ShardId, Slots)>,
     /// The highest term of any shard.
     term: u64,
     members: BTreeMap<u64, Member>,
@@ -84,6 +91,9 @@ impl<'a> Rebuild<'a> {
             on_progress,
             records: 0,
             staged,
+            abandoned: BTreeSet::new(),
+            given_up: Vec::new(),
+            cleared: Vec::new(),
             term: 0,
             members,
             report,
@@ -117,13 +127,7 @@ impl<'a> Rebuild<'a> {
 
     /// Stages a shard from the given replica.
     pub(super) fn stage(&mut self, from: &dyn Engine, source: &ShardSource, info: &ReplicaInfo) -> Result<(), Error> {
-        let shard = source.shard;
-        let live = applied(self.engine, shard)?.map_or(1, |applied| applied.generation);
-        let Some(next) = live.checked_add(1) else {
-            return unrecoverable(format!("shard {shard} has exhausted its generation numbers"));
-        };
-        // Remove leftovers of an interrupted recovery or snapshot.
-        self.engine.commit(delete_other_generations(shard, live), Durability::Buffered)?;
+        let (shard, next) = (source.shard, self.empty_generation(source.shard)?);
         let (old, at) = applied(from, shard)?.map_or((1, None), |applied| (applied.generation, applied.applied));
         self.copy(from, shard, (old, next))?;
         let index = incarnation::with_incarnation(info.last, self.incarnation);
@@ -138,6 +142,25 @@ impl<'a> Rebuild<'a> {
         self.term = self.term.max(info.term);
         self.members.extend(info.members.values().map(|member| (member.node_id, member.clone())));
         self.advance_counters(shard)
+    }
+
+    /// Stages a shard that has only this record.
+    pub(super) fn stage_empty(&mut self, shard: ShardId, home: RegionIndex, record: Shard) -> Result<(), Error> {
+        let (generation, index) = (self.empty_generation(shard)?, incarnation::with_incarnation(1, self.incarnation));
+        self.staged.insert(shard, StagedShard { home, generation, index });
+        self.change(shard, &[(Key::Shard, Some(Record::Shard(record)))])?;
+        self.advance_counters(shard)
+    }
+
+    /// A generation without records, beside the survivor's live one.
+    fn empty_generation(&self, shard: ShardId) -> Result<u32, Error> {
+        let live = applied(self.engine, shard)?.map_or(FIRST_GENERATION, |applied| applied.generation);
+        let Some(next) = live.checked_add(1) else {
+            return unrecoverable(format!("shard {shard} has exhausted its generation numbers"));
+        };
+        // Remove leftovers of an interrupted recovery or snapshot.
+        self.engine.commit(delete_other_generations(shard, live), Durability::Buffered)?;
+        Ok(next)
     }
 
     /// Copies a state to another generation, verifying checksums.

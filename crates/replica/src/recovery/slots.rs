@@ -1,5 +1,8 @@
 //! Reconciles slot ownership, on which shards may disagree after losing writes. Each slot goes to the shard with its
 //! newest complete copy and is cleared from the others. Any slot migration in progress is dropped.
+//!
+//! Slots of the account directory that have no copy go to the metadata shard, where [`super::home_regions`] rebuilds
+//! their entries from the account shards.
 
 use std::collections::BTreeMap;
 
@@ -43,14 +46,21 @@ pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, E
 }
 
 /// A complete copy of some slots: (map epoch that it is at least as new as, shard, slots).
-type SlotCopy = (u64, ShardId, Slots);
+pub(super) type SlotCopy = (u64, ShardId, Slots);
 
 /// The copies that a shard has according to its `own` map.
-fn copies_in(shard: ShardId, own: &ShardMap) -> Vec<SlotCopy> {
-    // A source shard keeps migrated slots until every node has the destination's copy.
+pub(super) fn copies_in(shard: ShardId, own: &ShardMap) -> Vec<SlotCopy> {
+    // A source shard keeps migrated slots until all replicas of the destination have them.
     let outgoing = own.moving().filter(|migration| migration.from == shard);
     let outgoing = outgoing.map(|migration| (migration.start_epoch, shard, migration.slots));
-    [(own.epoch, shard, own.slots(shard))].into_iter().chain(outgoing).collect()
+    let kept = own.leftovers_of(shard).filter(|leftovers| leftovers.kept_for.is_some());
+    let kept = kept.map(|leftovers| (leftovers.start_epoch, shard, leftovers.slots));
+    [(own.epoch, shard, own.slots(shard))].into_iter().chain(outgoing).chain(kept).collect()
+}
+
+/// Whether the shard may have begun to delete its copies of slots that it no longer owns.
+pub(super) fn may_have_cleared(shard: ShardId, own: &ShardMap) -> bool {
+    own.remaining_slots().is_empty() || own.leftovers_of(shard).is_some()
 }
 
 /// The shards of a backup, each with the map in its own state.
@@ -62,7 +72,7 @@ pub(crate) type CutMaps = BTreeMap<ShardId, Option<ShardMap>>;
 pub(crate) fn slot_holders(first: &ShardMap, maps: &CutMaps) -> Result<(ShardMap, BTreeMap<ShardId, Slots>), String> {
     let own = |shard: &ShardId| maps.get(shard).and_then(Option::as_ref).unwrap_or(first);
     let latest = maps.keys().map(own).max_by_key(|map| map.epoch).unwrap_or(first);
-    if Settings::of_map(latest) != Settings::of_map(first) || latest.directory != first.directory {
+    if Settings::of_map(latest) != Settings::of_map(first) || latest.directory.first() != first.directory.first() {
         return Err("the shard map does not fit the settings".into());
     }
     if !latest.shards().iter().map(|(shard, _)| shard).eq(maps.keys()) {
@@ -70,20 +80,23 @@ pub(crate) fn slot_holders(first: &ShardMap, maps: &CutMaps) -> Result<(ShardMap
     }
     let copies: Vec<_> = maps.keys().flat_map(|shard| copies_in(*shard, own(shard))).collect();
     let mut holders = BTreeMap::new();
-    for region in &latest.regions {
+    let regions = latest.regions.iter().map(|region| {
+        (format!("region {}", region.name), region.shards.iter().map(|(shard, _)| *shard).collect::<Vec<_>>())
+    });
+    for (name, shards) in regions.chain([("the account directory".to_owned(), latest.directory.clone())]) {
         let mut lost = Slots::range(0..Slot::COUNT);
-        for (shard, slots) in assign_slots(region.shards.iter().map(|(shard, _)| *shard).collect(), &copies) {
+        for (shard, slots) in assign_slots(shards, &copies) {
             // The copies of fenced slots are unusable once the last slot is fenced, because the source may have begun
             // to delete them, and once the destination knows of the fence, because it may have written to them.
             let map = own(&shard);
             let is_superseded = map.moving().is_some_and(|migration| own(&migration.to).epoch >= map.epoch);
-            let has_fenced_copies = !map.remaining_slots().is_empty() && !is_superseded;
+            let has_fenced_copies = !may_have_cleared(shard, map) && !is_superseded;
             let unusable = if has_fenced_copies { Slots::default() } else { slots.without(&map.slots(shard)) };
             lost = lost.without(&slots.without(&unusable));
             holders.insert(shard, slots);
         }
         if !lost.is_empty() {
-            return Err(format!("no shard has all of slots {lost:?} of region {}", region.name));
+            return Err(format!("no shard has all of slots {lost:?} of {name}"));
         }
     }
     Ok((latest.clone(), holders))
@@ -96,7 +109,9 @@ impl Rebuild<'_> {
         let first = ShardMap::initial(&names, known.initial_per_region);
         let staged: Vec<_> = known.hosted().into_iter().filter(|(shard, _)| self.view(*shard).is_ok()).collect();
         let (mut copies, mut epoch) = (Vec::<SlotCopy>::new(), known.epoch);
-        for (shard, _) in &staged {
+        // Slots that were given up are empty, so any copy of them comes first.
+        copies.extend(self.given_up.iter().map(|(shard, _, slots)| (0, *shard, *slots)));
+        for (shard, _) in staged.iter().filter(|(shard, _)| !self.abandoned.contains(shard)) {
             let own = ShardMap::of(&self.view(*shard)?)?.unwrap_or_else(|| first.clone());
             epoch = epoch.max(own.epoch);
             copies.extend(copies_in(*shard, &own));
@@ -121,25 +136,31 @@ impl Rebuild<'_> {
                 ));
             }
         }
+        let directory = staged.iter().filter(|(_, home)| home.is_none()).map(|(shard, _)| *shard);
+        (map.directory, map.directory_slots) = assign_slots(directory.collect(), &copies).into_iter().unzip();
+        if let Some((metadata, others)) = map.directory_slots.split_first_mut() {
+            *metadata = others.iter().fold(Slots::range(0..Slot::COUNT), |rest, slots| rest.without(slots));
+        }
         for (shard, _) in &staged {
             self.apply_step(*shard, SlotMigrationStep::Learn { shard: *shard, map: Box::new(map.clone()) })?;
-            self.clear_unowned(*shard, &map)?;
+            self.clear_slots(*shard, map.epoch, &Slots::range(0..Slot::COUNT).without(&map.slots(*shard)))?;
         }
         Ok(map)
     }
 
-    fn clear_unowned(&mut self, shard: ShardId, map: &ShardMap) -> Result<(), Error> {
-        let (owned, mut after) = (map.slots(shard), None);
+    /// Deletes the records of `slots`, which the shard must not own under its own map, that of `epoch`.
+    pub(super) fn clear_slots(&mut self, shard: ShardId, epoch: u64, slots: &Slots) -> Result<(), Error> {
+        let mut after = None;
         loop {
             let mut keys = self.view(shard)?.keys(after.as_ref(), SLOT_BATCH_RECORDS_MAX)?;
             after = keys.last().cloned();
             if after.is_none() {
                 return Ok(());
             }
-            keys.retain(|key| key.slot().is_some_and(|slot| !owned.contains(slot)));
+            keys.retain(|key| key.slot().is_some_and(|slot| slots.contains(slot)));
             if !keys.is_empty() {
                 self.report.accounts -= keys.iter().filter(|key| matches!(key, Key::Account(_))).count() as u64;
-                self.apply_step(shard, SlotMigrationStep::Clear { epoch: map.epoch, keys })?;
+                self.apply_step(shard, SlotMigrationStep::Clear { epoch, keys })?;
             }
         }
     }

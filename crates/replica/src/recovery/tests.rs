@@ -5,13 +5,17 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use bytes::Bytes;
-use kindred_core::cluster::registry::{Node, NodeState, RegistryStep, Site};
-use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::assignment::Assignment;
+use kindred_core::cluster::registry::{Node, NodeState, Registry, RegistryStep, Site};
+use kindred_core::cluster::shard_map::{ShardMap, Stage};
+use kindred_core::cluster::slots::Slots;
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClaimId, ClusterId, PublicKey, RegionIndex, RequestId, ShardId};
 use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_core::migration::account::MoveStep;
-use kindred_core::model::{Account, Device, DirectoryState};
+use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
+use kindred_core::model::{Account, Device, DirectoryState, ForwardingRecord};
 use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
@@ -21,16 +25,17 @@ use kindred_store::codec::encode_entry as encode_data;
 use kindred_store::engine::{Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::simulated::SimEngine;
-use kindred_store::state::StateView;
+use kindred_store::state::{StateView, writes};
 use openraft::EntryPayload;
 
-use super::{DataDirInfo, Incarnation, Incarnations, RecoveryReport, inspect, plan, recover};
+use super::{DataDirInfo, Incarnation, Incarnations, RecoveryReport, Space, inspect, plan, recover, recover_without};
 use crate::cluster::identity::{ClusterIdentity, StoredIdentity};
 use crate::error::Error;
+use crate::host::supervisor::Verdict;
 use crate::raft::log_store::encode_entry;
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{Data, LogEntry, Member, Membership, log_id};
-use crate::state::AppliedMeta;
+use crate::state::{AppliedMeta, FIRST_GENERATION};
 
 const DIRECTORY: ShardId = ShardId(1);
 const HOME: ShardId = ShardId(100);
@@ -148,6 +153,21 @@ impl Disk {
         self
     }
 
+    /// Writes a record to the state that the shard's log is applied to.
+    fn with_record(self, shard: ShardId, key: Key, record: Record) -> Self {
+        let mut batch = writes(shard, FIRST_GENERATION, &[(key, Some(record))]);
+        let applied = AppliedMeta { generation: FIRST_GENERATION, applied: None, membership: Default::default() };
+        batch.push(put_meta(shard, MetaKey::Applied, &applied));
+        self.0.commit(batch, Durability::Synced).unwrap();
+        self
+    }
+
+    /// Sets the cluster version at which shards can be abandoned.
+    fn upgraded(self) -> Self {
+        let registry = Registry { cluster_version: ClusterVersion::PARTIAL_PLACEMENT, ..Registry::default() };
+        self.with_record(DIRECTORY, Key::Registry, Record::Registry(registry))
+    }
+
     fn inspect(&self) -> DataDirInfo {
         inspect(self.0.as_ref(), &map()).unwrap()
     }
@@ -241,6 +261,132 @@ fn each_shard_uses_the_most_up_to_date_log() {
         Disk::new(0).log(DIRECTORY, 1, vec![]).log(HOME, 1, vec![register_command("ann"), register_command("bob")]);
     let later = Disk::new(1).log(DIRECTORY, 1, vec![]).log(HOME, 2, vec![register_command("cleo")]);
     assert_eq!(plan(&[longer.inspect(), later.inspect()], &map()).unwrap().shards[1].from, 1);
+}
+
+/// Describes a disk of a cluster in which [`HOME`] has moved to nodes b and d, and is being copied to c.
+fn with_assignment(disk: &Disk) -> DataDirInfo {
+    let (mut info, voters) = (disk.inspect(), ["b", "c", "d"].map(String::from).to_vec());
+    info.registry.cluster_version = ClusterVersion::PARTIAL_PLACEMENT;
+    info.registry.assignments.insert(HOME, Assignment { voters, joining: vec!["c".into()], ..Assignment::default() });
+    info
+}
+
+#[test]
+fn half_copied_replica_does_not_count_and_a_former_one_is_marked() {
+    let (former, member, joining) = (disk(0, 6, 1), disk(1, 6, 3), disk(2, 6, 2));
+    // No membership in its log has this id.
+    joining.0.commit(vec![put_meta(HOME, MetaKey::Replica, &7_u64)], Durability::Synced).unwrap();
+    let planned =
+        |disks: &[&Disk]| plan(&disks.iter().map(|disk| with_assignment(disk)).collect::<Vec<_>>(), &map()).unwrap();
+    let lost = planned(&[&joining]);
+    let refusal = lost.check_abandoned(&[]).unwrap_err().to_string();
+    assert!(refusal.contains("shard 100 (region north, slots 0-1023, last on b, d)"), "{refusal}");
+    lost.check_abandoned(&[HOME]).unwrap();
+    let source = |disks: &[&Disk]| planned(disks).shards.get(1).map(|source| (source.from, source.is_unassigned));
+    assert_eq!(source(&[&former]), Some((0, true)));
+    assert_eq!(source(&[&former, &joining]), Some((1, false)), "it has all that the former replica has");
+    assert_eq!(source(&[&former, &joining, &member]), Some((2, false)));
+}
+
+#[test]
+fn nothing_is_abandoned_at_the_first_cluster_version() {
+    let planned = plan(&[Disk::new(0).log(DIRECTORY, 1, vec![]).inspect()], &map()).unwrap();
+    assert!(planned.check_abandoned(&[HOME]).unwrap_err().to_string().contains("at cluster version 1"));
+}
+
+#[test]
+fn little_free_space_is_only_a_warning() {
+    let survivor = disk(0, 6, 3);
+    let planned = plan(&[survivor.inspect()], &map()).unwrap();
+    let warning = |free_mib: u64| {
+        survivor.0.set_free_bytes(Some(free_mib << 20));
+        Space::measure(&[&*survivor.0], &planned).unwrap().warning()
+    };
+    assert_eq!(warning(64), None);
+    assert!(warning(10).unwrap().contains("has 10 MiB free, and a copy of every shard needs up to 64 MiB"));
+    assert_eq!(survivor.recover(&[]).unwrap().accounts, 3);
+}
+
+#[test]
+fn diverged_replica_is_the_last_resort_and_no_part_of_a_majority() {
+    let (diverged, sound) = (disk(0, 6, 3), disk(1, 6, 2));
+    let source = |replica: u64, disks: &[&Disk]| {
+        let verdict = Verdict { replica, cause: "checksum".into() };
+        diverged.0.commit(vec![put_meta(HOME, MetaKey::Diverged, &verdict)], Durability::Synced).unwrap();
+        let planned = plan(&disks.iter().map(|disk| disk.inspect()).collect::<Vec<_>>(), &map()).unwrap();
+        (planned.shards[1].from, planned.shards[1].is_lossless)
+    };
+    assert_eq!(source(1_000, &[&diverged, &sound]), (1, false));
+    assert_eq!(source(1_000, &[&diverged]), (0, false));
+    assert_eq!(source(7, &[&diverged, &sound]), (0, true), "the verdict is on an earlier replica");
+}
+
+#[test]
+fn slots_that_a_new_shard_never_received_must_be_named() {
+    const NEW: ShardId = ShardId(10_000);
+    let step = |step| envelope(Command::Transfer(step), Principal::Cluster);
+    let learn = |shard, map: &ShardMap| step(SlotMigrationStep::Learn { shard, map: Box::new(map.clone()) });
+    let moving = map().split(HOME).unwrap().with_stage(Stage::Moving);
+    let moved_below = |end: u16, epoch: u64| {
+        let mut next = ShardMap { epoch, ..moving.clone() };
+        let moved = Slots::range(512..end);
+        next.regions[0].shards = vec![(HOME, Slots::range(0..1_024).without(&moved)), (NEW, moved)];
+        next
+    };
+    let (half, done) = (moved_below(768, 4), ShardMap { transfer: None, ..moved_below(1_024, 6) });
+    let name_in = |first: char, slots: Slots| {
+        (0..10_000).map(|n| format!("{first}{n}")).find(|name| slots.contains(id(name).slot())).unwrap()
+    };
+    let (kept, lost) = (name_in('k', Slots::range(512..768)), name_in('l', Slots::range(768..1_024)));
+    let stage = |name: &str, epoch: u64| {
+        let applied = apply(&Memory::default(), &entry(1, register_command(name)), 1, RegionIndex(0)).unwrap();
+        let accounts = applied.changes.into_iter().filter(|(key, _)| matches!(key, Key::Account(_)));
+        let records = accounts.map(|(key, record)| (key, record.unwrap())).collect();
+        step(SlotMigrationStep::Stage(Box::new(SlotBatch { epoch, time_ms: 10, idle_ms: 10, records })))
+    };
+    let received = vec![learn(NEW, &moving), stage(&kept, moving.epoch), learn(NEW, &half), stage(&lost, half.epoch)];
+    let survivor = Disk::new(0).upgraded().log(DIRECTORY, 1, vec![claim_command(&kept), claim_command(&lost)]);
+    let survivor = survivor.log(HOME, 1, vec![learn(HOME, &done)]).log(NEW, 1, received);
+
+    let run = |abandoned: &[ShardId]| recover_without(&[&*survivor.0], &done, abandoned, &env(), &mut |_| {});
+    let untouched = survivor.dump();
+    let refusal = run(&[]).unwrap_err().to_string();
+    assert!(refusal.contains("has part of shard 10000 (region north, slots 768-1023,"), "{refusal}");
+    assert!(run(&[HOME, NEW]).unwrap_err().to_string().contains("shard 100 cannot be abandoned"));
+    assert_eq!(survivor.dump(), untouched);
+    let report = run(&[NEW]).unwrap();
+    assert_eq!((report.accounts, report.abandoned, report.missing), (1, 1, 0));
+    assert_eq!([&kept, &lost].map(|name| survivor.get(NEW, &Key::Account(id(name))).is_some()), [true, false]);
+    assert_eq!(survivor.directory(&lost), Some(DirectoryState::Lost));
+
+    // A source that has fenced every slot gets them back, but may have deleted their accounts.
+    let fenced = moved_below(1_024, 5);
+    let clearing = Disk::new(0).upgraded().log(DIRECTORY, 1, vec![claim_command(&lost)]);
+    let clearing = clearing.log(HOME, 1, vec![learn(HOME, &fenced)]).log(NEW, 1, vec![learn(NEW, &half)]);
+    let report = recover_without(&[&*clearing.0], &fenced, &[], &env(), &mut |_| {}).unwrap();
+    assert_eq!((report.abandoned, report.missing, clearing.directory(&lost)), (1, 0, Some(DirectoryState::Lost)));
+
+    // Abandoning the source does not cover them.
+    let without_source = Disk::new(0).upgraded().log(DIRECTORY, 1, vec![]).log(NEW, 1, vec![learn(NEW, &half)]);
+    let planned = plan(&[inspect(&*without_source.0, &done).unwrap()], &done).unwrap();
+    assert!(planned.check_abandoned(&[HOME]).unwrap_err().to_string().contains("part of shard 10000"));
+    planned.check_abandoned(&[HOME, NEW]).unwrap();
+}
+
+#[test]
+fn id_that_moved_into_an_abandoned_shard_stays_reserved() {
+    let map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1);
+    let moved = Record::Moved(ForwardingRecord { home: RegionIndex(1), home_epoch: 2 });
+    for claims in [vec![claim_command("ann")], vec![]] {
+        let disk = Disk::new(0).upgraded().with_record(HOME, Key::Moved(id("ann")), moved.clone());
+        let disk = disk.log(DIRECTORY, 1, claims).log(HOME, 1, vec![]);
+        let report = recover_without(&[&*disk.0], &map, &[ShardId(200)], &env(), &mut |_| {}).unwrap();
+        assert_eq!((report.abandoned, report.missing), (1, 0));
+        let Some(Record::Directory(entry)) = disk.get(DIRECTORY, &Key::Directory(id("ann"))) else {
+            panic!("no directory entry")
+        };
+        assert_eq!((entry.home, entry.state), (RegionIndex(1), DirectoryState::Lost));
+    }
 }
 
 #[test]
@@ -344,7 +490,8 @@ fn incompatible_directories_are_refused() {
     other.set_identity(ClusterIdentity { cluster: Some(ClusterId([8; 16])), ..CLUSTER }, Incarnations::default());
     assert!(refused(&[survivor.inspect(), other.inspect()]).contains("different clusters"));
     let lacking = Disk::new(0).log(DIRECTORY, 1, vec![]);
-    assert!(refused(&[lacking.inspect()]).contains("has shard 100"));
+    assert!(lacking.recover(&[]).unwrap_err().to_string().contains("has shard 100 (region north, slots 0-1023"));
+    assert!(refused(&[Disk::new(0).log(HOME, 1, vec![]).inspect()]).contains("has shard 1, which holds"));
 
     // After recovery, the survivor's incarnation differs from the others'.
     let remaining = disk(1, 6, 3);

@@ -14,6 +14,7 @@ use tokio::time::sleep;
 
 use crate::error::Error;
 use crate::raft::snapshot_data::{Cursor, SnapshotData};
+use crate::state::size::SlotSizes;
 use crate::state::{State, StateSnapshot};
 
 /// Shard time between checksums of a small shard.
@@ -48,6 +49,8 @@ struct Schedule {
     /// Size of the state at the latest checksum.
     bytes: u64,
     latest: Option<Checksum>,
+    /// Sizes at the latest checksum.
+    slot_sizes: Option<SlotSizes>,
 }
 
 impl Checksums {
@@ -73,6 +76,14 @@ impl Checksums {
     }
 }
 
+impl State {
+    /// The bytes in the slots that the shard owns now, as of the latest checksum. `None` before the first.
+    pub(crate) fn bytes(&self) -> Option<u64> {
+        let map = self.shard_map.latest();
+        Some(self.checksums.schedule.lock().slot_sizes.as_mut()?.owned_by(self.shard, &map))
+    }
+}
+
 /// Computes the checksums that [`Checksums::on_applied`] starts, until aborted.
 pub(crate) async fn run(state: Arc<State>) {
     let checksums = &state.checksums;
@@ -83,7 +94,9 @@ pub(crate) async fn run(state: Arc<State>) {
         let mut schedule = checksums.schedule.lock();
         schedule.is_running = false;
         match computed {
-            Ok((checksum, bytes)) => (schedule.latest, schedule.bytes) = (Some(checksum), bytes),
+            Ok((checksum, bytes, slot_sizes)) => {
+                (schedule.latest, schedule.bytes, schedule.slot_sizes) = (Some(checksum), bytes, Some(slot_sizes));
+            }
             Err(error) => {
                 tracing::error!(shard = state.shard.0, %error, "cannot compute the state checksum");
                 state.health().record_error(&error);
@@ -92,19 +105,21 @@ pub(crate) async fn run(state: Arc<State>) {
     }
 }
 
-/// Returns the snapshot's checksum and size. The hash is part of the peer protocol and must not change.
-async fn compute(state: &State, snapshot: StateSnapshot) -> Result<(Checksum, u64), Error> {
+/// Returns the snapshot's checksum and sizes. The hash is part of the peer protocol and must not change.
+async fn compute(state: &State, snapshot: StateSnapshot) -> Result<(Checksum, u64, SlotSizes), Error> {
     let StateSnapshot { read, applied, generation, .. } = snapshot;
     let data = SnapshotData::Frozen { read, shard: state.shard, generation, health: state.health().clone() };
     let (mut cursor, mut digest, mut bytes) = (Cursor::default(), Digest([0; 32]), 0);
+    let mut slot_sizes = SlotSizes::default();
     while let Some(pairs) = data.chunk(&mut cursor)? {
         let before = bytes;
         for (key, value) in pairs {
             digest = sha256(&[&digest.0, &(key.len() as u64).to_be_bytes(), &key, &value]);
             bytes += (key.len() + value.len()) as u64;
+            slot_sizes.add(&key, &value);
         }
         sleep(CHUNK_PAUSE_MIN.max(Duration::from_millis((bytes - before) * 1_000 / BYTES_PER_SECOND_MAX))).await;
     }
     let value = digest.0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head));
-    Ok((Checksum { index: applied.map_or(0, |id| id.index), value }, bytes))
+    Ok((Checksum { index: applied.map_or(0, |id| id.index), value }, bytes, slot_sizes))
 }

@@ -1,14 +1,17 @@
 //! A replica's applied state: consistent reads, commits, snapshot staging and change notifications.
 
 pub mod cache;
+pub(crate) mod change_log;
 pub(crate) mod checksum;
 pub mod health;
 pub(crate) mod release_tap;
 pub(crate) mod shard_map;
+mod size;
 pub(crate) mod slot_scan;
 pub mod timer_floor;
+pub(crate) mod watchers;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -35,12 +38,14 @@ use crate::raft::codec::{Compact, compact_struct};
 use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::types::{LogId, StoredMembership};
 use crate::state::cache::{CachedView, Namespace, RecordCache};
+use crate::state::change_log::ChangeLog;
 use crate::state::checksum::Checksums;
 use crate::state::health::Health;
 use crate::state::release_tap::ReleaseTap;
 use crate::state::shard_map::SharedShardMap;
 use crate::state::slot_scan::WriteTap;
 use crate::state::timer_floor::TimerFloor;
+use crate::state::watchers::{Watcher, Watchers};
 
 /// The generation in use until a snapshot is installed.
 pub const FIRST_GENERATION: u32 = 1;
@@ -51,7 +56,8 @@ pub struct State {
     engine: Arc<dyn Engine>,
     env: Env,
     live: RwLock<LiveState>,
-    watchers: Watchers,
+    watchers: Watchers<Aggregate>,
+    pub(crate) change_log: ChangeLog,
     effects: watch::Sender<u64>,
     entries_applied: AtomicU64,
     has_suspensions: AtomicBool,
@@ -114,8 +120,13 @@ pub fn decode_position(record: &Bytes) -> Option<(u32, Option<LogId>)> {
 
 /// Decodes the voter ids from a [`MetaKey::Applied`] value. A joint configuration has two sets, the new one last.
 pub fn decode_voters(record: &Bytes) -> Option<Vec<BTreeSet<u64>>> {
+    Some(decode_membership(record)?.membership().get_joint_config().clone())
+}
+
+/// Decodes the last applied membership from a [`MetaKey::Applied`] value.
+pub fn decode_membership(record: &Bytes) -> Option<StoredMembership> {
     let stored = kindred_store::codec::unwrap_record(MetaKey::Applied.kind(), record).ok()?;
-    Some(AppliedMeta::decode(stored).ok()?.membership.membership().get_joint_config().clone())
+    Some(AppliedMeta::decode(stored).ok()?.membership)
 }
 
 impl State {
@@ -146,6 +157,7 @@ impl State {
             env,
             live: RwLock::new(live),
             watchers: Watchers::default(),
+            change_log: ChangeLog::new(applied.map_or(0, |id| id.index)),
             effects: watch::Sender::new(0),
             entries_applied: AtomicU64::new(0),
             has_suspensions: AtomicBool::new(suspended_accounts > 0),
@@ -202,14 +214,22 @@ impl State {
     }
 
     /// Subscribes to changes of `aggregate`, for [`kindred_wire::shards::Shards::changed`].
-    pub fn watch(&self, aggregate: Aggregate) -> Watcher {
+    pub fn watch(&self, aggregate: Aggregate) -> Watcher<Aggregate> {
         self.watchers.watch(aggregate)
+    }
+
+    /// Tells all watchers, here and on other nodes, that anything may have changed.
+    pub(crate) fn wake_watchers(&self) {
+        self.watchers.notify_all();
+        self.change_log.reset(self.applied_index());
     }
 
     /// Waits for any write in progress and blocks all further writes.
     pub fn retire(&self) {
-        let _guard = self.live.write();
+        let guard = self.live.write();
         self.health.retire();
+        drop(guard);
+        self.wake_watchers();
     }
 
     pub fn health(&self) -> &Arc<Health> {
@@ -255,6 +275,7 @@ impl State {
         self.checksums.on_applied(times_ms, self);
         self.entries_applied.fetch_add(1, Ordering::Relaxed);
         self.watchers.notify(&change.touched);
+        self.change_log.record(change.log_id.index, &change.touched);
         if change.effects {
             self.effects.send_modify(|n| *n += 1);
         }
@@ -318,7 +339,7 @@ impl State {
             self.has_suspensions.store(suspended_accounts > 0, Ordering::Relaxed);
             self.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;
         }
-        self.watchers.notify_all();
+        self.wake_watchers();
         self.effects.send_modify(|n| *n += 1);
         Ok(())
     }
@@ -392,54 +413,4 @@ pub struct EntryChanges {
 fn load_shard(view: StateView<'_>, shard_map: &SharedShardMap) -> Result<Shard, Error> {
     ShardMap::of(&view)?.iter().for_each(|map| shard_map.observe(map));
     Ok(Shard::of(&view)?)
-}
-
-type Senders = Arc<Mutex<BTreeMap<Aggregate, watch::Sender<u64>>>>;
-
-/// Change notifications by aggregate. Holds entries only while a watch is open.
-#[derive(Default)]
-struct Watchers(Senders);
-
-impl Watchers {
-    fn watch(&self, aggregate: Aggregate) -> Watcher {
-        let mut senders = self.0.lock();
-        let sender = senders.entry(aggregate.clone()).or_insert_with(|| watch::Sender::new(0));
-        Watcher { changes: sender.subscribe(), senders: self.0.clone(), aggregate }
-    }
-
-    fn notify(&self, touched: &[Aggregate]) {
-        let senders = self.0.lock();
-        for sender in touched.iter().filter_map(|aggregate| senders.get(aggregate)) {
-            sender.send_modify(|n| *n += 1);
-        }
-    }
-
-    fn notify_all(&self) {
-        let senders = self.0.lock();
-        senders.values().for_each(|sender| sender.send_modify(|n| *n += 1));
-    }
-}
-
-pub struct Watcher {
-    changes: watch::Receiver<u64>,
-    senders: Senders,
-    aggregate: Aggregate,
-}
-
-impl Watcher {
-    /// Completes on the next change since subscribing.
-    pub async fn changed(&mut self) {
-        if self.changes.changed().await.is_err() {
-            std::future::pending::<()>().await;
-        }
-    }
-}
-
-impl Drop for Watcher {
-    fn drop(&mut self) {
-        let mut senders = self.senders.lock();
-        if senders.get(&self.aggregate).is_some_and(|sender| sender.receiver_count() <= 1) {
-            senders.remove(&self.aggregate);
-        }
-    }
 }

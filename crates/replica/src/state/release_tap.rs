@@ -17,9 +17,9 @@ use super::State;
 /// The stored records of each released account, without the key prefix.
 pub(crate) type ReleasedAccounts = BTreeMap<AccountId, Vec<(Bytes, Bytes)>>;
 
-/// The shard's open [`Releases`], if any. A node takes one backup at a time.
+/// The shard's open [`Releases`]: one for each node whose backup reads this replica.
 #[derive(Default)]
-pub(super) struct ReleaseTap(Mutex<Weak<Releases>>);
+pub(super) struct ReleaseTap(Mutex<Vec<Weak<Releases>>>);
 
 /// Collects released accounts until it is dropped.
 pub(crate) struct Releases {
@@ -44,13 +44,20 @@ impl State {
         let live = self.live.read();
         let accounts = Mutex::new(Some(BTreeMap::new()));
         let releases = Arc::new(Releases { generation: live.generation, budget, accounts });
-        *self.release_tap.0.lock() = Arc::downgrade(&releases);
+        let mut open = self.release_tap.0.lock();
+        open.retain(|releases| releases.strong_count() > 0);
+        open.push(Arc::downgrade(&releases));
         releases
     }
 
     /// Call this under the state lock, before `changes` are written.
     pub(super) fn record_releases(&self, changes: &[Change]) {
-        let Some(releases) = self.release_tap.0.lock().upgrade() else { return };
+        for releases in self.release_tap.0.lock().iter().filter_map(Weak::upgrade) {
+            self.collect_into(&releases, changes);
+        }
+    }
+
+    fn collect_into(&self, releases: &Releases, changes: &[Change]) {
         let mut accounts = releases.accounts.lock();
         for change in changes {
             // A slot migration copies forwarding records too, but deletes no account with them.
@@ -58,7 +65,7 @@ impl State {
             let deleted = changes.iter().filter(|(key, record)| record.is_none() && key.belongs_to() == Some(id));
             let deleted: Vec<_> = deleted.map(|(key, _)| key).collect();
             if deleted.iter().any(|key| matches!(key, Key::Account(_))) {
-                match (accounts.as_mut(), self.read_stored(&releases, &deleted)) {
+                match (accounts.as_mut(), self.read_stored(releases, &deleted)) {
                     (Some(accounts), Some(records)) => _ = accounts.insert(id.clone(), records),
                     _ => *accounts = None,
                 }

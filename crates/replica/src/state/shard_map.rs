@@ -1,5 +1,5 @@
 //! The node's shard map: the newest one applied by a local replica or returned by any shard. Replicas store it in their
-//! state, so routing works without the directory shard.
+//! state, so routing works without the metadata shard.
 
 use std::sync::Arc;
 

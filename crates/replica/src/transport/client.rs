@@ -143,6 +143,11 @@ impl PeerConnection {
         replicas.binary_search_by_key(&shard.0, |report| report.shard).ok().map(|at| replicas[at])
     }
 
+    /// Reads the peer's latest report, while connected.
+    pub(crate) fn with_report<T>(&self, read: impl FnOnce(&PeerReport) -> T) -> Option<T> {
+        self.lock().report.as_ref().map(read)
+    }
+
     /// How far the peer's logs have ever been reported to reach.
     pub(crate) fn positions(&self) -> Vec<ReplicaReport> {
         self.lock().positions.to_vec()
@@ -515,12 +520,6 @@ impl PeerPool {
     /// All peer connections, ordered by node name.
     pub fn all(&self) -> Vec<Arc<PeerConnection>> {
         self.connections.read().values().map(|(connection, _)| connection.clone()).collect()
-    }
-
-    /// The connected peer that reports leading the shard with a quorum.
-    pub(crate) fn reported_leader(&self, shard: ShardId) -> Option<Arc<PeerConnection>> {
-        let leads = |report: ReplicaReport| report.is_leader && report.has_leader;
-        self.all().into_iter().find(|peer| peer.replica_report(shard).is_some_and(leads))
     }
 
     /// Probes every peer that has been silent for [`PROBE_AFTER`], connected or not.

@@ -7,12 +7,14 @@ use openraft::raft::{TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use super::frames::Hello;
 pub use super::frames::{Frame, Frames, Kind};
+use crate::backup::messages as backup;
 use crate::cluster::bootstrap::FormResponse;
 use crate::cluster::registry::{AddressBook, Announcement};
 use crate::raft::codec::Compact;
 use crate::raft::network::decode_append;
 use crate::raft::snapshot::Chunk;
 use crate::raft::types::Types;
+use crate::state::change_log::{ChangesReply, ChangesRequest};
 
 /// Decodes the payload of a request or response of this kind and encodes it again. Returns `None` if it is malformed,
 /// or if the kind's payload is not in the [`Compact`] encoding.
@@ -30,11 +32,13 @@ pub fn reencode(kind: Kind, payload: Bytes) -> Option<Bytes> {
             of::<VoteRequest<Types>>(&payload).or_else(|| of::<VoteResponse<Types>>(&payload))
         }
         Kind::TransferLeader => of::<TransferLeaderRequest<Types>>(&payload),
+        Kind::Backup => of::<backup::Request>(&payload).or_else(|| of::<backup::Reply>(&payload)),
         Kind::Snapshot => of::<Chunk>(&payload),
         Kind::Form => of::<FormResponse>(&payload),
         Kind::Heard => of::<AckQuery>(&payload),
         Kind::Announce => of::<Announcement>(&payload).or_else(|| of::<AddressBook>(&payload)),
         Kind::Standing => of::<ShardStatus>(&payload),
+        Kind::Changes => of::<ChangesRequest>(&payload).or_else(|| of::<ChangesReply>(&payload)),
         _ => None,
     }
 }

@@ -40,6 +40,9 @@ const IN_FLIGHT_MAX: usize = 4_096;
 const APPENDS_QUEUED_MAX: usize = 128;
 /// How long a node that has just been decommissioned may still forward calls, while load balancers stop sending any.
 const DECOMMISSION_GRACE: Duration = Duration::from_secs(30);
+/// What such a node may send.
+const FORWARDING: [Kind; 7] =
+    [Kind::Submit, Kind::Query, Kind::Heard, Kind::Read, Kind::Map, Kind::Changes, Kind::MayDelete];
 
 type Append = AppendEntriesRequest<Types>;
 /// The responses to the appends and heartbeats that openraft is processing.
@@ -221,9 +224,7 @@ impl PeerStream {
     fn is_allowed(&self, caller: &Hello, frame: &Frame) -> bool {
         match frame.kind() {
             Kind::Hello | Kind::Ping | Kind::Form => self.replicas.identity().is_compatible(caller),
-            kind if self.decommissioned_at.is_some() && !matches!(kind, Kind::Submit | Kind::Query | Kind::Heard) => {
-                false
-            }
+            kind if self.decommissioned_at.is_some() && !FORWARDING.contains(&kind) => false,
             _ => caller.cluster.is_some() && caller.cluster == self.replicas.identity().cluster(),
         }
     }
@@ -373,11 +374,19 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
             let span = frame.span("serve query");
             return span.scope(replicas.serve_query(shard, payload)).await.inspect_err(|e| span.fail(&e.failure));
         }
+        Kind::Read => {
+            let span = frame.span("serve query");
+            return replicas.serve_read(shard, &payload).inspect_err(|e| span.fail(&e.failure));
+        }
+        Kind::Map => return Ok(replicas.serve_map()),
+        Kind::MayDelete => return replicas.serve_may_delete(shard, payload).await,
         Kind::Join => return replicas.serve_join(shard, caller, payload).await,
         Kind::MayLeave => return replicas.serve_may_leave(shard, payload).await,
         Kind::Form => return replicas.serve_form(payload).await,
         Kind::Heard => return replicas.serve_ack_query(payload).await,
+        Kind::Changes => return replicas.serve_changes(shard, caller, payload).await,
         Kind::Health => return replicas.serve_health(payload),
+        Kind::Backup => return replicas.serve_backup(shard, caller, payload).await,
         Kind::Announce => return replicas.serve_announce(caller, payload).await,
         Kind::Standing => return replicas.serve_shard_status(shard).await,
         Kind::HandOver => return replicas.serve_transfer_leadership(shard, payload).await,

@@ -49,5 +49,5 @@ pub fn store(engine: Arc<dyn Engine>) -> (LogStore, StateMachine) {
     };
     let log = LogStore::open(context(), SHARD).unwrap();
     let state = Arc::new(State::open(context(), SHARD, RegionIndex(0)).unwrap());
-    (log, StateMachine::new(state))
+    (log.clone(), StateMachine::new(state, log))
 }

@@ -29,15 +29,15 @@
 //! | 41 Deleted | account | deleted account, permanent | Delete |
 //! | 60 Codes | account | account id with a recent code | code notices, Delete, Tick |
 //! | 61 CodeIndex | account, code digest | typed code, until a minute after its deadline | AttachCode, Tick |
-//! | 130 RegionKeys | none | cluster, in the first directory shard | RegionKeys |
+//! | 130 RegionKeys | none | cluster, in the metadata shard | RegionKeys |
 //! | 140 Revoked | log index (u64) | revoking entry, for `REVOCATION_TTL_MS` | sign-outs, suspensions, Tick |
-//! | 143 Registry | none | cluster, in the first directory shard | Registry |
+//! | 143 Registry | none | cluster, in the metadata shard | Registry |
 //! | 190 Replayed | session | revocation lost in a recovery, for `REVOCATION_TTL_MS` | recovery repair, Tick |
 //! | 200 StagedPayload | account | staged incoming account | account migration |
 //! | 201 Moved | account | account that migrated away, permanent | account migration |
 //! | 230 Suspensions | account | remote account with suspensions, for `SUSPENSION_MS_MAX` | Suspend, Lift, Tick |
 //! | 235 Handoff | account, session | handoff, until `HANDOFF_KEPT_MS` after its end | handoffs, sign-outs, Tick |
-//! | 240 Map | none | first directory shard, and shard that migrated slots | slot migration |
+//! | 240 Map | none | metadata shard, and shard that migrated slots | slot migration |
 //!
 //! # Column `meta`: shard ‖ tag (u8)
 //!
@@ -205,7 +205,8 @@ pub(crate) fn record(key: &Key) -> Vec<u8> {
     out
 }
 
-pub(crate) fn parse_record(bytes: &[u8]) -> Result<Key, Malformed> {
+/// Parses a key without the shard and generation prefix, as in a snapshot.
+pub fn parse_record(bytes: &[u8]) -> Result<Key, Malformed> {
     let mut reader = KeyReader(bytes);
     let key = parse_key(&mut reader)?;
     reader.end().map(|()| key)

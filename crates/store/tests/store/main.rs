@@ -11,6 +11,7 @@ mod codec;
 mod codes;
 mod compact_tickets;
 mod connections;
+mod directory;
 mod fuzz;
 mod golden;
 mod handoff;

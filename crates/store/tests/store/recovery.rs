@@ -1,7 +1,7 @@
 //! Round-trip and golden tests for post-recovery repair.
 
 use kindred_core::id::{PublicKey, SessionId, ShardId};
-use kindred_core::model::{EndReason, Stub};
+use kindred_core::model::{DirectoryState, EndReason, Stub};
 use kindred_core::recovery::repair::{LostSession, Repair};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
@@ -69,4 +69,13 @@ fn matches_golden_file() {
         golden.add("entry", &codec::encode_entry(&entry));
     }
     golden.check(GOLDEN);
+}
+
+#[test]
+fn lost_account_matches_golden_file() {
+    let record = Record::Directory(samples::directory_entry(DirectoryState::Lost));
+    let mut golden = Golden::default();
+    golden.add("entry", &codec::encode_record(&record));
+    golden.check(include_str!("golden_lost_account.txt"));
+    check_record(&Key::Directory(samples::account_id()), record);
 }

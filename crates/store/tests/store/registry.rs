@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use kindred_core::cluster::assignment::{Assignment, ReplicaPolicy};
 use kindred_core::cluster::registry::{
     DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
 };
@@ -100,4 +101,34 @@ fn cluster_version_2_matches_golden_file() {
     golden.add("key.meta.Diverged", &keys::meta(ShardId(1), keys::MetaKey::Diverged));
     golden.add("kind.Diverged", &[keys::MetaKey::Diverged.kind() as u8]);
     golden.check(include_str!("golden_cluster_version.txt"));
+}
+
+#[test]
+fn assignments_match_golden_file() {
+    let assignment = Assignment {
+        voters: vec!["eu-1".into(), "eu-2".into()],
+        learners: vec!["us-1".into()],
+        leader: Some("eu-2".into()),
+        is_leader_pinned: true,
+        joining: vec!["us-1".into()],
+    };
+    let policy = ReplicaPolicy { learners: Some(0), is_confined: true };
+    let record = Record::Registry(Registry {
+        assignments: BTreeMap::from([(ShardId(100), assignment.clone())]),
+        replica_policies: BTreeMap::from([(RegionIndex(1), policy)]),
+        ..Registry::default()
+    });
+    let steps = [
+        RegistryStep::Assign { version: 9, changes: vec![(ShardId(100), Some(assignment)), (ShardId(101), None)] },
+        RegistryStep::ReplicaPolicy { region: RegionIndex(1), policy },
+        RegistryStep::ReplicaPolicy { region: RegionIndex(2), policy: ReplicaPolicy::default() },
+        RegistryStep::PinLeader { shard: ShardId(100), node: "eu-1".into() },
+    ];
+    let entries = steps.map(Command::Registry).map(entry_of);
+    check_record(&Key::Registry, record.clone());
+    entries.iter().cloned().for_each(check_entry);
+    let mut golden = Golden::default();
+    golden.add("record", &codec::encode_record(&record));
+    golden.add_all("entry", entries, codec::encode_entry);
+    golden.check(include_str!("golden_assignments.txt"));
 }

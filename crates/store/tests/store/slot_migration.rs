@@ -3,6 +3,7 @@
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{AccountId, RegionIndex, ShardId, hex};
+use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::model::ForwardingRecord;
 use kindred_core::state_machine::command::{Command, Entry};
@@ -13,6 +14,7 @@ use kindred_store::{codec, keys};
 use crate::support::{check_answer, check_query, entry_of};
 
 const GOLDEN: &str = include_str!("golden_transfer.txt");
+const GOLDEN_ABORT: &str = include_str!("golden_transfer_abort.txt");
 const SHARD: ShardId = ShardId(101);
 
 fn map(stage: Stage) -> Box<ShardMap> {
@@ -73,4 +75,17 @@ fn round_trips_and_matches_golden_file() {
 fn batch_with_shard_level_record_is_refused() {
     let entry = entry(copy_step((Key::Shard, Record::Shard(Shard::default()))));
     assert!(codec::decode_entry(&codec::encode_entry(&entry)).is_err());
+}
+
+#[test]
+fn abort_round_trips_and_matches_golden_file() {
+    let kept = Leftovers { shard: SHARD, slots: Slots::range(512..640), start_epoch: 2, kept_for: Some(ShardId(100)) };
+    let staged = Leftovers { shard: ShardId(100), slots: Slots::default(), kept_for: None, ..kept };
+    let map = ShardMap { leftovers: vec![kept, staged], ..ShardMap::initial(&["eu".to_owned()], 2) };
+    let (record, entry) = (Record::Map(Box::new(map)), entry(SlotMigrationStep::Abort { start_epoch: 2 }));
+    let (record_bytes, entry_bytes) = (codec::encode_record(&record), codec::encode_entry(&entry));
+    assert_eq!(codec::decode_record(&Key::Map, &record_bytes), Ok(record));
+    assert_eq!(codec::decode_entry(&entry_bytes), Ok(entry));
+    let actual = format!("record {}\nentry {}\n", hex(&record_bytes), hex(&entry_bytes));
+    assert_eq!(actual, GOLDEN_ABORT, "the format has changed:\n{actual}");
 }

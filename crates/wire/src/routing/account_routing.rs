@@ -146,19 +146,21 @@ fn exists(entry: &DirectoryEntry) -> bool {
 }
 
 /// Reads an account's directory entry. A stale entry from the nearest replica is enough, because the region that it
-/// names can redirect. Only a missing entry is confirmed with the leader.
+/// names can redirect. Only a missing entry is confirmed with the leader of the slot's owner (I39).
 pub async fn directory_entry(shards: &dyn Shards, account: &AccountId) -> Result<Option<DirectoryEntry>, ShardError> {
-    let Some(shard) = shards.map().directory(account) else { return Ok(None) };
+    let unavailable = || ShardError::Unavailable { retry_after_ms: 500 };
     for level in [Consistency::Local, Consistency::Linearizable] {
+        let shard = shards.map().directory(account).ok_or_else(unavailable)?;
         let request = shards.query(shard, Query::Directory(account.clone()), level);
-        let timed_out = ShardError::Unavailable { retry_after_ms: 500 };
-        match timeout(DIRECTORY_TIMEOUT, request).await.unwrap_or(Err(timed_out)) {
+        match timeout(DIRECTORY_TIMEOUT, request).await.unwrap_or_else(|_| Err(unavailable())) {
             Ok(ReadResult { answer: Answer::Directory(Some(entry)), .. }) => return Ok(Some(entry)),
-            Err(error) if level == Consistency::Linearizable => return Err(error),
-            _ => {}
+            _ if level == Consistency::Local => {}
+            Ok(ReadResult { answer: Answer::Directory(None), .. }) => return Ok(None),
+            Ok(_) => {}
+            Err(error) => return Err(error),
         }
     }
-    Ok(None)
+    Err(unavailable())
 }
 
 /// Submits a command to the account's home region, starting at the cached `home` and following redirects. The reply is

@@ -33,6 +33,9 @@ pub struct HealthRequest {
     /// For the receiver to count, unless it has already.
     #[prost(message, repeated, tag = "3")]
     pub endings: Vec<Ending>,
+    /// Retryable errors at the end of their grace period. Asks which of these attempts have moved on.
+    #[prost(message, repeated, tag = "4")]
+    pub held: Vec<Ending>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -42,6 +45,9 @@ pub struct HealthReply {
     /// In the order of the request.
     #[prost(message, repeated, tag = "2")]
     pub arms: Vec<ArmTotals>,
+    /// The attempts among `held` whose failed step, or a later one, the receiver has recently committed.
+    #[prost(fixed64, repeated, tag = "3")]
+    pub overcome: Vec<u64>,
 }
 
 /// The candidate or the control of one stage of a rollout.

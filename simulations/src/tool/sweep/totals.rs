@@ -27,7 +27,7 @@ pub struct Totals {
     pub faults: BTreeMap<String, u64>,
     /// Crashes by failpoint, including failpoints that never fired.
     pub points: BTreeMap<String, u64>,
-    /// How often each milestone of a drill was reached.
+    /// How often each milestone was reached.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub milestones: BTreeMap<String, u64>,
     pub operations: BTreeMap<String, OutcomeCounts>,
@@ -50,7 +50,7 @@ pub enum Gate {
     Leaders,
     /// A replica installed a snapshot.
     Snapshots,
-    /// The scenario's drill reached each of its milestones.
+    /// Each milestone of the scenario and its drill was reached.
     Milestones,
 }
 

@@ -178,5 +178,11 @@ fn restored_accounts(disk: &SimEngine, map: &ShardMap) -> Result<BTreeMap<Accoun
             }
         }
     }
+    for shard in &map.directory {
+        let is_stray = |key: &Key| matches!(key, Key::Directory(id) if map.directory(id) != Some(*shard));
+        if let Some(key) = view(*shard).keys(None, usize::MAX)?.into_iter().find(is_stray) {
+            return Err(format!("shard {shard} stores {key:?} without owning its slot").into());
+        }
+    }
     Ok(accounts)
 }

@@ -44,6 +44,9 @@ impl LogObserver {
         if self.next_comparison.is_some() {
             self.compare(world, run_state);
         }
+        if let Some(violation) = world.check_directory() {
+            run_state.report_violation(violation);
+        }
         for note in world.tickets() {
             run_state.recorder.note("world", note);
         }

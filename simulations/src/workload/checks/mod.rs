@@ -5,3 +5,4 @@ pub mod final_checks;
 pub mod log_checks;
 pub mod outcomes;
 pub mod retired_keys;
+pub mod routing;

@@ -37,7 +37,7 @@ async fn approve(account: &SimAccount, device: Device, node: usize) -> Option<()
     let (actor, options) = (Actor::new(format!("{} is approved", displayed.name)), LinkOptions::via(node, node + 1));
     let decide = async {
         let signed = account.sign(&actor, displayed.clone(), &options).await?;
-        let attempt = async |caller: RecordingClient<'_>| caller.approve(&signed.approval).await;
+        let attempt = async |caller: RecordingClient<'_>| caller.approve_as(&signed.approver, &signed.approval).await;
         account.clients.retry(&actor, Route::write(options.primary_at), attempt).await.ok()
     };
     watch_during(account, (&displayed.name, &displayed.device, &displayed.ticket), node, decide).await

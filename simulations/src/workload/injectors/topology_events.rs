@@ -1,11 +1,13 @@
-//! Region outages and operator actions during the fault phase. One task changes nodes and another changes shards. An
-//! event is counted when it completes; one that is still incomplete long after healing is a violation.
+//! Region outages and operator actions during the fault phase. One task changes nodes, one changes shards and one
+//! upgrades. An event is counted when it completes; one that is still incomplete long after healing is a violation.
 
+use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use kindred_client::{Client, Error};
 use kindred_core::limits::VOTERS_DEFAULT;
-use kindred_recorder::driver::{Actor, Reply, Route};
+use kindred_recorder::driver::{Actor, Reply, Route, Timing};
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, Survival};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -16,8 +18,9 @@ use crate::faults::Injection;
 use crate::summary::Violation;
 use crate::trace;
 use crate::workload::clients::Clients;
+use crate::workload::operations::registration;
 use crate::workload::plan::TopologyEvent;
-use crate::workload::run_state::{Phase, WorldCommand};
+use crate::workload::run_state::{Phase, Rollout, WorldCommand};
 use crate::workload::script::nodes::is_settled;
 use crate::workload::spec::WorkloadSpec;
 
@@ -25,18 +28,31 @@ const RNG_STREAM: u64 = 1_100;
 /// Simulated time after healing in which an event in progress must complete.
 const COMPLETION_TIMEOUT: Duration = Duration::from_secs(90);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const ABORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// About as long as a few batches of slots take to move.
+const ABORT_WITHIN_MS: u64 = 600;
+/// How likely a node is rolled back after its upgrade.
+const ROLLBACK_CHANCE: f64 = 0.1;
 /// Maximum shard splits per run. Each adds a Raft group to simulate.
 const SPLITS_MAX: usize = 3;
+/// The cluster sizes that single joins and decommissions stay within.
+const NODES: RangeInclusive<usize> = 5..=9;
 
 /// Runs the spec's topology events until the fault phase is over and those in progress have completed.
 pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
-    let (shard_events, node_events) =
-        spec.topology_events.iter().partition(|kind| matches!(kind, TopologyEvent::Split | TopologyEvent::Merged));
+    let (upgrades, others): (Vec<_>, Vec<_>) =
+        spec.topology_events.iter().copied().partition(|kind| *kind == TopologyEvent::Upgraded);
+    let (shard_events, node_events) = others.into_iter().partition(|kind| {
+        matches!(
+            kind,
+            TopologyEvent::Split | TopologyEvent::Merged | TopologyEvent::Aborted | TopologyEvent::DirectoryMoved
+        )
+    });
     let operator = |number| {
         let spare = (clients.node_count()..spec.nodes.len()).collect();
         Operator { clients, spec, rng: spec.rng(RNG_STREAM + number), spare, splits: 0 }
     };
-    tokio::join!(operator(0).run(node_events), operator(1).run(shard_events));
+    tokio::join!(operator(0).run(node_events), operator(1).run(shard_events), operator(2).run(upgrades));
 }
 
 struct Operator<'a> {
@@ -77,12 +93,21 @@ impl Operator<'_> {
                 Injection::Partition { nodes: self.nodes_in(region), clients: true, for_ms }
             }
             TopologyEvent::NodeReplaced => return self.replace(region).await,
+            TopologyEvent::DirectoryMoved => return self.move_directory().await,
             TopologyEvent::Scaled => return self.scale().await,
+            TopologyEvent::Joined => return self.join().await,
+            TopologyEvent::Decommissioned if self.clients.node_count() <= *NODES.start() => return None,
+            TopologyEvent::Decommissioned => return self.shrink().await,
+            TopologyEvent::Drained => return self.drain(region).await,
+            TopologyEvent::Upgraded => return self.upgrade().await,
+            TopologyEvent::Died => return self.die(region).await,
+            TopologyEvent::PolicyChanged => return self.change_policy(region).await,
+            TopologyEvent::Aborted => return self.abort_transfer().await,
             TopologyEvent::Recovered => return self.recover().await,
             TopologyEvent::Split | TopologyEvent::Merged => return self.move_slots(kind == TopologyEvent::Split).await,
         };
         self.send_command(WorldCommand::Inject(injection)).await?;
-        _ = tokio::time::timeout(Duration::from_millis(for_ms), self.clients.run_state.wait(Phase::Heal)).await;
+        self.wait_under_faults(for_ms).await;
         Some(())
     }
 
@@ -118,14 +143,75 @@ impl Operator<'_> {
             let node = self.spare.pop()?;
             self.add_node(node).await?;
         }
-        for _ in 0..2 {
-            // Keep a node in every region: a frontend opens tickets in its own region.
-            let is_removable = |node: &usize| self.nodes_in(node % self.clients.regions.len()).len() > 1;
-            let all: Vec<_> = self.clients.run_state.members().into_iter().filter(is_removable).collect();
-            let node = *all.choose(&mut self.rng)?;
-            self.decommission(node).await?;
+        self.shrink().await?;
+        self.shrink().await
+    }
+
+    async fn join(&mut self) -> Option<()> {
+        let has_room = self.clients.node_count() < *NODES.end();
+        let at = (0..self.spare.len()).choose(&mut self.rng).filter(|_| has_room)?;
+        let node = self.spare.remove(at);
+        self.add_node(node).await
+    }
+
+    async fn shrink(&mut self) -> Option<()> {
+        // Keep a node in every region: a frontend opens tickets in its own region.
+        let is_removable = |node: &usize| self.nodes_in(node % self.clients.regions.len()).len() > 1;
+        let all: Vec<_> = self.clients.run_state.members().into_iter().filter(is_removable).collect();
+        let node = *all.choose(&mut self.rng)?;
+        self.decommission(node).await
+    }
+
+    /// Undrains the node after a random time, so that some of its replicas return while they are still moving away.
+    async fn drain(&mut self, region: usize) -> Option<()> {
+        let name = &self.spec.nodes[*self.nodes_in(region).choose(&mut self.rng)?];
+        self.call(async |client| client.set_node_state(name, NodeState::Draining).await).await?;
+        let for_ms = self.rng.random_range(500..10_000);
+        self.wait_under_faults(for_ms).await;
+        self.call(async |client| client.set_node_state(name, NodeState::Active).await).await.map(drop)
+    }
+
+    async fn die(&mut self, region: usize) -> Option<()> {
+        let node = *self.nodes_in(region).choose(&mut self.rng)?;
+        let down_ms = self.spec.replace_after_ms + self.rng.random_range(1_000..8_000);
+        self.send_command(WorldCommand::Inject(Injection::Crash { node, down_ms })).await?;
+        self.wait_under_faults(down_ms / 2).await;
+        Some(())
+    }
+
+    /// Upgrades the nodes in turn and rolls some back, until the upgrade is finalized. The world refuses to upgrade a
+    /// node that is down or already runs the current release.
+    async fn upgrade(&mut self) -> Option<()> {
+        let run_state = &self.clients.run_state;
+        (run_state.rollout() == Rollout::Mixed).then_some(())?;
+        while run_state.rollout() != Rollout::Finalized {
+            (run_state.phase() == Phase::Faults).then_some(())?;
+            for node in run_state.members() {
+                if run_state.send_command(WorldCommand::Inject(Injection::Upgrade { node, down_ms: 200 })).await {
+                    sleep(POLL_INTERVAL).await;
+                    if self.rng.random_bool(ROLLBACK_CHANCE) {
+                        run_state.send_command(WorldCommand::Inject(Injection::Rollback { node, down_ms: 200 })).await;
+                    }
+                }
+            }
+            let node = run_state.members().into_iter().choose(&mut self.rng)?;
+            run_state.send_command(WorldCommand::Inject(Injection::FinalizeUpgrade { node })).await;
+            sleep(POLL_INTERVAL).await;
         }
         Some(())
+    }
+
+    async fn change_policy(&mut self, region: usize) -> Option<()> {
+        let name = &self.clients.regions[region];
+        let survives = if self.rng.random_bool(0.5) { Survival::Zone } else { Survival::Region };
+        let learners = [None, None, Some(0), Some(1), Some(2)][self.rng.random_range(0..5_usize)];
+        let is_confined = self.rng.random_bool(0.4);
+        self.call(async |client| client.set_region_policy(name, survives, VOTERS_DEFAULT.into()).await).await?;
+        self.call(async |client| client.set_replica_policy(name, learners, is_confined).await).await.map(drop)
+    }
+
+    async fn wait_under_faults(&self, for_ms: u64) {
+        _ = tokio::time::timeout(Duration::from_millis(for_ms), self.clients.run_state.wait(Phase::Heal)).await;
     }
 
     async fn recover(&self) -> Option<()> {
@@ -134,6 +220,29 @@ impl Operator<'_> {
     }
 
     async fn move_slots(&mut self, is_split: bool) -> Option<()> {
+        let started = self.start_transfer(is_split).await;
+        // The migration may have started even if no reply arrived.
+        self.wait_for_topology("slot migration is still running", async |now| now.transfer.is_none()).await.and(started)
+    }
+
+    /// Aborts a new transfer while its shard is bootstrapped or, more often, while its slots move.
+    async fn abort_transfer(&mut self) -> Option<()> {
+        let is_split = self.splits < SPLITS_MAX && self.rng.random_bool(0.3);
+        self.start_transfer(is_split).await?;
+        let waits_for_slots = self.rng.random_bool(0.8);
+        let epoch = loop {
+            let topology = self.call(Client::topology).await?;
+            let is_waiting = waits_for_slots && self.clients.run_state.phase() == Phase::Faults;
+            if !topology.transfer?.is_founding || !is_waiting {
+                break topology.map_epoch;
+            }
+            sleep(ABORT_POLL_INTERVAL).await;
+        };
+        sleep(Duration::from_millis(self.rng.random_range(0..ABORT_WITHIN_MS))).await;
+        self.call(async |client| client.abort_slot_transfer(epoch).await).await
+    }
+
+    async fn start_transfer(&mut self, is_split: bool) -> Option<()> {
         let topology = self.call(Client::topology).await.filter(|_| !is_split || self.splits < SPLITS_MAX)?;
         let owners = || topology.shards.iter().filter(|shard| shard.slots > 0);
         let pairs = owners().flat_map(|from| owners().map(move |to| (from, to)));
@@ -142,8 +251,35 @@ impl Operator<'_> {
         let into = (!is_split).then_some(to.shard);
         let started = self.call(async |client| client.move_slots(from.shard, into, topology.map_epoch).await).await;
         self.splits += usize::from(is_split);
-        // The migration may have started even if no reply arrived.
-        self.wait_for_topology("slot migration is still running", |now| now.transfer.is_none()).await.and(started)
+        started
+    }
+
+    /// Splits the account directory if it has one shard, and merges two of its shards otherwise.
+    async fn move_directory(&mut self) -> Option<()> {
+        let topology = self.call(Client::topology).await?;
+        let metadata = topology.shards.first()?.shard;
+        let owners = topology.shards.iter().filter(|shard| shard.region.is_empty() && shard.slots > 0);
+        let (from, into) = match owners.map(|shard| shard.shard).collect::<Vec<_>>()[..] {
+            [first, .., last] if first != metadata => (last, Some(first)),
+            _ if self.splits >= SPLITS_MAX => return None,
+            [first, ..] => (first, None),
+            [] => (metadata, None),
+        };
+        self.splits += usize::from(into.is_none());
+        let started = self.call(async |client| client.move_slots(from, into, topology.map_epoch).await).await;
+        let is_moving = async |now: &GetTopologyReply| now.transfer.is_none_or(|transfer| !transfer.is_founding);
+        self.wait_for_topology("the new directory shard has not started", is_moving).await?;
+        let (seed, is_done) = (self.rng.random(), Cell::new(false));
+        let finish = async {
+            let finished =
+                self.wait_for_topology("slot migration is still running", async |now| now.transfer.is_none()).await;
+            is_done.set(true);
+            finished
+        };
+        let driver = self.clients.with_retries(Timing::DEFAULT.deadline, POLL_INTERVAL);
+        let is_over = || is_done.get() || self.clients.run_state.phase() != Phase::Faults;
+        let races = Box::pin(registration::race_until((&driver, self.clients.node_count()), seed, &is_over));
+        tokio::join!(finish, races).0.and(started)
     }
 
     async fn add_node(&self, node: usize) -> Option<()> {
@@ -160,24 +296,24 @@ impl Operator<'_> {
 
     async fn wait_for_state(&self, node: usize, state: NodeState) -> Option<()> {
         let name = &self.spec.nodes[node];
-        let condition = |topology: &GetTopologyReply| {
+        let condition = async |topology: &GetTopologyReply| {
             topology.nodes.iter().any(|known| known.name == *name && known.state() == state)
         };
         self.wait_for_topology(&format!("{name} is not {state:?}"), condition).await
     }
 
     async fn wait_until_settled(&self) -> Option<()> {
-        self.wait_for_topology("voters do not match the placement", |topology| {
-            is_settled(topology, self.clients.node_count())
+        self.wait_for_topology("replicas do not match the placement", async |topology| {
+            is_settled(topology, &self.clients.run_state).await
         })
         .await
     }
 
-    async fn wait_for_topology(&self, failure: &str, condition: impl Fn(&GetTopologyReply) -> bool) -> Option<()> {
+    async fn wait_for_topology(&self, failure: &str, condition: impl AsyncFn(&GetTopologyReply) -> bool) -> Option<()> {
         let (run_state, mut healed) = (&self.clients.run_state, None);
         loop {
             let topology = self.call(Client::topology).await?;
-            if condition(&topology) {
+            if condition(&topology).await {
                 return Some(());
             }
             if run_state.phase() > Phase::Faults

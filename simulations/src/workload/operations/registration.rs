@@ -2,12 +2,29 @@
 
 use std::time::Duration;
 
+use futures::future::join_all;
 use kindred_client::request_id;
 use kindred_core::id::AccountId;
 use kindred_recorder::RecordingClient;
 use kindred_recorder::driver::{Actor, Driver, Route, device_info};
-use rand::RngExt as _;
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+/// Races that [`race_until`] runs at once.
+const CONCURRENT_RACES: u64 = 6;
+/// Races that each of its tasks runs at most.
+const RACES_MAX: u32 = 12;
+
+/// Runs races on new ids, several at a time, until `is_over`. The ids are derived from `seed`.
+pub async fn race_until(cluster: (&Driver, usize), seed: u64, is_over: &dyn Fn() -> bool) {
+    let run = async |task: u64| {
+        let mut rng = StdRng::seed_from_u64(seed ^ task);
+        for number in (0..RACES_MAX).take_while(|_| !is_over()) {
+            race(cluster, &format!("raced{seed:x}.{task}.{number}"), &mut rng).await;
+        }
+    };
+    join_all((0..CONCURRENT_RACES).map(run)).await;
+}
 
 /// Registers `name` from two phones, each through its own node and for its own home region, then lists the account. The
 /// first phone sometimes abandons its attempt, which may leave a claim without an account.

@@ -62,10 +62,26 @@ pub enum TopologyEvent {
     NodeReplaced,
     /// Two nodes join and two leave.
     Scaled,
-    /// All nodes except an up-to-date one are destroyed, and the cluster is recovered from it.
+    /// A node joins, unless the cluster has nine.
+    Joined,
+    /// A node is decommissioned, unless the cluster has five or fewer.
+    Decommissioned,
+    /// A node is drained until it has given up its shards, and then undrained.
+    Drained,
+    /// A node is down for long enough that its replicas are replaced, and returns with its disk.
+    Died,
+    /// An operator upgrades the nodes that run the first release, and finalizes. Runs beside the other events.
+    Upgraded,
+    /// A region gets a random replica policy and survival goal.
+    PolicyChanged,
+    /// All nodes are destroyed, except for an up-to-date replica of each shard, from which the cluster is recovered.
     Recovered,
     Split,
     Merged,
+    /// A split or merge that is aborted at a random moment.
+    Aborted,
+    /// A split or merge of the account directory, during which phones race to register new ids.
+    DirectoryMoved,
 }
 
 impl TopologyEvent {
@@ -78,9 +94,17 @@ impl TopologyEvent {
             Self::HomeCut => "home_cut",
             Self::NodeReplaced => "node_replaced",
             Self::Scaled => "scaled",
+            Self::Joined => "joined",
+            Self::Decommissioned => "decommissioned",
+            Self::Drained => "drained",
+            Self::Upgraded => "upgraded",
+            Self::Died => "died",
+            Self::PolicyChanged => "policy_changed",
             Self::Recovered => "recovered",
             Self::Split => "split",
             Self::Merged => "merged",
+            Self::Aborted => "aborted",
+            Self::DirectoryMoved => "directory_moved",
         }
     }
 }
@@ -108,7 +132,11 @@ pub fn draw(seed: u64, bounds: PlanBounds) -> Vec<PlannedFault> {
             continue;
         }
         let window_ms = bounds.until_ms.saturating_sub(bounds.from_ms);
-        let events = (kind_rng.random_range(kind.per_minute.clone()) * window_ms).div_ceil(60_000);
+        let mut events = (kind_rng.random_range(kind.per_minute.clone()) * window_ms).div_ceil(60_000);
+        if kind.fault == Fault::CrashAtPoint && bounds.nodes > 3 {
+            // With partial placement, most nodes never reach a given failpoint.
+            events *= bounds.nodes as u64 / 2;
+        }
         for _ in 0..events {
             let at_ms = kind_rng.random_range(bounds.from_ms..bounds.until_ms.max(bounds.from_ms + 1));
             let event = kinds::draw_event(kind.fault, (victim, bounds), &mut kind_rng);

@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::steps::{Step, Verb};
 use super::{ScriptRunner, outcome, status};
 use crate::trace;
-use crate::workload::run_state::WorldCommand;
+use crate::workload::run_state::{RunState, WorldCommand};
 
 /// How long to wait for a topology change, in simulated time, if the step sets no timeout.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(180);
@@ -30,11 +30,10 @@ impl ScriptRunner<'_> {
                 return "ok".into();
             }
             Verb::Settle => {
-                let nodes = run_state.members().len();
-                return self.wait_for_topology(step, |topology| is_settled(topology, nodes)).await;
+                return self.wait_for_topology(step, async |topology| is_settled(topology, run_state).await).await;
             }
             Verb::Retire => {
-                let left = self.wait_for_topology(step, |topology| self.has_left(topology, step.at)).await;
+                let left = self.wait_for_topology(step, async |topology| self.has_left(topology, step.at)).await;
                 if left == "ok" {
                     run_state.send_command(WorldCommand::RemoveNode(step.at)).await;
                 }
@@ -72,14 +71,14 @@ impl ScriptRunner<'_> {
     }
 
     /// Polls the topology. Returns `ok` once the condition holds, or `NOT_YET` on timeout.
-    async fn wait_for_topology(&self, step: &Step, condition: impl Fn(&GetTopologyReply) -> bool) -> String {
+    async fn wait_for_topology(&self, step: &Step, condition: impl AsyncFn(&GetTopologyReply) -> bool) -> String {
         let timeout = if step.for_ms > 0 { Duration::from_millis(step.for_ms) } else { DEFAULT_TIMEOUT };
         let (actor, deadline) = (operator(), Instant::now() + timeout);
         while Instant::now() < deadline {
             let result =
                 self.clients.retry(&actor, Route::read(step.through), async |caller| caller.client.topology().await);
             if let Reply::Ok(topology) = result.await {
-                if condition(&topology) {
+                if condition(&topology).await {
                     return "ok".into();
                 }
                 let blocked = topology.shards.iter().filter(|shard| !shard.waits.is_empty());
@@ -96,15 +95,18 @@ fn operator() -> Actor {
     Actor::new("operator of nodes")
 }
 
-/// Whether every shard has a leader, a reachable replica on every node, and the voters that the placement wants.
-pub fn is_settled(topology: &GetTopologyReply, nodes: usize) -> bool {
+/// Whether every shard has a leader, a reachable replica on each of its nodes, and the voters that the placement wants.
+pub async fn is_settled(topology: &GetTopologyReply, run_state: &RunState) -> bool {
+    let nodes = run_state.members().len();
     let is_shard_settled = |shard: &ShardStanding| {
         let wanted: BTreeSet<_> = shard.wanted.iter().collect();
         let voters: BTreeSet<_> = shard.members.iter().filter(|m| m.votes).map(|m| &m.node).collect();
         let reachable: BTreeSet<_> = shard.members.iter().filter(|m| m.is_heard).map(|m| &m.node).collect();
         let is_current = !shard.leader.is_empty() && shard.version == topology.version && shard.waits.is_empty();
-        is_current && voters == wanted && reachable.len() == nodes && shard.members.len() == nodes
+        is_current && voters == wanted && reachable.len() == shard.members.len()
     };
     let is_registered = topology.nodes.iter().filter(|node| node.state() != NodeState::Gone).count() == nodes;
-    is_registered && topology.shards.iter().all(is_shard_settled)
+    is_registered
+        && topology.shards.iter().all(is_shard_settled)
+        && run_state.send_command(WorldCommand::CheckPlacement).await
 }

@@ -74,13 +74,13 @@ pub enum Verb {
     WatchHandoff,
     /// Starts the node `at`, which joins the cluster.
     Start,
-    /// Drains the node `at`: it keeps its replicas but stops voting.
+    /// Drains the node `at`: it stops voting and gives up its assigned replicas.
     Drain,
     Undrain,
     Decommission,
     /// Waits until the node `at` has left, then stops it.
     Retire,
-    /// Waits until every node has its replicas and the voters match the placement.
+    /// Waits until every node has exactly its replicas and the voters match the placement.
     Settle,
     /// Sets the region `home` to zone survival, so that all voters of its shards are in that region.
     VoteAtHome,

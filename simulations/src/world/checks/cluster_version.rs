@@ -34,7 +34,6 @@ impl Versions {
 
 impl World {
     pub(super) fn check_cluster_version(&mut self) {
-        self.members().into_iter().for_each(|node| self.read_versions(node));
         let (version, place) = self.highest_version();
         for node in self.members() {
             let (name, supported) = (self.setup.name(node), self.nodes[node].build().supports);
@@ -44,6 +43,15 @@ impl World {
                 self.report("cluster_version", text);
             }
         }
+    }
+
+    /// The most recent registry on any disk, as of the last poll.
+    pub(in crate::world) fn registry(&self) -> &Registry {
+        &self.checks.versions.registry
+    }
+
+    pub(super) fn read_all_versions(&mut self) {
+        self.members().into_iter().for_each(|node| self.read_versions(node));
     }
 
     /// Whether the data directory of every member has the current cluster version.

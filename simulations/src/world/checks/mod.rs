@@ -3,14 +3,20 @@
 //! Deadlines count only *calm* time, in which every member runs and no fault disturbs the cluster.
 
 mod cluster_version;
+mod deletions;
+mod directory;
 mod early_elections;
 mod handoff_deadlines;
+mod leftovers;
 mod low_disk;
+mod placement;
+mod placement_rules;
 mod repairs;
 mod unexplained;
 
 use std::time::Duration;
 
+pub use self::placement::Milestone;
 pub(super) use self::repairs::{Divergence, RestoredReplica};
 use crate::faults::Fault;
 use crate::summary::Violation;
@@ -25,7 +31,9 @@ pub(super) struct Checks {
     pub(super) versions: cluster_version::Versions,
     pub(super) early_elections: early_elections::EarlyElections,
     handoffs: handoff_deadlines::HandoffDeadlines,
+    leftovers: leftovers::Leftovers,
     low_disk: low_disk::LowDiskLeaders,
+    placement: placement::Placement,
     calm_since: Duration,
     next_poll: Duration,
     violations: Vec<Violation>,
@@ -44,10 +52,12 @@ impl World {
         if is_disturbed {
             self.end_calm();
         }
+        self.check_deletions();
         if self.elapsed() < self.checks.next_poll {
             return;
         }
         self.checks.next_poll = self.elapsed() + POLL_INTERVAL;
+        self.read_all_versions();
         self.track_disk_copies();
         // Repairs come first, because they find out which rebuilds a divergence explains.
         self.check_repairs();
@@ -56,6 +66,8 @@ impl World {
         self.check_early_elections();
         self.check_cluster_version();
         self.check_handoff_deadlines();
+        self.check_leftovers();
+        self.check_assignments();
     }
 
     pub(super) fn end_calm(&mut self) {

@@ -1,5 +1,5 @@
 //! A process exits, and a replica stops or is rebuilt, only if an injected fault explains it. Nodes recover from all
-//! three, so clients may never notice.
+//! three, so clients may never notice. A replica that placement has removed from its shard may stop and be deleted.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -20,6 +20,8 @@ const DISK_ERROR_EFFECT: Duration = Duration::from_secs(10);
 pub struct Failures {
     /// Ids of the replicas whose data a fault has damaged.
     damaged: BTreeSet<u64>,
+    /// Ids of the replicas that were deleted while they were not members.
+    surplus: BTreeSet<u64>,
     /// The durable replica ids at the last poll, by node and shard.
     stored: BTreeMap<(usize, ShardId), u64>,
     running: BTreeMap<(usize, ShardId), RunningReplica>,
@@ -34,6 +36,15 @@ struct RunningReplica {
 }
 
 impl Failures {
+    pub fn is_damaged(&self, replica: u64) -> bool {
+        self.damaged.contains(&replica)
+    }
+
+    /// Returns whether this is the replica's first deletion.
+    pub fn on_surplus_deleted(&mut self, replica: u64) -> bool {
+        self.surplus.insert(replica)
+    }
+
     /// Forgets the replicas of a process that has ended.
     pub fn on_exit(&mut self, node: usize) {
         self.running.retain(|(host, _), _| *host != node);
@@ -81,6 +92,9 @@ impl World {
                 None => failures.stored.remove(&(node, shard)),
             };
             let Some(before) = before.filter(|before| Some(*before) != id) else { continue };
+            if failures.surplus.contains(&before) {
+                continue;
+            }
             self.impaired.insert(node);
             // A node deletes the replica of a removed shard before the world learns of the removal.
             let is_removed = own_map.as_ref().is_some_and(|map| map.hosted().iter().all(|(id, _)| *id != shard));
@@ -110,7 +124,8 @@ impl World {
             let Some(stopped) = stopped.filter(|stopped| !failures.damaged.contains(&stopped.id)) else { continue };
             // A failed read or write does not make the data corrupt.
             let corruption = stopped.health.corruption();
-            if corruption.is_some() || !has_disk_errors {
+            let is_deleted = failures.surplus.contains(&stopped.id);
+            if corruption.is_some() || !(has_disk_errors || is_deleted || self.is_surplus(shard, stopped.id)) {
                 let (name, cause) = (self.setup.name(node), corruption.unwrap_or("see --trace"));
                 let text = format!("the replica of shard {shard} on {name} stopped without a fault: {cause}");
                 self.report("unexplained_stop", text);

@@ -54,8 +54,10 @@ pub struct AppliedState {
     pub home_epoch: u64,
     /// The account has migrated to another shard.
     pub is_moved_out: bool,
-    /// The account arrived with its slot and keeps its `home_epoch`. The source shard must no longer change it.
+    /// The account was copied with its slot and keeps its `home_epoch`. The slot follows, unless that is aborted.
     pub is_slot_import: bool,
+    /// The shard does not own the account's slot, according to its own map.
+    pub is_unowned: bool,
     pub sessions: Vec<LiveSession>,
     /// The account's tombstones, including stubs, which have an empty command and version 0.
     pub tombstones: Vec<Tombstone>,

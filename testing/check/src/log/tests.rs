@@ -336,3 +336,47 @@ fn slot_migration_keeps_home_epoch_and_freezes_source() {
     assert!(slot_import(|states| states[4].is_slot_import = false).contains(&HOME.to_owned()));
     assert!(slot_import(|states| states.swap(3, 4)).contains(&HOME.to_owned()));
 }
+
+#[test]
+fn source_goes_on_after_an_abort_only_if_the_copy_is_never_used() {
+    let after_abort = |last: fn(&[AppliedState]) -> AppliedState| {
+        migration_findings(|states| {
+            (states[4].home_epoch, states[4].is_slot_import, states[4].is_unowned) = (1, true, true);
+            let mut source = LogBuilder { state: states[3].clone() };
+            states[6] = source.entry(&["s4"], &[]).link("s4").state.clone();
+            states.swap(5, 6);
+            states[6] = last(states);
+        })
+    };
+    assert_eq!(after_abort(|states| AppliedState { shard: 300, ..states[6].clone() }), NONE, "the copy is deleted");
+    assert!(after_abort(|states| states[6].clone()).contains(&HOME.to_owned()), "the original is deleted");
+    let used = |states: &[AppliedState]| AppliedState {
+        log_index: 9,
+        is_slot_import: false,
+        is_unowned: false,
+        ..states[4].clone()
+    };
+    assert!(after_abort(used).contains(&HOME.to_owned()));
+}
+
+#[test]
+fn neither_shard_may_write_between_a_copy_and_its_use() {
+    let with_write = |write: fn(&[AppliedState]) -> AppliedState| {
+        migration_findings(|states| {
+            (states[4].home_epoch, states[4].is_slot_import, states[6].home_epoch) = (1, true, 1);
+            states.insert(5, write(states));
+        })
+    };
+    // Such as a lock, which leaves the session set as it is.
+    let at_source = |states: &[AppliedState]| AppliedState {
+        log_index: states[3].log_index + 1,
+        linked: vec![],
+        ..states[3].clone()
+    };
+    assert!(with_write(at_source).contains(&HOME.to_owned()));
+    let at_destination = |states: &[AppliedState]| {
+        let mut copy = LogBuilder { state: AppliedState { is_slot_import: false, ..states[4].clone() } };
+        AppliedState { is_unowned: true, ..copy.entry(&["s4"], &[]).link("s4").state.clone() }
+    };
+    assert!(with_write(at_destination).contains(&HOME.to_owned()));
+}

@@ -124,7 +124,7 @@ impl TestAccount {
             let (abandon_after, gives_up) = (options.abandon_after, options.gives_up);
             let route = Route { abandon_after, gives_up, ..Route::write(options.primary_at) };
             let reply = self.write(actor, route, Some(signed.approval.ticket), async |client| {
-                client.approve(&signed.approval).await
+                client.approve_as(&signed.approver, &signed.approval).await
             });
             let receipt = reply.await.ok().inspect(add_early);
             if receipt.is_none() {

@@ -7,6 +7,7 @@ mod dev;
 mod diagnose;
 mod import;
 mod messages;
+mod placement;
 mod quickstart;
 mod scale;
 mod stateful_set;

@@ -48,6 +48,13 @@ fn place(set: &StatefulSet, shard: u32, voters: &str) {
     set.json("status --wait");
 }
 
+fn place_all(set: &StatefulSet, voters: &str) {
+    for shard in set.shards() {
+        set.json(&format!("shard move {} --to {voters} --no-wait", shard["shard"]));
+    }
+    set.json("status --wait");
+}
+
 async fn wait_unreachable(set: &StatefulSet, nodes: &[&str]) {
     wait_for("the nodes to be unreachable", async || {
         let (_, report) = exit_and_json(&set.ctl("status"));
@@ -99,9 +106,7 @@ async fn three_to_five_to_three_to_five_with_old_and_empty_volumes() {
         set.start_nodes(3..5);
         set.wait_healthy(5);
         // With the third voter down, every read needs both returned nodes.
-        for shard in [1, 100, 101, 102] {
-            place(&set, shard, "kindred-2,kindred-3,kindred-4");
-        }
+        place_all(&set, "kindred-2,kindred-3,kindred-4");
         set.nodes[2].kill();
         assert_valid(&accounts).await;
     })

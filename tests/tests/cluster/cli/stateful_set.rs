@@ -2,10 +2,12 @@
 
 use std::process::{Command, Output};
 use std::sync::Arc;
+use std::time::Duration;
 
 use kindred_cli::config::{Listen, OFF};
 use kindred_cli::launcher::{NodeProcess, free_ports};
 use kindred_client::Client;
+use kindred_core::limits::NODES_PER_DIRECTORY_SHARD;
 use kindred_tests::{TestUsers, kindred};
 use kindred_wire::net::Tcp;
 use serde_json::Value;
@@ -13,11 +15,15 @@ use serde_json::Value;
 use crate::support::{json_output, temp_dir};
 
 pub const REGION: &str = "eu";
+/// The node that [`StatefulSet::with_remote_region`] puts in the region `us`.
+pub const REMOTE_NODE: usize = 5;
 /// The last two only resemble the others.
 const NAMES: [&str; 7] = ["kindred-0", "kindred-1", "kindred-2", "kindred-3", "kindred-4", "kindred-b-7", "kindred-08"];
+const SPLIT_POLLS_MAX: u32 = 120;
 
 pub struct StatefulSet {
     pub nodes: Vec<NodeProcess>,
+    regions: &'static [&'static str],
     root: tempfile::TempDir,
 }
 
@@ -31,17 +37,27 @@ impl StatefulSet {
     }
 
     pub fn new() -> Self {
+        Self::with_regions(&[REGION])
+    }
+
+    pub fn with_remote_region() -> Self {
+        Self::with_regions(&[REGION, "us"])
+    }
+
+    fn with_regions(regions: &'static [&'static str]) -> Self {
         let root = temp_dir();
         let mut keys = kindred().unwrap();
-        let made = keys.args(["keys", "new", "--regions", REGION, "--out"]).arg(root.path().join("keys")).output();
+        let made =
+            keys.args(["keys", "new", "--regions", &regions.join(","), "--out"]).arg(root.path().join("keys")).output();
         assert!(made.unwrap().status.success());
         let ports = free_ports(3 * NAMES.len()).unwrap();
         let nodes = NAMES.iter().zip(ports.chunks(3)).map(|(name, ports)| {
             let [gateway, node, operations] = [0, 1, 2].map(|index| format!("127.0.0.1:{}", ports[index]));
             let listen = Listen { gateway, node, operations, web: OFF.into() };
-            NodeProcess::new(name, REGION, listen, root.path().join(name), kindred().unwrap())
+            let region = if *name == NAMES[REMOTE_NODE] { regions[regions.len() - 1] } else { REGION };
+            NodeProcess::new(name, region, listen, root.path().join(name), kindred().unwrap())
         });
-        Self { nodes: nodes.collect(), root }
+        Self { nodes: nodes.collect(), regions, root }
     }
 
     pub fn start_nodes(&mut self, ordinals: impl IntoIterator<Item = usize>) {
@@ -54,15 +70,16 @@ impl StatefulSet {
     pub fn start_with(&mut self, ordinal: usize, sections: &str) {
         let peers = self.nodes[..=ordinal.clamp(2, 4)].iter().map(|peer| format!("{} = {:?}\n", peer.name, peer.peer));
         let peers: String = peers.collect();
-        let NodeProcess { name, gateway, peer, operations, dir, .. } = &self.nodes[ordinal];
+        let NodeProcess { name, region, gateway, peer, operations, dir, .. } = &self.nodes[ordinal];
+        let regions = self.regions;
         let (data, keys, zone) = (dir.join("data"), self.root.path().join("keys"), ordinal % 3);
         let config = format!(
-            "[node]\nname = {name:?}\naddress = {peer:?}\nregion = {REGION:?}\nzone = \"z{zone}\"\n\
+            "[node]\nname = {name:?}\naddress = {peer:?}\nregion = {region:?}\nzone = \"z{zone}\"\n\
              data_dir = {data:?}\nworker_threads = 1\n\
              [listen]\ngateway = {gateway:?}\nnode = {peer:?}\noperations = {operations:?}\n\
              [tls]\nmode = \"plaintext\"\nplaintext_role = \"operator\"\n\
              [raft]\nheartbeat_ms = 300\nelection_min_ms = 1500\nelection_max_ms = 2500\n\
-             [cluster]\nregions = [{REGION:?}]\nshards_per_region = 3\nkey_encryption_key = {keys:?}\n\
+             [cluster]\nregions = {regions:?}\nshards_per_region = 3\nkey_encryption_key = {keys:?}\n\
              [cluster.peers]\n{peers}{sections}"
         );
         std::fs::create_dir_all(dir).unwrap();
@@ -92,13 +109,33 @@ impl StatefulSet {
     }
 
     #[track_caller]
+    pub fn shards(&self) -> Vec<Value> {
+        self.json("shard list")["shards"].as_array().unwrap().clone()
+    }
+
+    /// Also waits for the splits of the account directory that follow when a cluster grows.
+    #[track_caller]
+    #[expect(clippy::disallowed_methods, reason = "the commands block too")]
     pub fn wait_healthy(&self, nodes: usize) -> Value {
-        self.json(&format!("status --wait --nodes {nodes}"))
+        let needed = if nodes > NODES_PER_DIRECTORY_SHARD { nodes.div_ceil(NODES_PER_DIRECTORY_SHARD) } else { 0 };
+        for _ in 0..SPLIT_POLLS_MAX {
+            let is_split = needed == 0 || self.shards().iter().filter(|it| it["kind"] == "directory").count() >= needed;
+            let report = self.json(&format!("status --wait --nodes {nodes}"));
+            if is_split {
+                return report;
+            }
+            std::thread::sleep(Duration::from_millis(500));
+        }
+        panic!("the account directory was not split into {needed} shards");
+    }
+
+    pub fn client(&self, ordinals: &[usize]) -> Client {
+        let addresses: Vec<_> = ordinals.iter().map(|ordinal| self.nodes[*ordinal].gateway.clone()).collect();
+        Client::connect(Arc::new(Tcp), &addresses).unwrap()
     }
 
     pub async fn users(&self) -> (Client, TestUsers) {
-        let addresses: Vec<_> = self.nodes[..3].iter().map(|node| node.gateway.clone()).collect();
-        let client = Client::connect(Arc::new(Tcp), &addresses).unwrap();
+        let client = self.client(&[0, 1, 2]);
         let users = TestUsers::new(&client).await.unwrap();
         (client, users)
     }

@@ -1,5 +1,6 @@
 //! `kindred ctl status`, against real nodes and against topologies that are too large to start.
 
+use kindred_cli::topology::pending_change;
 use kindred_cli::topology::status::{Level, Report, SCREEN_COLUMNS_MAX, SCREEN_LINES_MAX};
 use kindred_tests::run_long_test;
 use kindred_wire::pb::admin::v1 as pb;
@@ -139,6 +140,59 @@ fn each_condition_has_its_level() {
     }
 }
 
+/// Four nodes and one shard, which is assigned to its three voters.
+fn partial_cluster() -> pb::GetClusterStatusReply {
+    let mut status = cluster(4, 1);
+    let topology = status.topology.as_mut().unwrap();
+    let shard = &mut topology.shards[0];
+    shard.members.retain(|member| member.votes);
+    shard.assignment = Some(pb::ShardAssignment { voters: shard.wanted.clone(), ..Default::default() });
+    topology.balance = Some(pb::Balance { is_balanced: true, ..Default::default() });
+    status
+}
+
+#[test]
+fn move_is_a_notice_until_the_members_match_the_assignment() {
+    let mut status = partial_cluster();
+    let check = |status: &pb::GetClusterStatusReply, pending: Option<&str>| {
+        let report = Report::new(status, None, None);
+        let notices: Vec<_> = report.notices.iter().map(|notice| notice.kind).collect();
+        assert_eq!(
+            (report.status, notices),
+            (Level::Healthy, Vec::from_iter(pending.map(|_| "rebalancing"))),
+            "{report}"
+        );
+        let actual = pending_change(&status.topology.as_ref().unwrap().shards[0]).unwrap_or_default();
+        assert!(pending.map_or(actual.is_empty(), |start| actual.starts_with(start)), "{actual}");
+        report.to_string()
+    };
+    assert!(check(&status, None).contains("\nbalance    balanced\n"));
+
+    fn shard(status: &mut pb::GetClusterStatusReply) -> &mut pb::ShardStanding {
+        &mut status.topology.as_mut().unwrap().shards[0]
+    }
+    let topology = status.topology.as_mut().unwrap();
+    topology.balance = Some(pb::Balance { moving: vec![100], ..Default::default() });
+    let new = topology.nodes[3].name.clone();
+    let assignment = shard(&mut status).assignment.as_mut().unwrap();
+    (assignment.voters[2], assignment.joining) = (new.clone(), vec![new.clone()]);
+    assert!(check(&status, Some("copying to")).contains(&format!("\ncopying    shard 100 to {new}\n")));
+    let learner = pb::MemberStanding { node: new, is_heard: true, behind: 9_000, ..Default::default() };
+    shard(&mut status).members.push(learner);
+    check(&status, Some("copying to"));
+    shard(&mut status).members[3].behind = 0;
+    shard(&mut status).assignment.as_mut().unwrap().joining.clear();
+    check(&status, Some("changing voters to"));
+    shard(&mut status).members[3].votes = true;
+    shard(&mut status).members[2].votes = false;
+    check(&status, Some("removing from"));
+
+    shard(&mut status).waits = "no other node can take over the vote".into();
+    assert_eq!(Report::new(&status, None, None).problems[0].kind, "membership_changing");
+    shard(&mut status).members[1].behind = 65;
+    assert_eq!(Report::new(&status, None, None).problems[0].kind, "node_catching_up");
+}
+
 #[test]
 fn single_node_is_healthy_only_if_no_more_are_expected() {
     let levels = [None, Some(3), Some(1)].map(|expected| Report::new(&cluster(1, 2), None, expected).status);
@@ -153,6 +207,10 @@ fn large_cluster_with_many_problems_fits_on_one_screen() {
     topology.shards[..200].iter_mut().flat_map(|shard| &mut shard.members[40..]).for_each(|m| m.is_heard = false);
     topology.nodes[50..].iter_mut().for_each(|node| node.is_heard = false);
     topology.nodes[0].set_state(pb::NodeState::Draining);
+    let joining: Vec<_> = topology.nodes[..3].iter().map(|node| node.name.clone()).collect();
+    let assignment = pb::ShardAssignment { voters: joining.clone(), joining, ..Default::default() };
+    topology.shards[..4].iter_mut().for_each(|shard| shard.assignment = Some(assignment.clone()));
+    topology.balance = Some(pb::Balance { moving: (100..104).collect(), ..Default::default() });
     for (number, node) in status.nodes.iter_mut().enumerate() {
         (node.commit, node.is_short_of_disk) = (format!("{number:07x}"), number % 2 == 0);
     }
@@ -166,5 +224,5 @@ fn large_cluster_with_many_problems_fits_on_one_screen() {
     assert!(
         screens[0].lines().nth(2).unwrap().ends_with("no quorum: shards 300, 301, 302, 303, 304, 305 and 294 more")
     );
-    assert!(screens[0].contains("…kindred-055") && screens[1].contains(r"\u{1b}[2J\n"));
+    assert!(screens[0].contains("…kindred-052") && screens[1].contains(r"\u{1b}[2J\n"));
 }

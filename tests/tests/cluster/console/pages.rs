@@ -82,7 +82,7 @@ async fn pages_outlast_failed_nodes_and_name_them() {
         // The failing node is the console's first address and the leader of this account's shard.
         users.register(&client, "ann", "amsterdam").await.unwrap();
         let console = Console::start(&cluster).await;
-        console.wait_shows("/", &["none is missing"]).await;
+        console.wait_shows("/", &["none is missing", "Balanced; every node has every shard.", "metadata"]).await;
 
         cluster.nodes[0].freeze();
         assert_complete(&console).await;

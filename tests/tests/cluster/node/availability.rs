@@ -112,16 +112,25 @@ async fn shard_without_quorum_leaves_nodes_and_gateways_in_service_across_restar
         let account = TestAccount::new(users.register(&all, "ann", REGIONS[0]).await.unwrap());
         cluster.add(REGIONS[0], 1).unwrap();
         cluster.wait_serving().await.unwrap();
-        let map = cluster.shard_map();
-        for (shard, _) in map.shards() {
-            let second = if map.directory.contains(&shard) { EXTRA_NODE } else { "boston-0" };
-            let voters = format!("amsterdam-0,{second},chennai-0");
-            ctl(&cluster, &["shard", "move", &shard.to_string(), "--to", &voters]).await.unwrap().unwrap();
+        let shards = wait_for("the account directory to be split twice", async || {
+            let list = ctl(&cluster, &["shard", "list"]).await.unwrap()?;
+            let shards = list["shards"].as_array().unwrap().clone();
+            let is_split = shards.iter().filter(|shard| shard["kind"] == "directory").count() == 2;
+            if is_split && list["transfer"].is_null() { Ok(shards) } else { Err(list.to_string()) }
+        })
+        .await;
+        for shard in shards {
+            let voters = match shard["kind"].as_str().unwrap() {
+                "metadata" => format!("amsterdam-0,{EXTRA_NODE},chennai-0"),
+                "directory" => format!("boston-0,{EXTRA_NODE},chennai-0"),
+                _ => "amsterdam-0,boston-0,chennai-0".to_owned(),
+            };
+            ctl(&cluster, &["shard", "move", &shard["shard"].to_string(), "--to", &voters]).await.unwrap().unwrap();
         }
         let (_sidecar, _, sidecar) = spawn_client(&cluster, &["edge"]);
         wait_ready(&sidecar).await.unwrap();
 
-        // Only the directory shard loses its quorum.
+        // Only the metadata shard and the directory shards lose their quorum. The first node has no directory shard.
         cluster.nodes[2].kill();
         cluster.nodes[3].kill();
         for node in [0, 1] {

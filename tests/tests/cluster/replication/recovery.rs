@@ -4,9 +4,10 @@ use std::path::PathBuf;
 use std::process::Output;
 
 use kindred_tests::{Cluster, REGIONS, kindred, run_test};
+use kindred_wire::pb::admin::v1::{MemberStanding, NodeState};
 use serde_json::Value;
 
-use crate::support::{TestAccount, json_output, start_with_users, wait_unready};
+use crate::support::{TestAccount, client_as, json_output, start_with_users, wait_for, wait_unready};
 
 const SURVIVOR: usize = 1;
 
@@ -90,6 +91,16 @@ async fn empty_nodes_find_a_survivor_that_they_do_not_list() {
         cluster.add(REGIONS[0], 1).unwrap();
         cluster.wait_serving().await.unwrap();
         account.assert_valid(&cluster, &[3]).await;
+        // With three active nodes, the new one gets every shard.
+        let operator = client_as(&cluster, "operator");
+        operator.set_node_state(&cluster.nodes[0].name, NodeState::Draining).await.unwrap();
+        wait_for("the new node to have every shard", async || {
+            let topology = operator.topology().await.map_err(|error| error.to_string())?;
+            let is_voter = |member: &MemberStanding| member.node == cluster.nodes[3].name && member.votes;
+            let has_all = topology.shards.iter().all(|shard| shard.members.iter().any(is_voter));
+            if has_all && topology.transfer.is_none() { Ok(()) } else { Err(format!("{topology:?}")) }
+        })
+        .await;
         cluster.kill_all();
         cluster.nodes[..3].iter_mut().for_each(|node| node.wipe().unwrap());
 

@@ -4,6 +4,7 @@ mod bench;
 mod demo;
 mod kills;
 mod regions;
+mod scale;
 
 use std::path::Path;
 use std::process::Stdio;

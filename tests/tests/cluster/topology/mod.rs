@@ -1,5 +1,7 @@
 mod account_migration;
+mod directory;
 mod health;
 mod nodes;
+mod remote_reads;
 mod settings;
 mod slot_migration;

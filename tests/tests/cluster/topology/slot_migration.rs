@@ -1,12 +1,12 @@
-//! A shard is split and merged again while its accounts link companions.
+//! A shard is split and merged again while its accounts link companions, and one that has grown splits by itself.
 
 use kindred_client::LinkedDevice;
 use kindred_core::id::SessionId;
 use kindred_tests::users::wait_verdict;
-use kindred_tests::{Cluster, REGIONS, TestUsers, ValidationResult, run_test};
+use kindred_tests::{Cluster, Options, REGIONS, TestUsers, ValidationResult, run_test};
 use serde_json::Value;
 
-use crate::support::{ctl, restart_all, start};
+use crate::support::{client_as, ctl, restart_all, start, wait_for};
 
 const ACCOUNTS: usize = 16;
 /// Maximum links per account during one migration. Twice this fits within the companion limit.
@@ -59,6 +59,43 @@ async fn split_and_merge_under_load_survive_restart() {
         }
         let refused = ctl(&cluster, &["shard", "merge", "100", "--into", "200"]).await.unwrap().unwrap_err();
         assert!(refused.contains("another shard of the same region"), "{refused}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn shard_splits_once_when_it_passes_the_configured_size() {
+    const LIMIT: u64 = 64 << 10;
+    run_test(async {
+        let cluster = Cluster::start_with(Options::default(), |node| {
+            let text = std::fs::read_to_string(node.config()).unwrap();
+            std::fs::write(node.config(), text.replace("[cluster]\n", "[cluster]\nsplit_above = \"64 KiB\"\n"))
+                .unwrap();
+        });
+        let cluster = cluster.await.unwrap();
+        let client = cluster.client(&[0, 1, 2]).unwrap();
+        let (users, mut phones) = (TestUsers::new(&client).await.unwrap(), Vec::new());
+        // Between one and two times the limit.
+        for number in 0..100 {
+            phones.push(users.register(&client, &format!("{number:064}"), REGIONS[0]).await.unwrap());
+        }
+        let operator = client_as(&cluster, "operator");
+        let sizes = async || {
+            let topology = operator.topology().await.unwrap();
+            let shards = topology.shards.iter().filter(|shard| shard.region == REGIONS[0]);
+            (topology.transfer, shards.map(|shard| (shard.slots, shard.bytes)).collect::<Vec<_>>())
+        };
+        let halves = wait_for("the split", async || match sizes().await {
+            (None, halves) if halves.len() > 1 && halves.iter().map(|(_, bytes)| bytes).sum::<u64>() > LIMIT => {
+                Ok(halves)
+            }
+            other => Err(format!("{other:?}")),
+        })
+        .await;
+        assert!(halves.iter().all(|(slots, bytes)| *slots == 512 && *bytes < LIMIT), "{halves:?}");
+        for phone in &phones {
+            assert_eq!(wait_verdict(&client, &phone.account, &phone.session).await.unwrap(), ValidationResult::Valid);
+        }
     })
     .await;
 }

@@ -4,10 +4,8 @@
 use std::collections::BTreeMap;
 
 use anyhow::ensure;
-use kindred_client::Client;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::limits::INCARNATION_NUMBERS;
-use kindred_wire::caller::Role;
 use kindred_wire::pb::admin::v1::AccountBundle;
 use prost::Message as _;
 
@@ -67,8 +65,7 @@ fn digest(account: AccountBundle) -> [u8; 32] {
 }
 
 async fn for_each_account(harness: &Harness<'_>, mut visit: impl FnMut(AccountBundle)) -> anyhow::Result<()> {
-    let net = kindred_cli::connect::net(harness.cluster.tls.as_deref(), Role::Operator.name())?;
-    let operator = Client::connect(net, &harness.cluster.gateways())?;
+    let operator = harness.cluster.operator()?;
     let mut export = operator.export_accounts(None);
     while let Some(page) = export.next().await? {
         ensure!(page.too_large.is_empty(), "the export skipped an account");

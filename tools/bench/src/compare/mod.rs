@@ -50,11 +50,7 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 async fn measure(args: &Args) -> anyhow::Result<Report> {
     let plan = Plan::new(args)?;
     let programs = subject::find_programs(&plan.systems)?;
-    for file in args.save.iter().chain(&args.report) {
-        if !std::path::absolute(file)?.parent().is_some_and(Path::is_dir) || file.is_dir() {
-            return Err(Exit::usage(format!("cannot write {}; name a file in an existing directory", file.display())));
-        }
-    }
+    args.save.iter().chain(&args.report).try_for_each(|file| crate::page::check_destination(file))?;
     let env = kindred_client::env::real();
     // Declared before the servers so that it is dropped after them.
     let temporary = tempfile::Builder::new().prefix("kindred-peers-").tempdir()?;

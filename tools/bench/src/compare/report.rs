@@ -2,19 +2,18 @@
 
 use std::collections::BTreeMap;
 use std::path::Path;
-use std::process::Command;
 use std::time::Duration;
 
-use anyhow::Context as _;
-use kindred_cli::output::{Exit, duration, thousands, timestamp};
+use kindred_cli::output::{duration, thousands};
 use kindred_core::env::Env;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::plan::Plan;
 use super::results::{NOT_MEASURED, Results, System, Workload, median};
-use super::subject::{Programs, cores};
+use super::subject::Programs;
 use super::targets;
+use crate::page::{self, first_line, machine_facts, optimisation, rocksdb_build, version};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct Report {
@@ -130,18 +129,9 @@ impl Gaps {
 impl Report {
     pub(super) fn new(plan: &Plan, programs: &Programs, env: &Env) -> anyhow::Result<Self> {
         let server = plan.local.binary()?;
-        let version = |program: &Path| first_output_line(Command::new(program).arg("--version"));
-        let cpu = std::fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-        let cpu = cpu.lines().find_map(|line| line.strip_prefix("model name")?.split_once(": ")).unwrap_or_default().1;
-        let mut facts = vec![
-            ("measured", timestamp(env.clock.wall_ms())),
-            ("commit", first_output_line(Command::new("git").args(["rev-parse", "--short", "HEAD"]))),
-            ("optimisation", optimisation(&server)),
-            ("machine", format!("{} cores, {cpu}, Linux {}", cores(), first_line("/proc/sys/kernel/osrelease"))),
-            ("command", format!("kindred bench {}", command_line())),
-            ("rounds", format!("{}, of {} links or {} s of reads", plan.rounds, plan.links, plan.read_time.as_secs())),
-            (System::Kindred.name(), format!("{}, {}", version(&server), rocksdb_build(&server))),
-        ];
+        let mut facts = machine_facts(&server, env);
+        let rounds = format!("{}, of {} links or {} s of reads", plan.rounds, plan.links, plan.read_time.as_secs());
+        facts.push(("rounds", rounds));
         if let Some(baseline) = &plan.baseline {
             let build = format!("{}, {}, {}", version(baseline), optimisation(baseline), rocksdb_build(baseline));
             facts.push((System::Baseline.name(), build));
@@ -192,62 +182,13 @@ impl Report {
         value
     }
 
-    /// Replaces the file in one step, so that an interrupted run leaves a complete one.
     pub(super) fn save(&self, file: &Path) -> anyhow::Result<()> {
-        let draft = file.with_added_extension("new");
-        let written = std::fs::write(&draft, format!("{:#}\n", self.to_json()));
-        written.and_then(|()| std::fs::rename(&draft, file)).with_context(|| format!("write {}", file.display()))
+        page::save(file, &self.to_json())
     }
 
     pub(super) fn load(file: &Path) -> anyhow::Result<Self> {
-        let text = kindred_cli::text_file::read(file).with_context(|| format!("read {}", file.display()))?;
-        serde_json::from_str(&text).map_err(|error| {
-            Exit::usage(format!("{} is not a result of `kindred bench compare --save`: {error}", file.display()))
-        })
+        page::load(file, "compare")
     }
-}
-
-/// The arguments, without the directories of absolute paths, which mean nothing on another machine.
-fn command_line() -> String {
-    let shorten = |argument: String| match argument.strip_prefix('/').and_then(|path| path.rsplit('/').next()) {
-        Some(name) => format!("…/{name}"),
-        None => argument,
-    };
-    let arguments = std::env::args_os().skip(1).map(|argument| shorten(argument.to_string_lossy().into_owned()));
-    arguments.collect::<Vec<_>>().join(" ")
-}
-
-fn optimisation(server: &Path) -> String {
-    match first_output_line(Command::new(server).arg("opt-level")).as_str() {
-        "0" | "1" => "opt-level 0 or 1: the results are NOT meaningful; build with opt-level 2 or higher".to_owned(),
-        level => format!("opt-level {level}"),
-    }
-}
-
-/// How a `kindred` binary links RocksDB.
-fn rocksdb_build(server: &Path) -> &'static str {
-    let listed = Command::new("ldd").arg(server).output().map(|output| output.stdout).unwrap_or_default();
-    rocksdb_among(&String::from_utf8_lossy(&listed))
-}
-
-/// `libraries` is the output of `ldd`.
-fn rocksdb_among(libraries: &str) -> &'static str {
-    if libraries.contains("librocksdb") {
-        "RocksDB as a shared library (conda-forge's has no hardware CRC32C)"
-    } else if libraries.is_empty() {
-        "unknown RocksDB build"
-    } else {
-        "RocksDB linked statically"
-    }
-}
-
-fn first_output_line(command: &mut Command) -> String {
-    let output = command.output().map(|output| output.stdout).unwrap_or_default();
-    String::from_utf8_lossy(&output).lines().next().unwrap_or("unknown").to_owned()
-}
-
-fn first_line(file: &str) -> String {
-    std::fs::read_to_string(file).ok().and_then(|text| Some(text.lines().next()?.to_owned())).unwrap_or_default()
 }
 
 #[cfg(test)]
@@ -260,14 +201,6 @@ mod tests {
         assert_eq!(trial.to_string(), "etcd, writes: GOMAXPROCS = 8 (no trial)");
         [(1, 3_000.0), (2, 3_500.0), (2, 900.0), (1, 3_100.0)].into_iter().for_each(|(v, rate)| trial.record(v, rate));
         assert_eq!(trial.to_string(), "etcd, writes: GOMAXPROCS = 2 (1: 3,100/s; 2: 3,500/s)");
-    }
-
-    #[test]
-    fn rocksdb_build_follows_from_the_linked_libraries() {
-        let libc = "\tlibc.so.6 => /lib/libc.so.6 (0x1)\n";
-        assert!(rocksdb_among(&format!("{libc}\tlibrocksdb.so.11 => not found\n")).contains("shared"));
-        assert!(rocksdb_among(libc).contains("statically"));
-        assert!(rocksdb_build(Path::new("/nowhere")).contains("unknown"));
     }
 
     #[test]

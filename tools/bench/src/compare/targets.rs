@@ -4,6 +4,8 @@ use kindred_cli::output::thousands;
 use serde_json::{Value, json};
 
 use super::plan::{COALESCED_IN_FLIGHT, IN_FLIGHT};
+pub(super) use crate::page::number;
+
 use super::report::Report;
 use super::results::{Point, Summary, System, Workload, ratio};
 
@@ -67,15 +69,6 @@ impl Measure {
                 Ok(with_unit(bytes / 1000.0, " KB", String::new()))
             }
         }
-    }
-}
-
-/// Formats a number with at least three significant digits, or two below 1.
-pub(super) fn number(value: f64) -> String {
-    match value {
-        ..10.0 => format!("{value:.2}"),
-        ..100.0 => format!("{value:.1}"),
-        _ => thousands(value.round() as u64),
     }
 }
 

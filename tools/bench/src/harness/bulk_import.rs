@@ -3,11 +3,10 @@
 use anyhow::{Context as _, ensure};
 use futures::StreamExt as _;
 use kindred_cli::import::install;
-use kindred_client::{Client, LinkedDevice};
+use kindred_client::{Device, LinkedDevice};
 use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
-use kindred_wire::caller::Role;
 use kindred_wire::convert::{device, raw};
 use kindred_wire::pb::admin::v1::AccountBundle;
 use kindred_wire::pb::admin::v1::import_result::Result as Outcome;
@@ -21,7 +20,7 @@ pub(crate) const SESSIONS_PER_ACCOUNT: usize = 1 + COMPANION_LIMIT_DEFAULT as us
 const PAGE_SIZE: usize = 64;
 const CONCURRENCY: usize = 6;
 /// The `auth_epoch` of an imported account: the bundle has 1, and the import increments it.
-const AUTH_EPOCH: u64 = 2;
+pub(crate) const AUTH_EPOCH: u64 = 2;
 
 pub(crate) struct TestAccount {
     /// Index of the account's home region.
@@ -53,8 +52,7 @@ impl Harness<'_> {
 
     /// Imports one account for each shape, assigning home regions round-robin.
     pub(crate) async fn import(&self, shapes: &[AccountShape]) -> anyhow::Result<Vec<TestAccount>> {
-        let net = kindred_cli::connect::net(self.cluster.tls.as_deref(), Role::Operator.name())?;
-        let operator = Client::connect(net, &self.cluster.gateways())?;
+        let operator = self.cluster.operator()?;
         let (bar, export_id) = (progress(shapes.len(), "accounts"), self.fixtures.env.random::<16>());
         let pages = shapes.chunks(PAGE_SIZE).enumerate().map(async |(page, shapes)| {
             let generated =
@@ -74,13 +72,23 @@ impl Harness<'_> {
 
     fn generate_account(&self, number: usize, shape: AccountShape) -> anyhow::Result<(AccountBundle, TestAccount)> {
         let (env, home) = (self.fixtures.env, number % self.fixtures.homes);
-        let (account, home_region) = (AccountId::new(&env.random::<16>()), self.fixtures.regions[home].clone());
-        let account = account.context("account id")?;
+        let account = AccountId::new(&env.random::<16>()).context("account id")?;
+        self.build_account((account, home), shape, |_| (self.fixtures.device(), SessionId(env.random())))
+    }
+
+    /// Builds an account's bundle. `session` returns the device and session id for a sequence number, counted from 1.
+    pub(crate) fn build_account(
+        &self,
+        (account, home): (AccountId, usize),
+        shape: AccountShape,
+        session: impl Fn(u64) -> (Device, SessionId),
+    ) -> anyhow::Result<(AccountBundle, TestAccount)> {
+        let (env, home_region) = (self.fixtures.env, self.fixtures.regions[home].clone());
         let (mut set_digest, mut records, mut devices) =
             (set_digest::empty(&account), Vec::new(), Vec::<LinkedDevice>::new());
         let issued = (shape.sessions + shape.tombstones) as u64;
         for seq in 1..=issued {
-            let (key, id) = (self.fixtures.device(), SessionId(env.random()));
+            let (key, id) = session(seq);
             let primary = devices.first().map(|primary| primary.session);
             let (role, platform) = match primary {
                 None => (session::Role::Primary, "phone"),

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
-use kindred_cli::cluster::{Cluster, Options, Topology};
+use kindred_cli::cluster::{Cluster, Layout, Options, Topology};
 use kindred_cli::config::Admission;
 use kindred_cli::failpoints::{FailpointClients, Replicas};
 use kindred_cli::launcher::NodeProcess;
@@ -148,6 +148,30 @@ impl<'a> Harness<'a> {
         (homes, shards_per_region): (u32, u32),
         admission: Admission,
     ) -> anyhow::Result<Self> {
+        let harness =
+            Self::launch(env, (local, name), (Layout::ThreeRegions, homes, shards_per_region), admission).await?;
+        harness.wait_for_home_leaders().await?;
+        Ok(harness)
+    }
+
+    /// Starts `nodes` nodes in one region, without admission control. Every `home` of the test data is then only the
+    /// index of the node to call.
+    pub(super) async fn start_in_one_region(
+        env: &'a Env,
+        (local, name): (&ClusterArgs, &str),
+        nodes: usize,
+        shards: u32,
+    ) -> anyhow::Result<Self> {
+        let admission = Admission { enabled: false, ..Admission::default() };
+        Self::launch(env, (local, name), (Layout::OneRegion { nodes, started: nodes }, 1, shards), admission).await
+    }
+
+    async fn launch(
+        env: &'a Env,
+        (local, name): (&ClusterArgs, &str),
+        (layout, homes, shards_per_region): (Layout, u32, u32),
+        admission: Admission,
+    ) -> anyhow::Result<Self> {
         let data = local.data.as_ref().map(|dir| dir.join(name));
         let options = Options {
             binary: local.binary()?,
@@ -162,7 +186,7 @@ impl<'a> Harness<'a> {
             account_recovery_wait: None,
             admission,
         };
-        let cluster = Cluster::start(options, env).await?;
+        let cluster = Cluster::start_with_layout(options, layout, env).await?;
         let net = cluster.net.clone();
         let gateways = cluster.gateways();
         let failpoints =
@@ -171,7 +195,7 @@ impl<'a> Harness<'a> {
             Fixtures::new(env, pinned_clients(&net, &gateways, RetryPolicy::default())?, homes as usize).await?;
         let channels = open_channels(&net, &gateways, local.connections as usize)?;
         let (live_sessions, batch_size) = (RefCell::default(), local.batch_size());
-        let harness = Self {
+        Ok(Self {
             cluster,
             failpoints,
             fixtures,
@@ -181,9 +205,7 @@ impl<'a> Harness<'a> {
             shards_per_region,
             net,
             turn: None,
-        };
-        harness.wait_for_home_leaders().await?;
-        Ok(harness)
+        })
     }
 
     /// Restarts all nodes on their data with another number of worker threads.
@@ -237,7 +259,7 @@ impl<'a> Harness<'a> {
         self.failpoints.wait_converged(CATCH_UP_TIMEOUT).await
     }
 
-    /// Returns the entries applied per node since `before`. Fails unless every replica applied all of them.
+    /// Returns the entries that all shards applied since `before`. Fails unless every replica applied all of them.
     pub(super) async fn check_all_applied(&self, before: &Replicas) -> anyhow::Result<u64> {
         let after = self.wait_caught_up().await?;
         Ok(replica_check::check_applied_entries(before, &after)?.values().sum())

@@ -5,11 +5,14 @@ use std::collections::BTreeMap;
 use anyhow::{bail, ensure};
 use kindred_cli::failpoints::Replicas;
 
-/// Returns the entries applied per shard between two readings. Fails if the replicas applied different numbers or one
-/// skipped entries by installing a snapshot.
+/// Returns the entries applied per shard between two readings. Fails if a shard's replicas applied different numbers,
+/// or one moved or skipped entries by installing a snapshot. Nodes may hold different shards.
 pub(crate) fn check_applied_entries(before: &Replicas, after: &Replicas) -> anyhow::Result<BTreeMap<u32, u64>> {
     let mut applied = BTreeMap::new();
     for (node, (before, after)) in before.iter().zip(after).enumerate() {
+        if let Some(shard) = before.keys().find(|shard| !after.contains_key(*shard)) {
+            bail!("shard {shard} left node {} during the run", node + 1)
+        }
         for (shard, current) in after {
             let Some(previous) = before.get(shard) else {
                 bail!("shard {shard} appeared on node {} during the run", node + 1)
@@ -46,5 +49,6 @@ mod tests {
         let through_snapshot = vec![node(9, 9), node(9, 3)];
         assert!(check_applied_entries(&before, &through_snapshot).is_err());
         assert!(check_applied_entries(&before, &before.clone()).is_err(), "nothing applied");
+        assert!(check_applied_entries(&before, &vec![node(9, 9), BTreeMap::new()]).is_err(), "a replica is gone");
     }
 }

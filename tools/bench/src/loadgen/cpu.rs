@@ -84,6 +84,11 @@ pub(crate) fn resident_bytes(pid: u32) -> Option<u64> {
     parse_size(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "VmRSS:")
 }
 
+/// The part of the resident set that no file backs, or `None` if the process has exited.
+pub(crate) fn anonymous_bytes(pid: u32) -> Option<u64> {
+    parse_size(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "RssAnon:")
+}
+
 /// The largest resident set size that a process has had, or `None` if it has exited.
 pub(crate) fn peak_resident_bytes(pid: u32) -> Option<u64> {
     parse_size(&std::fs::read_to_string(format!("/proc/{pid}/status")).ok()?, "VmHWM:")

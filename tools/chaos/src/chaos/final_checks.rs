@@ -50,7 +50,7 @@ async fn audit(world: &World, lane: usize, accounts: &[AccountId], known: &[Know
         world.require(&what, &actor, Route::read(number), async |client| client.list(account).await).await?;
     }
     for (number, known) in known.iter().enumerate().skip(lane).step_by(CONCURRENCY) {
-        await_verdict(world, &actor, number % world.node_count(), known).await?;
+        await_verdict(world, &actor, world.next_up(number), known).await?;
     }
     Ok(())
 }

@@ -1,6 +1,6 @@
 //! `kindred chaos`: kills and freezes nodes under load, at random moments and at the pairing saga's failpoints, then
-//! checks the client history. `chaos regions` takes out whole regions instead, `chaos upgrade` changes binaries, and
-//! `chaos load` runs only the workload, against an existing cluster.
+//! checks the client history. `chaos regions` takes out whole regions instead, `chaos upgrade` changes binaries,
+//! `chaos scale` adds and removes nodes, and `chaos load` runs only the workload, against an existing cluster.
 //!
 //! ```text
 //!  plan ──► injector ──SIGKILL, SIGSTOP──► three node processes ◄──calls── workload
@@ -17,6 +17,7 @@ mod plan;
 mod progress;
 mod regions;
 mod report;
+mod scale;
 mod upgrade;
 mod workload;
 mod world;
@@ -79,6 +80,11 @@ enum Mode {
     ///
     /// The earlier release's CLI is one of the clients.
     Upgrade(upgrade::Args),
+    /// Grow a cluster from three nodes to nine and back under load, while every node validates sessions.
+    ///
+    /// Exit codes: 0 passed; 1 a guarantee was violated, a validation got no verdict, or the cluster did not balance;
+    /// 2 invalid arguments.
+    Scale(scale::Args),
     /// Run the recorded workload against an existing cluster until told to stop, then check the client history.
     ///
     /// It registers accounts named load-* and leaves them behind, so use a test cluster. It prints {"done":"start"}
@@ -98,6 +104,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
     match &args.what {
         Some(Mode::Regions(regions)) => return regions::run(regions).await,
         Some(Mode::Upgrade(upgrade)) => return upgrade::run(upgrade).await,
+        Some(Mode::Scale(scale)) => return Box::pin(scale::run(scale)).await,
         Some(Mode::Load(load)) => return Box::pin(load::run(load)).await,
         None => {}
     }

@@ -21,12 +21,16 @@ const COMPANIONS_MAX: usize = 4;
 const THINK_TIME_MS: std::ops::Range<u64> = 100..450;
 const VALIDATE_INTERVAL_MS: std::ops::Range<u64> = 40..120;
 /// Most validations pick from this many of the newest sessions, which change most often.
-const RECENT_SESSIONS: usize = 80;
+pub(super) const RECENT_SESSIONS: usize = 80;
 
 pub(super) async fn run(world: &World, accounts: usize, seed: u64) {
-    let account_tasks = futures::future::join_all((0..accounts).map(|slot| run_accounts(world, slot, seed)));
     let gateways = futures::future::join_all((0..world.node_count()).map(|node| run_gateway(world, node, seed)));
-    tokio::join!(account_tasks, gateways, edge::check_tokens(world, seed));
+    tokio::join!(run_without_validations(world, accounts, seed), gateways);
+}
+
+pub(super) async fn run_without_validations(world: &World, accounts: usize, seed: u64) {
+    let account_tasks = futures::future::join_all((0..accounts).map(|slot| run_accounts(world, slot, seed)));
+    tokio::join!(account_tasks, edge::check_tokens(world, seed));
 }
 
 /// Registers an account and runs random operations on it, then repeats with a new one until the run is over.

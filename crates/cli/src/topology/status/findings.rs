@@ -7,6 +7,7 @@ use kindred_wire::pb::admin::v1::{NodeStanding, NodeState, ShardStanding};
 
 use super::Level::{Degraded, Healthy, Unhealthy};
 use super::{Facts, Finding, Level, Linking, is_caught_up};
+use crate::topology::balance::{Balance, assigned, copying_to};
 use crate::topology::{has_leader, named, pending_change, progress};
 
 pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> {
@@ -14,7 +15,7 @@ pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> 
         let (message, next_step) = match facts.status.topology {
             // The first release reports nothing without a quorum.
             None => (
-                "the node that answered cannot read the directory shard, and so reports no members",
+                "the node that answered cannot read the metadata shard, and so reports no members",
                 "Start the other nodes. If they are lost permanently, see docs/how-to/disaster-recovery.md.",
             ),
             Some(_) => (
@@ -30,10 +31,31 @@ pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> 
     findings.extend(settings(facts));
     findings.extend(linking.into_iter().flat_map(linking_notices));
     findings.extend(upgrade(facts));
+    findings.extend(rebalancing(facts));
     findings.extend(facts.topology.transfer.map(|transfer| {
-        Finding::new("resharding", Healthy, progress(transfer), "Follow it with `kindred ctl shard list`.")
+        Finding::new(
+            "resharding",
+            Healthy,
+            progress(transfer),
+            "Follow it with `kindred ctl shard list`; `shard abort` ends it.",
+        )
     }));
     findings
+}
+
+/// A move adds a replica before it removes one, so it costs no redundancy.
+fn rebalancing(facts: &Facts<'_>) -> Option<Finding> {
+    let Balance { balanced, moves, planned, .. } = Balance::of(facts.topology);
+    let shards: BTreeSet<_> = moves.iter().map(|one| one.shard).chain(planned).collect();
+    let shards: Vec<_> = shards.into_iter().collect();
+    let nodes: BTreeSet<_> = moves.into_iter().flat_map(|one| one.copying_to).collect();
+    let message = format!("rebalancing: {}", named("shard", &shards));
+    let next_step = "Wait. `kindred ctl shard list` shows each shard's next step.";
+    (!balanced && !shards.is_empty()).then(|| Finding {
+        shards,
+        nodes: nodes.into_iter().collect(),
+        ..Finding::new("rebalancing", Healthy, message, next_step)
+    })
 }
 
 impl Finding {
@@ -80,7 +102,7 @@ fn unavailable_shards(facts: &Facts<'_>) -> Vec<Finding> {
     };
     let no_quorum = no_quorum.for_shards(facts, |shard| !has_leader(shard));
     let stale = (facts.status.is_stale && no_quorum.is_none()).then(|| {
-        let message = "the node that answered could not read the directory shard".to_owned();
+        let message = "the node that answered could not read the metadata shard".to_owned();
         Finding::new("stale", Unhealthy, message, "Run the command again, or pass another node in --address.")
     });
     let no_keys = no_keys
@@ -122,7 +144,11 @@ fn nodes(facts: &Facts<'_>) -> Vec<Finding> {
     let is_active = |node: &NodeStanding| node.state() == NodeState::Active;
     let is_behind = |node: &NodeStanding| {
         let has_replica = |shard: &ShardStanding| shard.members.iter().any(|m| m.node == node.name && is_caught_up(m));
-        facts.shards.iter().any(|shard| has_leader(shard) && !has_replica(shard))
+        let needs_replica = |shard: &ShardStanding| {
+            let name = node.name.as_str();
+            shard.assignment.as_ref().is_none_or(|to| assigned(to).contains(name) && !copying_to(shard).contains(name))
+        };
+        facts.shards.iter().any(|shard| has_leader(shard) && needs_replica(shard) && !has_replica(shard))
     };
     let active = facts.topology.nodes.iter().filter(|node| is_active(node)).count();
     let too_few = facts.expected_nodes.filter(|expected| active < *expected as usize).map(|expected| {
@@ -153,7 +179,11 @@ fn degraded_shards(facts: &Facts<'_>) -> Vec<Finding> {
         text: "voters are changing",
         next_step: "Wait. If it persists, `kindred ctl shard list` shows what each shard waits for.",
     };
-    let is_changing = |shard: &ShardStanding| facts.has_all_voters(shard) && pending_change(shard).is_some();
+    // The balancer's moves are a notice, unless they are blocked by something other than their copy.
+    let is_routine =
+        |shard: &ShardStanding| shard.assignment.is_some() && (shard.waits.is_empty() || !copying_to(shard).is_empty());
+    let is_changing =
+        |shard: &ShardStanding| facts.has_all_voters(shard) && pending_change(shard).is_some() && !is_routine(shard);
     let findings = [
         too_few.for_shards(facts, |shard| has_leader(shard) && !facts.has_all_voters(shard)),
         changing.for_shards(facts, |shard| has_leader(shard) && is_changing(shard)),

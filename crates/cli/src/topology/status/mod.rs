@@ -11,7 +11,8 @@ use kindred_wire::pb::admin::v1 as pb;
 use serde::Serialize;
 
 pub use self::screen::{SCREEN_COLUMNS_MAX, SCREEN_LINES_MAX};
-use super::{Tolerance, has_leader, node_state, voters_required};
+use super::balance::Balance;
+use super::{Tolerance, has_leader, node_state, transfer_json, voters_required};
 
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -58,6 +59,9 @@ pub struct Report {
     shards: ShardCounts,
     /// What every shard survives.
     tolerance: Option<Tolerance>,
+    pub balance: Balance,
+    /// The split or merge in progress.
+    transfer: Option<serde_json::Value>,
     differing_settings: Vec<String>,
     upgrade: Upgrade,
     /// `None` if the node that answered did not report policies and incidents.
@@ -71,8 +75,10 @@ struct Node {
     zone: String,
     state: &'static str,
     reachable: bool,
+    replicas: u32,
     votes: u32,
     leads: u32,
+    bytes: u64,
     version: Option<String>,
     commit: Option<String>,
     supported_version: Option<u32>,
@@ -135,7 +141,10 @@ impl Report {
         expected_nodes: Option<u32>,
     ) -> Self {
         let topology = &status.topology.clone().unwrap_or_default();
-        let shards = topology.shards.iter().filter(|shard| shard.region.is_empty() || shard.slots > 0).collect();
+        let is_new = |shard: u32| topology.transfer.is_some_and(|new| new.is_founding && new.to == shard);
+        let is_in_use =
+            |shard: &&pb::ShardStanding| shard.slots > 0 || (shard.region.is_empty() && !is_new(shard.shard));
+        let shards = topology.shards.iter().filter(is_in_use).collect();
         let details = status.nodes.iter().map(|node| (node.name.as_str(), node)).collect();
         let facts = Facts { status, topology, shards, details, expected_nodes };
         let linking = linking.map(Linking::new);
@@ -155,6 +164,8 @@ impl Report {
                 with_all_voters: led().filter(|shard| facts.has_all_voters(shard)).count(),
             },
             tolerance: facts.shards.iter().map(|shard| Tolerance::of(shard, topology)).reduce(Tolerance::and),
+            balance: Balance::of(topology),
+            transfer: topology.transfer.map(transfer_json),
             differing_settings: facts.differing_settings().into_keys().map(str::to_owned).collect(),
             upgrade: Upgrade {
                 cluster_version: status.cluster_version,
@@ -208,8 +219,10 @@ impl Node {
             zone: node.zone.clone(),
             state: node_state(node),
             reachable: facts.is_reachable(node),
+            replicas: node.replicas,
             votes: node.votes,
             leads: node.leads,
+            bytes: node.bytes,
             version: details.map(|details| details.version.clone()),
             commit: details.map(|details| details.commit.clone()).filter(|commit| !commit.is_empty()),
             supported_version: details.map(|details| details.supported_version),

@@ -6,12 +6,13 @@ use std::fmt::{self, Write as _};
 use super::{Finding, Level, Linking, Node, Report, ShardCounts};
 use crate::output::{fields, lines, table};
 use crate::records::escaped;
-use crate::topology::named;
+use crate::topology::{count, named, size};
 
 pub const SCREEN_LINES_MAX: usize = 32;
 pub const SCREEN_COLUMNS_MAX: usize = 120;
 const FINDINGS_MAX: usize = 5;
-const NODE_ROWS_MAX: usize = 6;
+/// The node table's header, its rule, and the empty line above.
+const TABLE_HEAD_LINES: usize = 3;
 const GONE: &str = "gone";
 
 impl fmt::Display for Report {
@@ -29,8 +30,10 @@ impl fmt::Display for Report {
             writeln!(text, "and {} more; --output json lists all", findings.len() - FINDINGS_MAX)?;
         }
         if !self.nodes.is_empty() {
-            let rows = self.summary().map(|(name, value)| (name, escaped(&value)));
-            write!(text, "\n{}\n{}", fields(&rows), self.node_table())?;
+            let rows: Vec<_> = self.summary().into_iter().map(|(name, value)| (name, escaped(&value))).collect();
+            write!(text, "\n{}", fields(&rows))?;
+            let lines_left = SCREEN_LINES_MAX.saturating_sub(text.lines().count() + TABLE_HEAD_LINES);
+            write!(text, "\n{}", self.node_table(lines_left))?;
         }
         text.lines().try_for_each(|line| writeln!(f, "{}", cut(line, SCREEN_COLUMNS_MAX)))
     }
@@ -41,7 +44,7 @@ impl Report {
         self.nodes.iter().filter(|node| node.state != GONE)
     }
 
-    fn summary(&self) -> [(&'static str, String); 8] {
+    fn summary(&self) -> Vec<(&'static str, String)> {
         let ShardCounts { total, with_quorum, with_all_voters } = self.shards;
         let tolerance = self.tolerance.map(|tolerance| match (tolerance.quorum, tolerance.nodes) {
             (false, _) => "none: a shard has no quorum".to_owned(),
@@ -55,16 +58,21 @@ impl Report {
         };
         let finalized = if self.upgrade.finalized { "finalized" } else { "not finalized" };
         let linking = |describe: fn(&Linking) -> String| self.linking.as_ref().map_or("not reported".into(), describe);
-        [
+        let mut rows = vec![
             ("nodes", self.node_counts()),
             ("versions", self.versions()),
             ("shards", format!("{total}: {with_quorum} with a quorum, {with_all_voters} with all voters caught up")),
+            ("balance", self.balance.to_string()),
+        ];
+        rows.extend(self.balance.copies().map(|copies| ("copying", copies)));
+        rows.extend([
             ("tolerance", tolerance.unwrap_or_default()),
             ("settings", settings),
             ("upgrade", format!("cluster version {}, {finalized}", self.upgrade.cluster_version)),
             ("rollout", linking(rollout)),
             ("incidents", linking(incidents)),
-        ]
+        ]);
+        rows
     }
 
     fn node_counts(&self) -> String {
@@ -90,25 +98,39 @@ impl Report {
     }
 
     /// The nodes that have a finding come first.
-    fn node_table(&self) -> String {
+    fn node_table(&self, lines_max: usize) -> String {
         let findings = || self.problems.iter().chain(&self.notices);
         let mut nodes: Vec<_> = self.members().collect();
         nodes.sort_by_cached_key(|node| findings().position(|f| f.nodes.contains(&node.name)).unwrap_or(usize::MAX));
-        let mut rows = table(&["node", "region", "zone", "state", "reachable", ">voting", ">leading", "version"]);
+        let mut rows = table(&[
+            "node",
+            "region",
+            "zone",
+            "state",
+            "reachable",
+            ">replicas",
+            ">voting",
+            ">leading",
+            ">size",
+            "version",
+        ]);
+        let shown = if nodes.len() <= lines_max { nodes.len() } else { lines_max.saturating_sub(1) };
         let cell = |text: &str, width| if text.is_empty() { "-".to_owned() } else { cut_middle(&escaped(text), width) };
-        for node in nodes.iter().take(NODE_ROWS_MAX) {
+        for node in nodes.iter().take(shown) {
             rows.add_row([
                 cell(&node.name, 24),
                 cell(&node.region, 14),
                 cell(&node.zone, 14),
                 node.state.to_owned(),
                 if node.reachable { "yes" } else { "no" }.to_owned(),
+                node.replicas.to_string(),
                 node.votes.to_string(),
                 node.leads.to_string(),
+                size(node.bytes),
                 cell(&node.build().unwrap_or_default(), 21),
             ]);
         }
-        match nodes.len().saturating_sub(NODE_ROWS_MAX) {
+        match nodes.len() - shown {
             0 => lines(&rows),
             more => format!("{} and {more} more; `kindred ctl node list` shows all\n", lines(&rows)),
         }
@@ -125,10 +147,6 @@ fn rollout(linking: &Linking) -> String {
 fn incidents(linking: &Linking) -> String {
     let ids: Vec<_> = linking.open_incidents.iter().map(|incident| incident.id).collect();
     if ids.is_empty() { "none open".to_owned() } else { format!("open: {}", named("incident", &ids)) }
-}
-
-fn count(number: usize, noun: &str) -> String {
-    format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
 fn cut(text: &str, chars_max: usize) -> String {

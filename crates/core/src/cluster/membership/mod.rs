@@ -6,6 +6,7 @@
 //!   a learner that should vote, caught up ─► swaps with a voter that should not, which becomes a learner
 //!   a single voter (after a recovery) ─ two learners caught up ─► three voters
 //!   a decommissioned node loses its vote, then its replica
+//!   a learner that the assignment does not list ─ every listed node has caught up ─► removed
 //! ```
 //!
 //! **Invariant:** a reachable voter is demoted only if a reachable, caught-up replica replaces it, or if there are more
@@ -14,7 +15,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::cluster::placement::voters;
-use crate::cluster::registry::{NodeState, Registry, Site};
+use crate::cluster::registry::{NodeState, Policy, Registry, Site};
 use crate::id::{RegionIndex, ShardId};
 
 /// Largest lag, in entries, at which a learner may be promoted.
@@ -169,8 +170,14 @@ impl ShardView<'_> {
             }
         }
         let placed = self.registry.placed.get(&self.shard).map_or(&[][..], Vec::as_slice);
-        let chosen = voters(&sites, (self.shard, self.home), self.registry.policy(self.home), placed);
-        chosen.into_iter().map(str::to_owned).collect()
+        let policy = self.registry.policy(self.home);
+        let mut ranked = voters(&sites, (self.shard, self.home), Policy { voters: u8::MAX, ..policy }, placed);
+        // Other members stand in for assigned voters that have not joined yet or are dead.
+        if let Some(assignment) = self.registry.assignments.get(&self.shard) {
+            let is_assigned = |node: &str| assignment.voters.iter().any(|voter| voter == node);
+            ranked.sort_by_key(|node| (!is_assigned(node), !self.replicas_on(node).any(|member| member.is_voter)));
+        }
+        ranked.into_iter().take(usize::from(policy.voters)).map(str::to_owned).collect()
     }
 
     fn site(&self, member: &Member) -> Site {
@@ -188,7 +195,7 @@ impl ShardView<'_> {
 
     pub fn plan(&self) -> Plan {
         let desired = self.desired_voters();
-        let voting = match self.replacement().or_else(|| self.removal()) {
+        let voting = match self.replacement().or_else(|| self.removal(&desired)) {
             Some(step) => Plan::Do(step),
             None => self.plan_voters(&desired),
         };
@@ -200,7 +207,9 @@ impl ShardView<'_> {
 
     /// The next step in adding a replica that asked to join. It replaces any replica that its node had before.
     fn replacement(&self) -> Option<Step> {
-        for (node, replica) in self.join_requests.iter().filter(|(node, _)| self.registry.may_have_replicas(node)) {
+        let may_join =
+            |node: &str| self.registry.may_have_replicas(node) && self.registry.is_assigned(self.shard, node);
+        for (node, replica) in self.join_requests.iter().filter(|(node, _)| may_join(node)) {
             let Some(new) = self.replicas_on(node).find(|member| member.replica == *replica) else {
                 return Some(Step::AddLearner { node: node.clone(), replica: *replica });
             };
@@ -220,12 +229,25 @@ impl ShardView<'_> {
         None
     }
 
-    /// Removes the learners of decommissioned nodes. The leader can be one, if it committed its own demotion; it
-    /// transfers leadership first.
-    fn removal(&self) -> Option<Step> {
-        let is_leaving = |member: &&Member| {
-            !member.is_voter && member.replica != self.leader && !self.registry.may_have_replicas(&member.node)
+    /// Removes the learners of decommissioned nodes, and those that the assigned nodes have replaced. The leader can be
+    /// one, if it committed its own demotion; it transfers leadership first.
+    fn removal(&self, desired: &[String]) -> Option<Step> {
+        let is_surplus = |member: &Member| {
+            let may_stay = self.registry.may_have_replicas(&member.node);
+            let Some(assignment) = self.registry.assignments.get(&self.shard) else {
+                // A leaving node needs the metadata for as long as it has other shards.
+                let has_shards = self.registry.assignments.values().any(|other| other.has(&member.node));
+                return !(may_stay || (has_shards && member.is_reachable));
+            };
+            let has_joined = |node: &String| {
+                let was_filled = !assignment.joining.contains(node);
+                self.replicas_on(node).any(|member| self.is_ready(member) || (member.is_dead && was_filled))
+            };
+            let is_replaced = member.is_dead || assignment.nodes().all(has_joined);
+            (!may_stay && !member.is_reachable)
+                || (is_replaced && !assignment.has(&member.node) && !desired.contains(&member.node))
         };
+        let is_leaving = |member: &&Member| !member.is_voter && member.replica != self.leader && is_surplus(member);
         let gone: BTreeSet<_> = self.members.iter().filter(is_leaving).map(|member| member.replica).collect();
         (!gone.is_empty()).then_some(Step::RemoveLearners(gone))
     }

@@ -1,5 +1,5 @@
 //! The node registry: each node's address and state, the operators' placement settings, the cluster version, the
-//! settings that nodes must share, and the [`Linking`] state. It is one record in the directory shard, and every node
+//! settings that nodes must share, and the [`Linking`] state. It is one record in the metadata shard, and every node
 //! has a copy.
 //!
 //! ```text
@@ -15,6 +15,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::assignment::{Assignment, AssignmentChanges, ReplicaPolicy};
 use crate::cluster::settings::{self, Settings};
 use crate::cluster::version::ClusterVersion;
 use crate::id::{RegionIndex, ShardId};
@@ -47,7 +48,7 @@ pub struct Node {
 pub enum NodeState {
     /// May lead and vote.
     Active,
-    /// Keeps its replicas, but neither leads nor votes.
+    /// Neither leads nor votes. Its assigned shards move to other nodes.
     Draining,
     /// Being decommissioned: loses its votes, then its replicas.
     Leaving,
@@ -166,6 +167,21 @@ pub enum RegistryStep {
     },
     /// Changes a rollout or an incident.
     Linking(LinkingStep),
+    /// Records the balancer's plan. Refused unless the registry still has this `version`.
+    Assign {
+        version: u64,
+        changes: AssignmentChanges,
+    },
+    /// Sets where a region's shards have non-voting replicas.
+    ReplicaPolicy {
+        region: RegionIndex,
+        policy: ReplicaPolicy,
+    },
+    /// Keeps the balancer from undoing an operator's leadership transfer.
+    PinLeader {
+        shard: ShardId,
+        node: String,
+    },
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Default)]
@@ -183,6 +199,10 @@ pub struct Registry {
     pub settings: Settings,
     /// Empty before [`ClusterVersion::LINKING_POLICY`].
     pub linking: Linking,
+    /// The nodes that should store each shard. Empty before [`ClusterVersion::PARTIAL_PLACEMENT`].
+    pub assignments: BTreeMap<ShardId, Assignment>,
+    /// The replica policies that differ from the default, by region.
+    pub replica_policies: BTreeMap<RegionIndex, ReplicaPolicy>,
 }
 
 impl Registry {
@@ -245,6 +265,9 @@ impl Registry {
             RegistryStep::Place { shard, voters } => next.place(*shard, voters)?,
             RegistryStep::Finalize { version, settings } => next.finalize(*version, settings),
             RegistryStep::SetSetting { key, value } => next.set_setting(key, value)?,
+            RegistryStep::Assign { version, changes } => next.assign(*version, changes)?,
+            RegistryStep::ReplicaPolicy { region, policy } => next.set_replica_policy(*region, *policy)?,
+            RegistryStep::PinLeader { shard, node } => next.pin_leader(*shard, node),
             // The proposer gets the details by applying the step to its own copy.
             RegistryStep::Linking(step) => {
                 next.linking = self.linking.after(step, context).map_err(|_| Rejection::InvalidRequest("command"))?;
@@ -320,14 +343,14 @@ impl Registry {
         if next != now && next != NodeState::Active {
             self.require_voters(self.other_active_count(name), self.voters_max())?;
         }
-        if let Some(record) = self.nodes.get_mut(name) {
-            record.state = next;
-        }
-        Ok(())
+        let Some(record) = self.nodes.get_mut(name) else { return Ok(()) };
+        record.state = next;
+        let region = record.node.site.region;
+        if now == NodeState::Active && next != now { self.require_confined_voters(region) } else { Ok(()) }
     }
 
     /// Rejects a change that would leave fewer than `needed` nodes able to vote.
-    fn require_voters(&self, left: usize, needed: u8) -> Result<(), Rejection> {
+    pub(super) fn require_voters(&self, left: usize, needed: u8) -> Result<(), Rejection> {
         #[cfg(kindred_mutants)]
         if crate::mutants::is("drained-below-the-count") {
             return Ok(());
@@ -356,6 +379,7 @@ impl Registry {
             self.require_voters(self.other_active_count(""), policy.voters)?;
         }
         self.policies.insert(region, policy);
+        self.require_confined_voters(region)?;
         self.policies.retain(|_, policy| *policy != Policy::default());
         if self.policies.len() > POLICIES_MAX { Err(Rejection::InvalidRequest("region")) } else { Ok(()) }
     }

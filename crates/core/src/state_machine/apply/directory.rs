@@ -20,8 +20,8 @@ impl Tx<'_> {
             self.delete(Key::Directory(account.clone()));
         }
         if let Some(entry) = self.directory(account)? {
-            // A deleted account's id is never reused, even under the same claim.
-            let same = entry.claim == *claim && entry.state != DirectoryState::Deleted;
+            // The id of a deleted or lost account is never claimed again, even under the same claim.
+            let same = entry.claim == *claim && !matches!(entry.state, DirectoryState::Deleted | DirectoryState::Lost);
             return Ok(if same { Ok(Outcome::Claimed(entry)) } else { Err(Rejection::AccountExists) });
         }
         let entry = DirectoryEntry { account: account.clone(), claim: *claim, home, state: DirectoryState::Claimed };
@@ -35,7 +35,7 @@ impl Tx<'_> {
         if entry.claim != *claim {
             return Ok(Err(Rejection::AccountExists));
         }
-        if entry.state == DirectoryState::Claimed {
+        if matches!(entry.state, DirectoryState::Claimed | DirectoryState::Lost) {
             entry.state = DirectoryState::Home { home_epoch };
             self.put(Key::Directory(account.clone()), Record::Directory(entry));
         }
@@ -52,7 +52,7 @@ impl Tx<'_> {
         let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         let is_next = match entry.state {
             // The source has the account, so ConfirmClaim is merely late.
-            DirectoryState::Claimed => true,
+            DirectoryState::Claimed | DirectoryState::Lost => true,
             DirectoryState::Home { home_epoch: before } => before < home_epoch,
             DirectoryState::Deleted => false,
         };

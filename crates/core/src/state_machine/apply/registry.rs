@@ -14,6 +14,7 @@ impl Tx<'_> {
             RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } | RegistryStep::Finalize { .. } => {
                 *principal == Principal::Cluster
             }
+            RegistryStep::Assign { .. } | RegistryStep::PinLeader { .. } => *principal == Principal::Cluster,
             RegistryStep::Linking(step) if step.is_automatic() => *principal == Principal::Cluster,
             _ => matches!(principal, Principal::Operator(_)),
         };

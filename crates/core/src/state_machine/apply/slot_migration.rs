@@ -25,8 +25,9 @@ impl Tx<'_> {
             }
             (SlotMigrationStep::Decide(next), known, _) => {
                 let follows = next.epoch == epoch + 1 && known.is_none_or(|known| known.moving().is_none());
-                if follows {
-                    self.put(Key::Map, Record::Map(next.clone()));
+                if follows && let Some(metadata) = next.directory.first() {
+                    // The metadata shard may itself be the source.
+                    self.adopt_map(*metadata, next.as_ref().clone());
                 }
                 follows
             }
@@ -76,6 +77,12 @@ impl Tx<'_> {
             SlotMigrationStep::Finish { epoch } if as_source(*epoch).is_some() && map.remaining_slots().is_empty() => {
                 self.adopt_map(ownership.shard, map.finished());
             }
+            SlotMigrationStep::Abort { start_epoch }
+                if as_source(map.epoch).is_some_and(|transfer| transfer.start_epoch == *start_epoch) =>
+            {
+                let Some(aborted) = map.aborted() else { return Ok(false) };
+                self.adopt_map(ownership.shard, aborted);
+            }
             _ => return Ok(false),
         }
         Ok(true)
@@ -88,14 +95,17 @@ impl Tx<'_> {
             .ownership
             .filter(|current| current.owned == owned)
             .map_or(self.now(), |current| current.since_ms);
-        self.shard.ownership =
-            map.home(shard).map(|_| SlotOwnership { shard, owned, frozen: Slots::default(), since_ms });
+        // While the metadata shard is the only directory shard, its state is that of cluster version 1.
+        let has_slots = map.home(shard).is_some() || (map.directory.len() > 1 && map.directory.contains(&shard));
+        self.shard.ownership = has_slots.then(|| SlotOwnership { shard, owned, frozen: Slots::default(), since_ms });
         self.put(Key::Map, Record::Map(Box::new(map)));
     }
 
     fn import_batch(&mut self, batch: &SlotBatch, from: ShardId, expected: &Slots) -> Result<(), ReadError> {
         // A new shard adopts the source's clocks, or no record could be older than the shard. It has no timers yet.
-        if self.shard.ownership.is_some_and(|ownership| ownership.owned.is_empty()) {
+        // Directory entries have no timestamps, and the metadata shard's clock must not jump.
+        let has_timestamps = !matches!(batch.records.first(), Some((Key::Directory(_), _)));
+        if has_timestamps && self.shard.ownership.is_some_and(|ownership| ownership.owned.is_empty()) {
             self.shard.time_ms = self.now().max(batch.time_ms);
             self.shard.idle_ms = self.shard.idle_ms.max(batch.idle_ms);
         }

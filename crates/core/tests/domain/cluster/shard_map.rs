@@ -1,7 +1,5 @@
 //! The slots of commands, queries and keys, and their routing through the shard map.
 
-use std::collections::BTreeSet;
-
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::shard_map::Stage;
 use kindred_core::cluster::slots::Slots;
@@ -75,17 +73,6 @@ fn migration_records_its_start_epoch() {
     for next in [first.split(ShardId(100)).unwrap(), first.merge(ShardId(101), ShardId(100)).unwrap()] {
         assert_eq!(next.with_stage(Stage::Moving).transfer.unwrap().start_epoch, next.epoch);
     }
-}
-
-#[test]
-fn directory_shards_split_slots_evenly() {
-    let map = ShardMap { directory: (1..=4).map(ShardId).collect(), ..map(1, 1) };
-    let mut seen = BTreeSet::new();
-    for id in (0..40).map(account) {
-        assert_eq!(map.directory(&id), Some(ShardId(1 + u32::from(id.slot().0) / 256)));
-        seen.extend(map.directory(&id));
-    }
-    assert_eq!(seen.len(), 4);
 }
 
 #[test]

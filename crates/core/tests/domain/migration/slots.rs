@@ -1,9 +1,10 @@
 //! Slot migration: each slot has at most one owner and no record is lost, even if steps are delayed or repeated.
 
-use kindred_core::cluster::shard_map::Stage;
 use kindred_core::cluster::shard_map::{ReshardError, ShardMap};
+use kindred_core::cluster::shard_map::{SlotMigration, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::limits::{QR_TICKET_TTL_MS, SHARDS_PER_REGION_MAX};
+use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::state_machine::outcome::Effect;
 use kindred_core::state_machine::query::SessionStatusSummary;
@@ -52,12 +53,10 @@ impl World {
         Self { source, destination, epoch: map.epoch, ann, primary, laptop }
     }
 
-    /// Freezes and copies all slots. Returns the Stage step.
+    /// Freezes and copies all slots that have not moved. Returns the Stage step.
     fn copy(&mut self) -> SlotMigrationStep {
-        assert_eq!(
-            run_step(&mut self.source, SlotMigrationStep::Freeze { epoch: self.epoch, slots: all_slots() }),
-            DONE
-        );
+        let slots = map_of(&self.source).remaining_slots();
+        assert_eq!(run_step(&mut self.source, SlotMigrationStep::Freeze { epoch: self.epoch, slots }), DONE);
         let records = self.source.memory.records.clone().into_iter().filter(|(key, _)| key.slot().is_some()).collect();
         let (time_ms, idle_ms) = (self.source.now(), self.source.clock().idle_ms);
         let stage_step = SlotMigrationStep::Stage(Box::new(SlotBatch { epoch: self.epoch, time_ms, idle_ms, records }));
@@ -258,7 +257,7 @@ fn invalid_reshard_reports_its_reason() {
     let mut map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], SHARDS_PER_REGION_MAX);
     let (second, third) = (ShardId(101), ShardId(102));
     assert_eq!(map.split(SOURCE), Err(ReshardError::TooMany));
-    assert_eq!(map.split(ShardId(1)), Err(ReshardError::Empty(ShardId(1))));
+    assert_eq!(map.split(ShardId(2)), Err(ReshardError::Empty(ShardId(2))));
     assert_eq!(map.merge(SOURCE, second), Err(ReshardError::FirstShard));
     assert_eq!(
         [map.merge(second, second), map.merge(second, ShardId(200))],
@@ -270,4 +269,155 @@ fn invalid_reshard_reports_its_reason() {
     assert_eq!(map.split(third), Err(ReshardError::OneSlot));
     assert_eq!(map.without(second).unwrap().home(second), None);
     assert_eq!(map.merge(third, SOURCE).unwrap().without(second), None);
+}
+
+fn map_of(shard: &Shard) -> ShardMap {
+    ShardMap::of(&shard.memory).unwrap().unwrap()
+}
+
+impl World {
+    /// Moves one slot that ann is not in, and returns it.
+    fn move_other_slot(&mut self) -> Slots {
+        let slots = [Slot((self.ann.slot().0 + 1) % Slot::COUNT)].into_iter().collect();
+        assert_eq!(run_step(&mut self.source, SlotMigrationStep::Freeze { epoch: self.epoch, slots }), DONE);
+        self.fence();
+        self.send_map();
+        self.epoch += 1;
+        slots
+    }
+
+    fn abort(&mut self) -> ShardMap {
+        let before = map_of(&self.source);
+        let start_epoch = before.transfer.unwrap().start_epoch;
+        assert_eq!(run_step(&mut self.source, SlotMigrationStep::Abort { start_epoch }), DONE);
+        let after = map_of(&self.source);
+        assert!(after.has_aborted_since(&before));
+        assert_eq!((after.epoch, after.transfer), (before.epoch + 1, None));
+        after
+    }
+}
+
+#[test]
+fn abort_unfreezes_the_source_and_removes_a_destination_without_slots() {
+    let mut world = World::new();
+    world.copy();
+    let map = world.abort();
+    assert_eq!((map.shards(), map.slots(SOURCE), &map.leftovers[..]), (initial_map().shards(), all_slots(), &[][..]));
+    assert_eq!(run_step(&mut world.source, SlotMigrationStep::Fence { epoch: world.epoch }), WRONG_SHARD);
+    assert_eq!(ended(&world.unlink(SOURCE)).session.id, world.laptop.id);
+    assert_eq!(world.serves_ann(), [true, false]);
+    assert_eq!(map.split(SOURCE).unwrap().transfer.unwrap().to, ShardId(10_001));
+}
+
+#[test]
+fn fenced_slots_stay_with_the_destination_even_if_it_has_not_learned_of_them() {
+    let mut world = World::new();
+    world.copy();
+    world.fence();
+    let map = world.abort();
+    assert_eq!(world.serves_ann(), [false, false]);
+    let kept = Leftovers { shard: SOURCE, slots: all_slots(), start_epoch: 2, kept_for: Some(DESTINATION) };
+    let staged = Leftovers { shard: DESTINATION, slots: Slots::default(), kept_for: None, ..kept };
+    assert_eq!(map.leftovers, [kept, staged]);
+    world.send_map();
+    assert_eq!(world.serves_ann(), [false, true]);
+}
+
+#[test]
+fn copies_staged_before_an_abort_are_deleted_before_the_next_migration() {
+    let mut world = World::new();
+    let moved = world.move_other_slot();
+    let late = world.copy();
+    let map = world.abort();
+    assert_eq!(map.slots(DESTINATION), moved);
+    world.unlink(SOURCE).unwrap();
+    world.send_map();
+    assert_eq!(world.serves_ann(), [true, false]);
+
+    let (kept, staged) = (map.leftovers_of(SOURCE).unwrap(), map.leftovers_of(DESTINATION).unwrap());
+    assert_eq!((kept.slots, staged.slots), (moved, all_slots().without(&moved)));
+    assert_eq!(map.without_leftovers(&kept).split(DESTINATION), Err(ReshardError::Leftovers(DESTINATION)));
+    assert_eq!(map.without_leftovers(&staged).merge(DESTINATION, SOURCE), Err(ReshardError::Leftovers(DESTINATION)));
+    assert_eq!(map.split(SOURCE), Err(ReshardError::Leftovers(SOURCE)));
+    assert_eq!(map.split(ShardId(200)).unwrap().leftovers, map.leftovers, "other shards need not wait");
+
+    let keys = world.destination.memory.records.keys().cloned().collect();
+    assert_eq!(run_step(&mut world.destination, SlotMigrationStep::Clear { epoch: map.epoch, keys }), DONE);
+    assert_eq!(run_step(&mut world.destination, late), WRONG_SHARD);
+    assert_eq!(world.destination.count(|key| key.slot().is_some()), 0);
+
+    let clean = map.without_leftovers(&kept).without_leftovers(&staged);
+    assert!(clean.merge(DESTINATION, SOURCE).is_ok());
+    let transfer = map_with_transfer(&clean, staged.slots);
+    for (shard, id) in [(&mut world.source, SOURCE), (&mut world.destination, DESTINATION)] {
+        assert_eq!(run_step(shard, SlotMigrationStep::Learn { shard: id, map: transfer.clone() }), DONE);
+    }
+    world.epoch = transfer.epoch;
+    world.copy();
+    world.fence();
+    world.send_map();
+    assert_eq!(world.destination.account(&world.ann).sessions.len(), 1, "the unlinked laptop is back");
+}
+
+fn map_with_transfer(map: &ShardMap, slots: Slots) -> Box<ShardMap> {
+    let epoch = map.epoch + 1;
+    let transfer = SlotMigration { from: SOURCE, to: DESTINATION, slots, start_epoch: epoch, stage: Stage::Moving };
+    Box::new(ShardMap { epoch, transfer: Some(transfer), ..map.clone() })
+}
+
+#[test]
+fn only_the_source_aborts_and_only_the_named_migration() {
+    let mut world = World::new();
+    let abort = |start_epoch| SlotMigrationStep::Abort { start_epoch };
+    assert_eq!(run_step(&mut world.destination, abort(2)), WRONG_SHARD);
+    assert_eq!([1, 3].map(|epoch| run_step(&mut world.source, abort(epoch))), [WRONG_SHARD, WRONG_SHARD]);
+    let map = world.abort();
+    assert_eq!(run_step(&mut world.source, abort(2)), WRONG_SHARD);
+    assert_eq!(map_of(&world.source), map);
+    assert!(Command::Transfer(abort(2)).required_version() > kindred_core::cluster::version::ClusterVersion::INITIAL);
+}
+
+#[test]
+fn source_emptied_by_an_aborted_merge_is_removed_after_the_cleanup() {
+    let mut source = Shard::default();
+    source.skip_checks();
+    let second = ShardId(101);
+    let map = ShardMap::initial(&["north".to_owned()], 2).merge(second, SOURCE).unwrap();
+    let (epoch, slots) = (map.epoch, map.remaining_slots());
+    for step in [
+        SlotMigrationStep::Learn { shard: second, map: Box::new(map) },
+        SlotMigrationStep::Freeze { epoch, slots },
+        SlotMigrationStep::Fence { epoch },
+        SlotMigrationStep::Abort { start_epoch: epoch },
+    ] {
+        assert_eq!(run_step(&mut source, step), DONE);
+    }
+    let map = map_of(&source);
+    assert_eq!(map.without(second), None);
+    assert!(map.without_leftovers(&map.leftovers_of(second).unwrap()).without(second).is_some());
+}
+
+#[test]
+fn abort_is_told_from_a_finished_or_restarted_split() {
+    let split = initial_map().split(SOURCE).unwrap();
+    assert_eq!(initial_map().aborted(), None);
+    assert_eq!(split.aborted().unwrap().hosted(), initial_map().hosted());
+    assert!(split.aborted().unwrap().has_aborted_since(&split));
+    assert!(!split.with_new_shard(SOURCE, split.remaining_slots()).has_aborted_since(&split));
+    assert!(!split.with_stage(Stage::Moving).has_aborted_since(&split));
+    let mut world = World::new();
+    let moving = map_of(&world.source);
+    world.migrate();
+    assert_eq!(run_step(&mut world.source, SlotMigrationStep::Finish { epoch: world.epoch + 1 }), DONE);
+    assert!(!map_of(&world.source).has_aborted_since(&moving));
+}
+
+#[test]
+fn largest_shard_above_the_limit_that_can_be_split_is_chosen() {
+    let mut map = ShardMap::initial(&["north".to_owned()], 4);
+    let bytes = |shard: ShardId| [(100, 11), (101, 30), (102, 20)].iter().find(|(id, _)| *id == shard.0).map(|it| it.1);
+    assert_eq!([10, 30].map(|limit| map.largest_above(limit, bytes)), [Some(ShardId(101)), None]);
+    map.regions[0].shards[1].1 = Slots::range(256..257);
+    assert_eq!(map.largest_above(10, bytes), Some(ShardId(102)));
+    assert_eq!(map.split(SOURCE).unwrap().largest_above(10, bytes), None);
 }

@@ -353,6 +353,26 @@ impl Action for admin::SetRegionPolicyRequest {
     }
 }
 
+impl Action for admin::SetReplicaPolicyRequest {
+    type Reply = admin::SetReplicaPolicyReply;
+    const METHOD: &'static str = "SetReplicaPolicy";
+
+    fn subject(&self) -> Option<Subject> {
+        let learners = self.learners.map_or_else(|| "default".to_owned(), |count| count.to_string());
+        let change = format!("learners={learners} confined={}", self.is_confined);
+        Some(Subject { region: Some(self.region.clone()), ..Subject::default() }.with(change))
+    }
+}
+
+impl Action for admin::AbortSlotTransferRequest {
+    type Reply = admin::AbortSlotTransferReply;
+    const METHOD: &'static str = "AbortSlotTransfer";
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default().with(format!("map_epoch={}", self.map_epoch)))
+    }
+}
+
 impl Action for admin::FinalizeUpgradeRequest {
     type Reply = admin::FinalizeUpgradeReply;
     const METHOD: &'static str = "FinalizeUpgrade";

@@ -2,7 +2,7 @@
 
 use kindred_wire::pb::account::v1::{self as account, account_server};
 use kindred_wire::pb::admin::v1::{
-    self as admin, accounts_server, admin_server, backups_server, bootstrap_server, linking_server,
+    self as admin, accounts_server, admin_server, backups_server, bootstrap_server, linking_server, placement_server,
 };
 use kindred_wire::pb::edge::v1::{self as edge, revocations_server};
 use kindred_wire::pb::session::v1::{self as session, session_server};
@@ -126,6 +126,17 @@ delegate! {
         unlogged {
             get_linking(admin::GetLinkingRequest) -> admin::GetLinkingReply;
         }
+    }
+}
+
+delegate! {
+    placement_server::Placement {
+        streams {}
+        logged {
+            set_replica_policy(admin::SetReplicaPolicyRequest);
+            abort_slot_transfer(admin::AbortSlotTransferRequest);
+        }
+        unlogged {}
     }
 }
 

@@ -49,6 +49,18 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
             pb::SetNodeStateRequest { node: node(case), state }.encode_to_vec()
         }
         "SetRegionPolicy" => policy(case).encode_to_vec(),
+        "SetReplicaPolicy" => {
+            let learners = Some(if case == Case::Oversized { 257 } else { 1 });
+            pb::SetReplicaPolicyRequest { region: policy(case).region, learners, is_confined: false }.encode_to_vec()
+        }
+        "AbortSlotTransfer" => {
+            let map_epoch = match case {
+                Case::Oversized => u64::MAX,
+                Case::Expired => 1,
+                _ => 2,
+            };
+            pb::AbortSlotTransferRequest { map_epoch }.encode_to_vec()
+        }
         "TransferLeader" => pb::TransferLeaderRequest { shard: 100, node: node(case) }.encode_to_vec(),
         _ => panic!("no request builder for {name}"),
     }

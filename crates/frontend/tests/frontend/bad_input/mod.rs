@@ -32,6 +32,10 @@ async fn check_case(method: &'static str, case: Case, expect: &Expect) -> Option
         return None;
     }
     let fixture = Fixture::new().await;
+    if method.ends_with("/AbortSlotTransfer") {
+        let split = "kindred.admin.v1.Admin/MoveSlots";
+        fixture.send_as(Role::Operator, split, fixture.valid_request(split)).await.unwrap();
+    }
     let body = fixture.request(method, case);
     if case == Case::Replayed {
         return check_replay(&fixture, method, body, expect).await;

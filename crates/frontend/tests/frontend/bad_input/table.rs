@@ -384,6 +384,26 @@ pub const TABLE: &[Row] = &[
         shared: &[OPERATOR, CLUSTER_WIDE],
         own: &[(C::Empty, Field("shard")), (C::Oversized, Field("node")), (C::WrongLength, NODE_NAMES)],
     },
+    Row {
+        method: "kindred.admin.v1.Placement/AbortSlotTransfer",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[
+            (C::Empty, Field("map_epoch")),
+            (C::Oversized, Field("map_epoch")),
+            (C::WrongLength, NotApplicable("its only field is a number")),
+            (C::Expired, Field("map_epoch")),
+        ],
+    },
+    Row {
+        method: "kindred.admin.v1.Placement/SetReplicaPolicy",
+        shared: &[OPERATOR, ANY_REGION],
+        own: &[
+            (C::Empty, Field("region")),
+            (C::Oversized, Field("learners")),
+            (C::WrongLength, NotApplicable("region names have no fixed length")),
+            (C::UnknownRegion, Field("region")),
+        ],
+    },
     Row { method: "kindred.admin.v1.Backups/TakeBackup", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
     Row {
         method: "kindred.admin.v1.Linking/ChangeRollout",

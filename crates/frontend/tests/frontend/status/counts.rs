@@ -22,6 +22,14 @@ fn set_leaderless(cluster: &Cluster, for_ms: Option<u64>) {
     cluster.groups.all().into_iter().for_each(|shard| cluster.groups.set_leaderless(shard, for_ms));
 }
 
+async fn start(are_shards_remote: bool) -> (Cluster, LinkedDevice) {
+    let (cluster, phone) = Cluster::with_account("west").await;
+    if are_shards_remote {
+        cluster.groups.keep_replicas_on_first_node();
+    }
+    (cluster, phone)
+}
+
 #[tokio::test(start_paused = true)]
 async fn each_step_counts_once_whichever_node_repeats_it() {
     // The first account links in one command or by the saga, depending on the ticket's slot; the second by the saga.
@@ -122,7 +130,12 @@ async fn a_refusal_that_is_retried_through_several_nodes_counts_once_in_five_min
 
 #[tokio::test(start_paused = true)]
 async fn a_retryable_error_counts_only_if_the_pairing_does_not_move_on() {
-    let (cluster, mut phone) = Cluster::with_account("west").await;
+    check_retryable_errors(false).await;
+    check_retryable_errors(true).await;
+}
+
+async fn check_retryable_errors(are_shards_remote: bool) {
+    let (cluster, mut phone) = start(are_shards_remote).await;
     let (waiting, resumed) = (Companion::new(&cluster).await, Companion::new(&cluster).await);
     let (gives_up, persists) = (cluster.device(), cluster.device());
     set_leaderless(&cluster, Some(1));
@@ -169,6 +182,11 @@ async fn a_lost_reply_is_no_failure_but_a_link_that_hangs_is() {
 
 #[tokio::test(start_paused = true)]
 async fn refusals_by_policy_are_failures_of_the_candidate_cohort() {
+    check_refusals_by_policy(false).await;
+    check_refusals_by_policy(true).await;
+}
+
+async fn check_refusals_by_policy(are_shards_remote: bool) {
     let built_in = LinkingPolicy::default;
     for (policy, expected) in [
         (requiring_version("2.0"), "Open CLIENT_OUTDATED 1"),
@@ -177,7 +195,7 @@ async fn refusals_by_policy_are_failures_of_the_candidate_cohort() {
         (LinkingPolicy { step_up: StepUp::Always, ..built_in() }, "Approve STEP_UP_REQUIRED 1"),
         (LinkingPolicy { companions_max: Some(1), ..built_in() }, "Link COMPANION_LIMIT_REACHED 1"),
     ] {
-        let (cluster, mut phone) = Cluster::with_account("west").await;
+        let (cluster, mut phone) = start(are_shards_remote).await;
         roll_out(&cluster, policy);
         for is_candidate in [false, true] {
             let device = device_in_arm(&cluster, is_candidate);

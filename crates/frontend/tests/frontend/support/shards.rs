@@ -69,6 +69,8 @@ pub struct Groups {
     cluster_version: Mutex<ClusterVersion>,
     /// How long each submission takes. They then take turns, as on one processor.
     submit_time: tokio::sync::Mutex<Duration>,
+    /// If set, only the first node has replicas. Counts the local reads of the others.
+    remote_reads: Mutex<Option<usize>>,
     /// The observers of the nodes that are up, by node name.
     observers: Mutex<BTreeMap<&'static str, Arc<dyn HealthObserver>>>,
 }
@@ -86,11 +88,12 @@ impl Groups {
             migration_steps: Mutex::new(usize::MAX),
             cluster_version: Mutex::new(ClusterVersion::LATEST),
             submit_time: tokio::sync::Mutex::default(),
+            remote_reads: Mutex::default(),
             observers: Mutex::default(),
         })
     }
 
-    /// Publishes each region's keys, as the directory shard's leader would.
+    /// Publishes each region's keys, as the metadata shard's leader would.
     pub fn make_keys(&self) {
         let vault = PlaintextVault::default();
         for (region, named) in (0..).map(RegionIndex).zip(&self.map.regions) {
@@ -129,6 +132,20 @@ impl Groups {
         let records = &mut groups.get_mut(&self.map.directory[0]).unwrap().memory.records;
         let Some(Record::Registry(registry)) = records.get_mut(&Key::Registry) else { panic!("no registry") };
         registry.cluster_version = ClusterVersion::INITIAL;
+    }
+
+    /// The other nodes then see no events, and their local reads take a round trip.
+    pub fn keep_replicas_on_first_node(&self) {
+        *self.remote_reads.lock() = Some(0);
+    }
+
+    /// The local reads that went to another node since the previous call.
+    pub fn take_remote_reads(&self) -> usize {
+        self.remote_reads.lock().replace(0).unwrap()
+    }
+
+    fn has_replicas(&self, node: &str) -> bool {
+        node == NODES[0] || self.remote_reads.lock().is_none()
     }
 
     /// Makes one of the [`NODES`] stop answering its peers.
@@ -328,7 +345,7 @@ impl Groups {
         let committed = committed.collect();
         drop(groups);
         let observers = self.observers.lock().clone();
-        for (node, observer) in observers {
+        for (node, observer) in observers.into_iter().filter(|(node, _)| self.has_replicas(node)) {
             observer.applied(shard, &applied.events, node == NODES[0]);
         }
         self.changed.send_modify(|n| *n += 1);
@@ -551,6 +568,10 @@ impl Shards for MemoryShards {
             self.groups.note_leader_call("read", &query);
         }
         Box::pin(async move {
+            if level == Consistency::Local && !self.has_replica(shard) {
+                self.groups.remote_reads.lock().iter_mut().for_each(|reads| *reads += 1);
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
             let keys = self.groups.ticket_keys(shard);
             let groups = self.groups.groups.lock();
             let group = &groups[&shard];
@@ -575,7 +596,14 @@ impl Shards for MemoryShards {
         })
     }
 
+    fn has_replica(&self, shard: ShardId) -> bool {
+        shard == self.groups.map.directory[0] || self.node.is_none_or(|node| self.groups.has_replicas(node))
+    }
+
     fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
+        if !self.has_replica(shard) {
+            return None;
+        }
         let keys = self.groups.ticket_keys(shard);
         let groups = self.groups.groups.lock();
         let group = groups.get(&shard).filter(|it| it.query_error.is_none() && it.leaderless_for_ms.is_none())?;

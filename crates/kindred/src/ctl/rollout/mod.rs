@@ -124,7 +124,7 @@ async fn change(
         None => {
             let state = client.get_linking().await.rpc_context(operation)?;
             if state.is_stale {
-                return Err(Exit::unavailable(format!("{operation}: the directory shard has no leader; try again")));
+                return Err(Exit::unavailable(format!("{operation}: the metadata shard has no leader; try again")));
             }
             let latest = state.rollouts.first().map(show::version);
             latest.ok_or_else(|| Exit::refused(format!("{operation}: no rollout has been started")))?

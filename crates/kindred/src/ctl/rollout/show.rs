@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::plan_file::STEP_UP_NAMES;
 
 pub(in crate::ctl) const STALE_WARNING: &str =
-    "The directory shard's leader did not answer, so this may be out of date.";
+    "The metadata shard's leader did not answer, so this may be out of date.";
 
 pub(super) fn version(rollout: &pb::Rollout) -> u64 {
     rollout.plan.as_ref().and_then(|plan| plan.policy.as_ref()).map_or(0, |policy| policy.version)

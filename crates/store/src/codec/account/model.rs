@@ -65,6 +65,7 @@ impl From<&DirectoryEntry> for pb::DirectoryEntry {
                 DirectoryState::Claimed => State::Claimed(UNIT),
                 DirectoryState::Home { home_epoch } => State::HomeEpoch(home_epoch),
                 DirectoryState::Deleted => State::Deleted(UNIT),
+                DirectoryState::Lost => State::Lost(UNIT),
             }),
         }
     }
@@ -82,6 +83,7 @@ impl TryFrom<pb::DirectoryEntry> for DirectoryEntry {
                 State::Claimed(_) => DirectoryState::Claimed,
                 State::HomeEpoch(home_epoch) => DirectoryState::Home { home_epoch },
                 State::Deleted(_) => DirectoryState::Deleted,
+                State::Lost(_) => DirectoryState::Lost,
             },
         })
     }

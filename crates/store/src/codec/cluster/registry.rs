@@ -1,11 +1,12 @@
 //! The node registry and placement policies.
 
+use kindred_core::cluster::assignment::{Assignment, ReplicaPolicy};
 use kindred_core::cluster::registry::{
     DesiredState, Node, NodeRecord, NodeState, Policy, Registry, RegistryStep, Site, Survival,
 };
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::id::ShardId;
+use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::linking::Linking;
 
 use crate::codec::Malformed;
@@ -29,6 +30,8 @@ impl From<&Registry> for pb::Registry {
             format: (registry.cluster_version > ClusterVersion::INITIAL)
                 .then(|| format_to_proto(registry.cluster_version, &registry.settings)),
             linking: (registry.linking != Linking::default()).then(|| (&registry.linking).into()),
+            assignments: registry.assignments.iter().map(|(shard, nodes)| assignment_to_proto(*shard, nodes)).collect(),
+            replica_policies: registry.replica_policies.iter().map(replica_policy_to_proto).collect(),
         }
     }
 }
@@ -41,6 +44,7 @@ impl TryFrom<pb::Registry> for Registry {
             Ok((name, NodeRecord { node, state: state_from_proto(record.state)?, former: record.former }))
         };
         let policy = |policy: pb::RegionPolicy| Ok((region(policy.region)?, policy_from_proto(&policy)?));
+        let replica_policies = registry.replica_policies.into_iter().map(replica_policy_from_proto);
         let (cluster_version, settings) = registry.format.map(format_from_proto).transpose()?.unwrap_or_default();
         Ok(Self {
             version: registry.version,
@@ -50,6 +54,8 @@ impl TryFrom<pb::Registry> for Registry {
             nodes: registry.nodes.into_iter().map(registered).collect::<Result<_, Malformed>>()?,
             policies: registry.policies.into_iter().map(policy).collect::<Result<_, Malformed>>()?,
             placed: registry.placed.into_iter().map(|placed| (ShardId(placed.shard), placed.voters)).collect(),
+            assignments: registry.assignments.into_iter().map(assignment_from_proto).collect(),
+            replica_policies: replica_policies.collect::<Result<_, _>>()?,
         })
     }
 }
@@ -70,6 +76,17 @@ impl From<&RegistryStep> for pb::RegistryStep {
             RegistryStep::Finalize { version, settings } => Step::Finalize(format_to_proto(*version, settings)),
             RegistryStep::SetSetting { key, value } => Step::SetSetting(setting_to_proto((key, value))),
             RegistryStep::Linking(step) => Step::Linking(step.into()),
+            RegistryStep::Assign { version, changes } => {
+                let changes = changes.iter().map(|(shard, nodes)| (*shard, nodes.clone().unwrap_or_default()));
+                let changes = changes.map(|(shard, nodes)| assignment_to_proto(shard, &nodes)).collect();
+                Step::Assign(pb::AssignmentChanges { version: *version, changes })
+            }
+            RegistryStep::ReplicaPolicy { region, policy } => {
+                Step::ReplicaPolicy(replica_policy_to_proto((region, policy)))
+            }
+            RegistryStep::PinLeader { shard, node } => {
+                Step::PinLeader(pb::PinnedLeader { shard: shard.0, node: node.clone() })
+            }
         };
         Self { step: Some(step) }
     }
@@ -96,6 +113,16 @@ impl TryFrom<pb::RegistryStep> for RegistryStep {
             }
             Step::SetSetting(pb::Setting { key, value }) => Self::SetSetting { key, value },
             Step::Linking(step) => Self::Linking(step.try_into()?),
+            Step::Assign(pb::AssignmentChanges { version, changes }) => {
+                let changes = changes.into_iter().map(assignment_from_proto);
+                let changes = changes.map(|(shard, nodes)| (shard, (!nodes.voters.is_empty()).then_some(nodes)));
+                Self::Assign { version, changes: changes.collect() }
+            }
+            Step::ReplicaPolicy(policy) => {
+                let (region, policy) = replica_policy_from_proto(policy)?;
+                Self::ReplicaPolicy { region, policy }
+            }
+            Step::PinLeader(pinned) => Self::PinLeader { shard: ShardId(pinned.shard), node: pinned.node },
         })
     }
 }
@@ -146,6 +173,27 @@ fn policy_from_proto(policy: &pb::RegionPolicy) -> Result<Policy, Malformed> {
 
 fn placement_to_proto(shard: ShardId, voters: &[String]) -> pb::PlacedShard {
     pb::PlacedShard { shard: shard.0, voters: voters.to_vec() }
+}
+
+fn assignment_to_proto(shard: ShardId, assignment: &Assignment) -> pb::ShardAssignment {
+    let Assignment { voters, learners, leader, is_leader_pinned, joining } = assignment.clone();
+    pb::ShardAssignment { shard: shard.0, voters, learners, leader, is_leader_pinned, joining }
+}
+
+fn assignment_from_proto(assignment: pb::ShardAssignment) -> (ShardId, Assignment) {
+    let pb::ShardAssignment { shard, voters, learners, leader, is_leader_pinned, joining } = assignment;
+    (ShardId(shard), Assignment { voters, learners, leader, is_leader_pinned, joining })
+}
+
+fn replica_policy_to_proto((region, policy): (&RegionIndex, &ReplicaPolicy)) -> pb::ReplicaPolicy {
+    let learners = policy.learners.map(u32::from);
+    pb::ReplicaPolicy { region: region.0.into(), learners, is_confined: policy.is_confined }
+}
+
+fn replica_policy_from_proto(policy: pb::ReplicaPolicy) -> Result<(RegionIndex, ReplicaPolicy), Malformed> {
+    let learners = policy.learners.map(u8::try_from).transpose();
+    let learners = learners.map_err(|_| Malformed("learner count of a replica policy"))?;
+    Ok((region(policy.region)?, ReplicaPolicy { learners, is_confined: policy.is_confined }))
 }
 
 enum_codec! {

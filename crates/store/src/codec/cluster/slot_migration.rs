@@ -3,6 +3,7 @@
 use kindred_core::cluster::shard_map::{RegionShards, ShardMap, SlotMigration, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{ShardId, Slot};
+use kindred_core::migration::abort::Leftovers;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::state_machine::state::SlotOwnership;
 
@@ -52,10 +53,12 @@ impl From<&ShardMap> for pb::ShardMap {
         Self {
             epoch: map.epoch,
             directory: map.directory.iter().map(|shard| shard.0).collect(),
+            directory_slots: if map.directory.len() > 1 { encode_all(&map.directory_slots) } else { Vec::new() },
             regions: encode_all(&map.regions),
             first_per_region: map.initial_per_region,
             next_shard: map.next_shard.0,
             transfer: map.transfer.as_ref().map(Into::into),
+            leftovers: encode_all(&map.leftovers),
         }
     }
 }
@@ -63,14 +66,36 @@ impl From<&ShardMap> for pb::ShardMap {
 impl TryFrom<pb::ShardMap> for Box<ShardMap> {
     type Error = Malformed;
     fn try_from(map: pb::ShardMap) -> Result<Self, Malformed> {
+        let directory_slots = match (map.directory.len(), map.directory_slots.len()) {
+            (1, 0) => vec![Slots::range(0..Slot::COUNT)],
+            (shards @ 2.., sets) if shards == sets => decode_all(map.directory_slots)?,
+            _ => return Err(Malformed("slots of the directory shards")),
+        };
         Ok(Self::new(ShardMap {
             epoch: map.epoch,
+            directory_slots,
             directory: map.directory.into_iter().map(ShardId).collect(),
             regions: decode_all(map.regions)?,
             initial_per_region: map.first_per_region,
             next_shard: ShardId(map.next_shard),
             transfer: map.transfer.map(TryInto::try_into).transpose()?,
+            leftovers: decode_all(map.leftovers)?,
         }))
+    }
+}
+
+impl From<&Leftovers> for pb::Leftovers {
+    fn from(Leftovers { shard, slots, start_epoch, kept_for }: &Leftovers) -> Self {
+        let kept_for = kept_for.map(|shard| shard.0);
+        Self { shard: shard.0, slots: Some(slots.into()), start_epoch: *start_epoch, kept_for }
+    }
+}
+
+impl TryFrom<pb::Leftovers> for Leftovers {
+    type Error = Malformed;
+    fn try_from(pb::Leftovers { shard, slots, start_epoch, kept_for }: pb::Leftovers) -> Result<Self, Malformed> {
+        let slots = decode_required(slots, "slots")?;
+        Ok(Self { shard: ShardId(shard), slots, start_epoch, kept_for: kept_for.map(ShardId) })
     }
 }
 
@@ -130,6 +155,7 @@ impl From<&SlotMigrationStep> for pb::TransferStep {
                 (*epoch, Step::Clear(pb::Strays { keys: keys.iter().map(|key| keys::record(key).into()).collect() }))
             }
             SlotMigrationStep::Finish { epoch } => (*epoch, Step::Finish(UNIT)),
+            SlotMigrationStep::Abort { start_epoch } => (*start_epoch, Step::Abort(UNIT)),
         };
         Self { epoch, step: Some(step) }
     }
@@ -155,6 +181,7 @@ impl TryFrom<pb::TransferStep> for SlotMigrationStep {
                 keys: clear.keys.iter().map(|key| keys::parse_record(key)).collect::<Result<_, _>>()?,
             },
             Step::Finish(_) => Self::Finish { epoch },
+            Step::Abort(_) => Self::Abort { start_epoch: epoch },
         })
     }
 }

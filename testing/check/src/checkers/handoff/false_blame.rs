@@ -25,7 +25,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         for (op, status) in blames {
             let Some(owner) = status.stalled_by else { continue };
             let Some(session) = session_of(status, owner) else { continue };
-            let lost_us = first_unanswered_heartbeat_us(timeline, companion, session);
+            let lost_us = first_unanswered_heartbeat_us(timeline, (op, status), session);
             let is_silent = |lost_us| was_silent(&handoff, (op, status), (session, lost_us), &outages);
             if is_silent(None) || is_silent(lost_us) || has_clock_jump(timeline, (begin, op)) {
                 continue;
@@ -38,13 +38,21 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     found
 }
 
-fn first_unanswered_heartbeat_us(timeline: &Timeline<'_>, of: &str, by: &str) -> Option<u64> {
-    let is_heartbeat = |op: &Op<'_>| match op.op {
-        Operation::HandoffHeartbeat { session, companion, .. } => session == by && companion == of,
-        _ => false,
+fn first_unanswered_heartbeat_us(
+    timeline: &Timeline<'_>,
+    (shown, status): (&Op<'_>, &HandoffStatus),
+    by: &str,
+) -> Option<u64> {
+    let is_for_attempt = |op: &Op<'_>| match op.op {
+        Operation::HandoffHeartbeat { companion, attempt, .. } => {
+            *companion == status.companion && *attempt == status.attempt
+        }
+        Operation::AckChunks { attempt, .. } => *attempt == status.attempt,
+        _ => true,
     };
-    let unanswered = timeline.operations.iter().filter(|op| matches!(op.outcome, Outcome::Unknown) && is_heartbeat(op));
-    unanswered.map(|op| op.called_us).min()
+    let unanswered = timeline.operations.iter().filter(|op| matches!(op.outcome, Outcome::Unknown));
+    let heartbeats = unanswered.filter(|op| heartbeat_of(op) == Some(by) && is_for_attempt(op));
+    heartbeats.map(|op| op.called_us).filter(|called_us| *called_us < shown.done_us).min()
 }
 
 /// Whether `session` had a silence of its limit, recently enough for `shown` to report it. `lost_us` is the call time
@@ -61,8 +69,9 @@ fn was_silent(
     let limits = || handoff.begins.iter().map(|(_, limits)| limits);
     let mut limit_ms = limits().map(|limits| limits.first_heartbeat_ms).min().unwrap_or_default();
     let mut since_us = handoff.begins.first().map_or(0, |(begin, _)| begin.called_us);
-    let stall_ms = limits().map(|limits| limits.stall_ms / 2).min().unwrap_or_default();
+    let stall_ms = limits().map(|limits| limits.stall_ms).min().unwrap_or_default();
     if let Some(lost_us) = lost_us {
+        // A first heartbeat is never buffered.
         (since_us, limit_ms) = (lost_us, stall_ms);
     }
     // A heartbeat takes effect at some time between its call and its return.
@@ -73,7 +82,7 @@ fn was_silent(
         if silence_us + SLACK_US >= limit_ms.saturating_mul(1_000) && done_us + DELAY_MAX_US >= shown.called_us {
             return true;
         }
-        (since_us, limit_ms) = (called_us, stall_ms);
+        (since_us, limit_ms) = (called_us, stall_ms / 2);
     }
     false
 }
@@ -121,7 +130,7 @@ mod tests {
 
     #[test]
     fn unanswered_first_heartbeat_may_start_the_stall_limit() {
-        for (silent_s, expected) in [(1, vec!["stall_misattributed s2"]), (8, vec![])] {
+        for (silent_s, attempt, is_excused) in [(1, 1, false), (3, 1, false), (8, 2, false), (8, 1, true)] {
             let mut history = HistoryBuilder::with_handoff();
             let limits = HandoffLimits { stall_ms: 6_000, ..HandoffLimits::default() };
             let (account, session, companion) = ("a".to_owned(), "s2".to_owned(), "s2".to_owned());
@@ -132,10 +141,10 @@ mod tests {
                 limits,
             };
             history.unanswered("s1", begin);
-            history.unanswered("s2", Operation::HandoffHeartbeat { account, session, companion, attempt: 1 });
+            history.unanswered("s2", Operation::HandoffHeartbeat { account, session, companion, attempt });
             history.advance(silent_s * SECOND_US);
             history.watch_handoff(Some(Party::Companion));
-            assert_eq!(findings(check, &history), expected, "{silent_s}");
+            assert_eq!(findings(check, &history).is_empty(), is_excused, "{silent_s} s, attempt {attempt}");
         }
     }
 

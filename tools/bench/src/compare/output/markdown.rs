@@ -6,8 +6,7 @@ use super::{ratio_cell, remarks, verdict_cell};
 use crate::compare::report::Report;
 use crate::compare::results::{NOT_MEASURED, System};
 use crate::compare::targets::{Figure, evaluate};
-
-const LINE_COLUMNS_MAX: usize = 120;
+use crate::page::list_item;
 
 pub(super) fn render(report: &Report, plot: &str) -> String {
     let (rounds, store) = (report.sizes.rounds, thousands(report.sizes.store));
@@ -44,22 +43,6 @@ pub(super) fn render(report: &Report, plot: &str) -> String {
     text += "\n## Environment\n\n";
     text.extend(report.facts.iter().map(|(name, value)| list_item(&format!("{name}: {value}"))));
     text
-}
-
-/// Wraps plain text as a list item, and escapes what Markdown would interpret.
-fn list_item(plain: &str) -> String {
-    let mut lines = vec!["-".to_owned()];
-    for word in plain.split_whitespace() {
-        let escape = |c: char| "\\`*<[|".contains(c).then_some('\\').into_iter().chain([c]);
-        let word: String = word.chars().flat_map(escape).collect();
-        match lines.last_mut() {
-            Some(line) if line.chars().count() + word.chars().count() < LINE_COLUMNS_MAX => {
-                *line += &format!(" {word}")
-            }
-            _ => lines.push(format!("  {word}")),
-        }
-    }
-    lines.join("\n") + "\n"
 }
 
 #[cfg(test)]

@@ -1,4 +1,7 @@
-//! A local cluster of three `kindred serve` processes, one per region, for `dev`, `demo`, `chaos` and `bench`.
+//! A local cluster of `kindred serve` processes for `dev`, `demo`, `chaos` and `bench`: three nodes in three regions,
+//! or any number in one.
+
+pub mod convergence;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -6,6 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::{Context as _, bail};
+use kindred_client::Client;
 use kindred_core::env::Env;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
@@ -44,8 +48,7 @@ pub struct NodeNetwork {
 }
 
 impl Topology {
-    fn listen_addresses(&self) -> anyhow::Result<Vec<config::Listen>> {
-        let count = REGIONS.len();
+    fn listen_addresses(&self, count: usize) -> anyhow::Result<Vec<config::Listen>> {
         let (hosts, ports) = match self {
             Self::Loopback => (vec![("127.0.0.1", "127.0.0.1"); count], free_ports(PORTS.len() * count)?),
             Self::Addresses(addresses) => return Ok(addresses.clone()),
@@ -119,8 +122,42 @@ impl StoredLayout {
     }
 }
 
+/// Which nodes a cluster has.
+#[derive(Clone, Copy, Debug)]
+pub enum Layout {
+    /// One node in each of [`REGIONS`].
+    ThreeRegions,
+    /// All nodes are in the first of [`REGIONS`]. The first `started` form the cluster, and the others join it when
+    /// they are spawned.
+    OneRegion { nodes: usize, started: usize },
+}
+
+impl Layout {
+    pub fn regions(self) -> Vec<String> {
+        let count = if matches!(self, Self::ThreeRegions) { REGIONS.len() } else { 1 };
+        REGIONS[..count].iter().map(|region| (*region).to_owned()).collect()
+    }
+
+    /// Each node's name and region.
+    fn nodes(self) -> Vec<(String, &'static str)> {
+        match self {
+            Self::ThreeRegions => REGIONS.map(|region| (format!("{region}-0"), region)).to_vec(),
+            Self::OneRegion { nodes, .. } => {
+                (0..nodes).map(|at| (format!("{}-{at}", REGIONS[0]), REGIONS[0])).collect()
+            }
+        }
+    }
+
+    fn started(self) -> usize {
+        match self {
+            Self::ThreeRegions => REGIONS.len(),
+            Self::OneRegion { started, .. } => started,
+        }
+    }
+}
+
 pub struct Cluster {
-    /// The node processes, in the order of [`REGIONS`].
+    /// The node processes, in the order of [`REGIONS`], or of their numbers in one region.
     pub nodes: Vec<NodeProcess>,
     /// Directory of the certificates; `None` in plaintext mode.
     pub tls: Option<PathBuf>,
@@ -131,8 +168,13 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Writes each node's configuration, starts the nodes and waits until all are serving.
+    /// Starts a cluster of three regions.
     pub async fn start(options: Options, env: &Env) -> anyhow::Result<Self> {
+        Self::start_with_layout(options, Layout::ThreeRegions, env).await
+    }
+
+    /// Writes each node's configuration, starts the initial nodes and waits until they are serving.
+    pub async fn start_with_layout(options: Options, layout: Layout, env: &Env) -> anyhow::Result<Self> {
         let (root, temporary) = match &options.data {
             Some(dir) => (dir.clone(), None),
             None => {
@@ -141,21 +183,21 @@ impl Cluster {
             }
         };
         std::fs::create_dir_all(&root).with_context(|| format!("create {}", root.display()))?;
-        let secrets = Secrets::create(&root, options.is_plaintext, env)?;
+        let secrets = Secrets::create(&root, layout, options.is_plaintext, env)?;
         let net = crate::connect::net(secrets.tls.as_deref(), Role::Gateway.name())?;
-        let listens = options.topology.listen_addresses()?;
-        let peers: BTreeMap<String, String> =
-            REGIONS.iter().zip(&listens).map(|(region, listen)| (format!("{region}-0"), listen.node.clone())).collect();
+        let members = layout.nodes();
+        let listens = options.topology.listen_addresses(members.len())?;
+        let initial = members.iter().zip(&listens).take(layout.started());
+        let peers: BTreeMap<_, _> = initial.map(|((name, _), listen)| (name.clone(), listen.node.clone())).collect();
         let mut nodes = Vec::new();
-        for (index, (region, listen)) in REGIONS.iter().zip(listens).enumerate() {
-            let name = format!("{region}-0");
+        for (index, ((name, region), listen)) in members.into_iter().zip(listens).enumerate() {
             let dir = root.join(&name);
             std::fs::create_dir_all(&dir).with_context(|| format!("create {}", dir.display()))?;
             let config = config::Config {
                 node: config::Node {
                     name: name.clone(),
-                    address: None,
-                    region: (*region).into(),
+                    address: (index >= layout.started()).then(|| listen.node.clone()),
+                    region: region.into(),
                     zone: String::new(),
                     data_dir: dir.join("data"),
                     worker_threads: options.worker_threads,
@@ -164,9 +206,10 @@ impl Cluster {
                 listen,
                 cluster: config::Cluster {
                     id: None,
-                    regions: REGIONS.map(String::from).to_vec(),
+                    regions: layout.regions(),
                     peers: peers.clone(),
                     shards_per_region: options.shards_per_region,
+                    split_above: config::Cluster::default_split_above(),
                     key_encryption_key: secrets.keks.clone(),
                     bootstrap: config::Bootstrap::Window,
                 },
@@ -195,13 +238,20 @@ impl Cluster {
             nodes.push(NodeProcess::new(&name, region, config.listen, dir, command));
         }
         let mut cluster = Self { nodes, tls: secrets.tls, net, _temporary: temporary };
-        cluster.nodes.iter_mut().try_for_each(NodeProcess::spawn)?;
+        cluster.nodes.iter_mut().take(layout.started()).try_for_each(NodeProcess::spawn)?;
         cluster.wait_ready(Duration::from_secs(60)).await?;
         Ok(cluster)
     }
 
     pub fn gateways(&self) -> Vec<String> {
         self.nodes.iter().map(|n| n.gateway.clone()).collect()
+    }
+
+    /// A client of all started nodes with the operator's role.
+    pub fn operator(&self) -> anyhow::Result<Client> {
+        let started = self.nodes.iter().filter(|node| node.pid().is_some());
+        let gateways: Vec<_> = started.map(|node| node.gateway.clone()).collect();
+        Ok(Client::connect(crate::connect::net(self.tls.as_deref(), Role::Operator.name())?, &gateways)?)
     }
 
     /// Waits until every started node reports `SERVING` over gRPC health.
@@ -258,17 +308,16 @@ struct Secrets {
 impl Secrets {
     /// Creates the key file if it is missing, and reissues the certificates. An existing key file gets a new bootstrap
     /// window, which is safe here because the data of all nodes is stored beside it.
-    fn create(root: &Path, is_plaintext: bool, env: &Env) -> anyhow::Result<Self> {
+    fn create(root: &Path, layout: Layout, is_plaintext: bool, env: &Env) -> anyhow::Result<Self> {
         let keks = root.join("key-encryption-key");
-        let regions: Vec<_> = REGIONS.map(String::from).to_vec();
         if keks.exists() {
             KekFile::extend(&keks, env)?;
         } else {
-            KekFile::generate(&regions, env).write(&keks)?;
+            KekFile::generate(&layout.regions(), env).write(&keks)?;
         }
         let tls = (!is_plaintext).then(|| root.join("tls"));
         if let Some(dir) = &tls {
-            let nodes: Vec<_> = regions.iter().map(|region| format!("{region}-0")).collect();
+            let nodes: Vec<_> = layout.nodes().into_iter().map(|(name, _)| name).collect();
             certificates::generate(dir, certificates::TRUST_DOMAIN, &nodes, env)?;
         }
         Ok(Self { keks, tls })
@@ -289,9 +338,11 @@ fn raft_config(options: &Options) -> config::Raft {
 fn toml_text(config: &config::Config) -> String {
     // JSON's escapes are valid in TOML; Rust's are not.
     let quote = |text: &dyn std::fmt::Display| serde_json::Value::from(text.to_string()).to_string();
+    let address = config.node.address.as_ref().map(|address| format!("address = {}\n", quote(address)));
+    let address = address.unwrap_or_default();
     let mut text = format!(
-        "[node]\nname = {}\nregion = {}\ndata_dir = {}\nworker_threads = {}\n\n[listen]\ngateway = {}\nnode = {}\n\
-         operations = {}\nweb = {}\n\n",
+        "[node]\nname = {}\n{address}region = {}\ndata_dir = {}\nworker_threads = {}\n\n[listen]\ngateway = {}\n\
+         node = {}\noperations = {}\nweb = {}\n\n",
         quote(&config.node.name),
         quote(&config.node.region),
         quote(&config.node.data_dir.display()),

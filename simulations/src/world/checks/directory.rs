@@ -1,0 +1,40 @@
+//! At the end of a run, every account has a directory entry, and only the owner of an entry's slot stores it (I39).
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kindred_core::id::ShardId;
+use kindred_core::state_machine::state::Key;
+use kindred_store::keys;
+
+use crate::summary::Violation;
+use crate::world::World;
+use crate::world::final_state::state;
+
+const RULE: &str = "directory_entry";
+
+impl World {
+    /// Judges the most advanced intact replica of each shard. An unfinished slot migration leaves copies in two.
+    pub fn check_directory(&self) -> Option<Violation> {
+        let mut replicas = self.replica_states();
+        replicas.retain(|replica| !self.is_corrupt(replica.node, replica.shard));
+        replicas.sort_by_key(|replica| replica.log_index);
+        let nodes: BTreeMap<ShardId, usize> = replicas.iter().map(|replica| (replica.shard, replica.node)).collect();
+        let (mut entries, mut accounts) = (BTreeSet::new(), BTreeSet::new());
+        for (shard, _) in self.map.shards() {
+            let (_, pairs) = state(&self.nodes[*nodes.get(&shard)?], shard)?;
+            for (key, _) in pairs {
+                match keys::parse_state(&key).ok()?.2 {
+                    Key::Directory(id) if self.map.directory(&id) == Some(shard) => _ = entries.insert(id),
+                    Key::Directory(id) if self.map.transfer.is_none() && self.map.leftovers.is_empty() => {
+                        let text = format!("shard {shard} stores the directory entry of {id} without owning its slot");
+                        return Some(Violation::new(RULE, text));
+                    }
+                    Key::Account(id) | Key::Deleted(id) => _ = accounts.insert(id),
+                    _ => {}
+                }
+            }
+        }
+        let id = accounts.difference(&entries).next()?;
+        Some(Violation::new(RULE, format!("account {id} has no entry in the shard that owns its directory slot")))
+    }
+}
