@@ -1,10 +1,10 @@
 //! Starts, signals and kills `kindred serve` processes. Callers write the configuration files.
 
+use std::ops::RangeFrom;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -164,17 +164,19 @@ pub fn command(program: &Path, namespace: Option<&str>) -> Command {
     command
 }
 
-/// Finds unused loopback ports. Successive calls return different ports.
+/// Finds unused loopback ports. Successive calls return different ports, also in different threads.
 ///
 /// The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could take the port of a killed
 /// node and prevent its restart.
 pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     const FIRST: u32 = 12_000;
     const RANGE: u32 = 20_000;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
+    // Locked for the whole call, so that another thread gets no port between two of this call's.
+    static OFFSETS: Mutex<RangeFrom<u32>> = Mutex::new(0..);
+    let mut offsets = OFFSETS.lock().unwrap_or_else(PoisonError::into_inner);
     // Concurrent processes start at different offsets.
     let start = std::process::id() % RANGE * 97;
-    let candidates = (0..RANGE).map(|_| FIRST + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % RANGE);
+    let candidates = offsets.by_ref().take(RANGE as usize).map(|offset| FIRST + (start + offset) % RANGE);
     let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
     let ports: Vec<_> = candidates.flat_map(u16::try_from).filter(is_free).take(count).collect();
     ensure!(ports.len() == count, "fewer than {count} loopback ports are free");

@@ -79,6 +79,8 @@ async fn port_flags_set_the_addresses() {
 
 #[test]
 fn unusable_flags_are_refused_before_any_node_starts() {
+    // The tests that choose their own ports must not run meanwhile.
+    let _shared = MACHINE_LOCK.blocking_read();
     let dir = temp_dir();
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let taken = listener.local_addr().unwrap().port().to_string();
