@@ -91,6 +91,8 @@ dist: release ## write an archive of the release programs to dist/
 package: ## package kindred-client and its dependencies, and build its examples from the packages
 	@scripts/package
 
+# Backtraces would push the failure messages out of a CI log.
+test: export RUST_BACKTRACE := 0
 test: sim-smoke check test-deploy test-web ## run the simulation smoke test, the lints and all tests
 	@cargo test --workspace
 
