@@ -58,6 +58,7 @@ use kindred_wire::convert::Invalid;
 use kindred_wire::net::Net;
 use kindred_wire::nonce;
 use kindred_wire::reason::{Reason, Retry};
+use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{Failure, SCOPE, metadata, retry_after};
 use tonic::{Code, Response, Status};
 
@@ -136,7 +137,7 @@ impl From<Status> for Error {
 /// Attempts, timeout and backoff for each call.
 #[derive(Debug, Clone, Copy)]
 pub struct RetryPolicy {
-    /// Maximum attempts per call.
+    /// Maximum attempts per call. Resending a request that a closing connection did not accept is not counted.
     pub attempts: u32,
     /// Timeout per attempt. After it, the outcome is unknown.
     pub attempt: Duration,
@@ -293,7 +294,8 @@ impl Client {
         let (mut attempts, mut transport_error) = (0, None::<Status>);
         loop {
             let (node, channel) = self.channel();
-            let result = tokio::time::timeout(self.retry_policy.attempt.min(time_left()), attempt(node, channel)).await;
+            let sent = resend_if_unsent(|| attempt(node, channel.clone()));
+            let result = tokio::time::timeout(self.retry_policy.attempt.min(time_left()), sent).await;
             let status = match result {
                 Ok(Ok(reply)) => {
                     self.retries.record_success();

@@ -10,7 +10,8 @@ use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event as AccountEvent;
 use kindred_wire::pb::{pairing::v1 as pairing, session::v1 as session};
-use tonic::{Status, Streaming};
+use kindred_wire::resend::resend_if_unsent;
+use tonic::{Extensions, Status, Streaming};
 
 use crate::device::SigningContext;
 use crate::transport::nonces::Topic;
@@ -100,8 +101,10 @@ impl TicketWatch {
                     client.prepare_nonce(signer.as_slice()).await;
                     let (node, channel) = self.client.channel();
                     self.node = node;
-                    let request = self.next_request();
-                    match PairingClient::new(channel).watch_ticket(request).await {
+                    let (metadata, _, message) = self.next_request().into_parts();
+                    let request = || tonic::Request::from_parts(metadata.clone(), Extensions::new(), message.clone());
+                    let open = || async { PairingClient::new(channel.clone()).watch_ticket(request()).await };
+                    match resend_if_unsent(open).await {
                         Ok(reply) => {
                             self.stale = 0;
                             if let Some(nonce) = nonce::from_reply(reply.metadata()) {
@@ -190,7 +193,9 @@ impl AccountWatch {
                 None => {
                     let (node, channel) = self.client.channel();
                     self.node = node;
-                    match SessionClient::new(channel).watch_account(self.request.clone()).await {
+                    let request = &self.request;
+                    let open = || async { SessionClient::new(channel.clone()).watch_account(request.clone()).await };
+                    match resend_if_unsent(open).await {
                         Ok(reply) => {
                             self.stream = Some(reply.into_inner());
                             continue;

@@ -15,6 +15,7 @@ use kindred_admission::Scope;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
 use kindred_wire::reason::Reason;
+use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{self, Failure, SCOPE, WHY};
 use kindred_wire::trace::{self, Span};
 use parking_lot::Mutex;
@@ -96,7 +97,8 @@ impl Cluster {
             let Some(connection) = self.connection(node) else { continue };
             let span = Span::client(method.full_name());
             span.set_text("kindred.node_address", &node.address);
-            let attempted = span.scope(attempt(connection, method, metadata.clone(), message.clone()));
+            let send = || attempt(connection.clone(), method, metadata.clone(), message.clone());
+            let attempted = span.scope(resend_if_unsent(send));
             let result = timeout(ATTEMPT_TIMEOUT.min(time_left), attempted).await;
             let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no reply in time")));
             span.set_rpc(method.full_name(), result.as_ref().err());
@@ -187,8 +189,9 @@ impl Node {
 
 /// Whether the node reports `service` as serving.
 async fn check_service(connection: &Channel, service: &str) -> Result<bool, Status> {
-    let mut health = HealthClient::new(connection.clone());
-    let reply = timeout(HEALTH_TIMEOUT, health.check(HealthCheckRequest { service: service.to_owned() })).await;
+    let request = || HealthCheckRequest { service: service.to_owned() };
+    let check = || async { HealthClient::new(connection.clone()).check(request()).await };
+    let reply = timeout(HEALTH_TIMEOUT, resend_if_unsent(check)).await;
     let reply = reply.map_err(|_| Status::deadline_exceeded("no reply in time"))??;
     Ok(reply.get_ref().status() == ServingStatus::Serving)
 }

@@ -14,6 +14,7 @@ use kindred_wire::net::{Stream, Tcp, channel};
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::account::v1::{GetAccountRequest, GetClusterRequest};
 use kindred_wire::reason::Reason;
+use kindred_wire::resend::resend_if_unsent;
 use support::{Handshake, TIMEOUT, TestNode, check_responds, eventually};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tonic::transport::Channel;
@@ -104,7 +105,7 @@ async fn aged_connection_is_replaced_transparently() {
     // A stream on the first connection must survive GOAWAY.
     let mut watch = watch_health(client.clone()).await;
     eventually("three connections", async || {
-        check_responds(&client).await.unwrap();
+        resend_if_unsent(|| check_responds(&client)).await.unwrap();
         node.accepted.load(Ordering::SeqCst) >= before + 3
     })
     .await;

@@ -25,6 +25,7 @@ pub mod nonce;
 pub mod pasted;
 pub mod pb;
 pub mod reason;
+pub mod resend;
 pub mod routing;
 pub mod shards;
 pub mod status;

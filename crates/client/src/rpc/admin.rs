@@ -3,6 +3,7 @@
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::accounts_client::AccountsClient;
 use kindred_wire::pb::admin::v1::admin_client::AdminClient;
+use kindred_wire::resend::resend_if_unsent;
 use tonic::{Status, Streaming};
 
 use crate::{Client, Error};
@@ -67,8 +68,8 @@ impl AccountExport {
                     let (node, channel) = self.client.channel();
                     self.node = node;
                     let request = pb::ExportAccountsRequest { after: self.after.clone() };
-                    let mut admin = AdminClient::new(channel).max_decoding_message_size(EXPORT_BYTES_MAX);
-                    match admin.export_accounts(request).await {
+                    let admin = AdminClient::new(channel).max_decoding_message_size(EXPORT_BYTES_MAX);
+                    match resend_if_unsent(|| async { admin.clone().export_accounts(request.clone()).await }).await {
                         Ok(reply) => {
                             self.stream = Some(reply.into_inner());
                             continue;

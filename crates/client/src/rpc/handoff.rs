@@ -8,6 +8,7 @@ use kindred_wire::convert::{self, Invalid, raw};
 use kindred_wire::nonce;
 use kindred_wire::pb::handoff::v1::handoff_client::HandoffClient;
 use kindred_wire::pb::handoff::v1::{self as pb, HandoffStatus, State};
+use kindred_wire::resend::resend_if_unsent;
 use tonic::{Status, Streaming};
 
 use crate::{Client, Error, LinkedDevice, RESIGNS_MAX};
@@ -222,7 +223,8 @@ impl HandoffWatch {
             companion: raw(self.companion.as_bytes()),
             home_region: self.linked.home_region.clone(),
         };
-        let reply = HandoffClient::new(channel).watch_handoff(request).await?;
+        let open = || async { HandoffClient::new(channel.clone()).watch_handoff(request.clone()).await };
+        let reply = resend_if_unsent(open).await?;
         if let Some(nonce) = nonce::from_reply(reply.metadata()) {
             self.linked.signing().store_nonce(&nonce);
         }

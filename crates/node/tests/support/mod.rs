@@ -79,8 +79,7 @@ impl Net for TestNet {
 
 impl Listener for TestListener {
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Stream>> {
-        self.accepted.fetch_add(1, Ordering::SeqCst);
-        self.inner.accept()
+        Box::pin(async { self.inner.accept().await.inspect(|_| _ = self.accepted.fetch_add(1, Ordering::SeqCst)) })
     }
     fn local_addr(&self) -> io::Result<String> {
         self.inner.local_addr()
@@ -102,7 +101,7 @@ pub struct TestNode {
     pub node: Node,
     pub gateway: String,
     pub peer: String,
-    /// Number of `accept` calls on both listeners.
+    /// Number of connections accepted on both listeners.
     pub accepted: Arc<AtomicU64>,
     pub critical: CriticalTasks,
 }

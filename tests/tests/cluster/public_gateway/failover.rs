@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kindred_cli::launcher::Signal;
 use kindred_client::RetryPolicy;
+use kindred_tests::http::{get, metric};
 use kindred_tests::run_test;
 use kindred_wire::reason::Reason;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -96,6 +97,35 @@ async fn node_failures_and_shutdown_are_retryable() {
             wait_for("the gateway to exit", async || gateway.process.0.try_wait().unwrap().ok_or_else(String::new))
                 .await;
         assert!(exit.success());
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn no_call_fails_when_the_node_replaces_a_connection_that_has_a_watch() {
+    run_test(async {
+        let site = Site::start_configured("limits = { connection_age = '1s' }").await;
+        let mut phone = site.register("alice").await;
+        site.link(&mut phone).await;
+        let gateway = site.gateway("--open-registration").await;
+        let browser = gateway.browser().bearer(&site.token(&phone).await);
+        let once = RetryPolicy { attempts: 1, ..RetryPolicy::default() };
+        let aged = async || {
+            let text = get(&site.node.operations, "/metrics").await.unwrap().1;
+            metric(&text, "kindred_node_connections_aged_total", "listener=\"gateway\"").unwrap_or_default()
+        };
+        for limit in 5..8 {
+            let mut direct = site.operator.clone().with_retry_policy(once).watch_account(&phone.account, 1, "");
+            direct.next().await.unwrap();
+            let _relayed = browser.watch(&phone, 1).await.unwrap();
+            let before = aged().await;
+            wait_for("both GOAWAYs", async || (aged().await >= before + 2.0).then_some(()).ok_or_else(String::new))
+                .await;
+            for client in [site.operator.clone(), browser.client()] {
+                client.with_retry_policy(once).set_limit(&phone, limit, site.users.request_id()).await.unwrap();
+            }
+        }
+        assert!(!gateway.log().contains("node failed"));
     })
     .await;
 }
