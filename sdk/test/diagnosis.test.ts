@@ -74,7 +74,7 @@ test('without an answer from the gateway, the result says that it cannot tell', 
   expect(await laptop.status()).toMatchObject({ incidents: [], clockAheadMs: 0 });
   proxy.goDown();
   expect(await laptop.status()).toMatchObject({ condition: 'unreachable', partial: true });
-  const error = await refusal(laptop.link({ timeoutMs: 500 }));
+  const error = await refusal(laptop.link({ timeoutMs: 3000 }));
   expect(await error.diagnosis).toMatchObject({ cause: 'UNKNOWN', source: 'local', evidence: [] });
   expect((await error.diagnosis)!.advice).toEqual(['KEEP_SESSION', 'SWITCH_NETWORK', 'WAIT']);
 });
@@ -84,7 +84,7 @@ test('a gateway without a cluster is a fault of the server', async () => {
   const url = await startServer('gateway', '--open-registration', '--address', new URL(notANode).host);
   const laptop = await open('laptop', { url });
   expect((await laptop.status()).condition).toBe('unreachable');
-  const error = await refusal(laptop.link({ timeoutMs: 500 }));
+  const error = await refusal(laptop.link({ timeoutMs: 3000 }));
   expect(await error.diagnosis).toMatchObject({ cause: 'SERVER', source: 'local', advice: ['KEEP_SESSION', 'WAIT'] });
 });
 
@@ -105,8 +105,9 @@ test('bad arguments are named', async () => {
 });
 
 test('a rate limit is waited out, and shows as busy meanwhile', async () => {
+  const phone = await newPhone();
   const proxy = await Proxy.start(await exhaustedGateway(20));
-  const [phone, laptop] = [await newPhone(), await open('laptop', { url: proxy.url })];
+  const laptop = await open('laptop', { url: proxy.url });
   const scopes = new Set<string | undefined>();
   laptop.on('change', ({ busy }) => busy && scopes.add(`${busy.reason} ${busy.scope}`));
   const { qr, outcome } = await offer(laptop);

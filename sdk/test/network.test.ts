@@ -95,7 +95,7 @@ test('an outage keeps the session, and the watch resumes with what it missed', a
 test('link reports an unreachable gateway, and its pairing starts once that is back', async () => {
   const proxy = await Proxy.start();
   proxy.goDown();
-  const laptop = await open('laptop', { url: proxy.url, timeoutMs: 300 });
+  const laptop = await open('laptop', { url: proxy.url, timeoutMs: 3000 });
   await expect(laptop.link()).rejects.toMatchObject({
     reason: 'UNREACHABLE',
     advice: expect.stringContaining(proxy.url),

@@ -9,6 +9,7 @@ use std::time::Duration;
 use anyhow::Context as _;
 pub use kindred_cli::certificates::files;
 pub use kindred_cli::cluster::REGIONS;
+use kindred_cli::cluster::registration::check_registered;
 use kindred_cli::config::Listen;
 use kindred_cli::launcher::{self, NodeProcess, free_ports};
 use kindred_client::{Client, RetryPolicy};
@@ -91,7 +92,7 @@ impl Cluster {
         let permit = CLUSTER_PERMITS.acquire().await?;
         let root = tempfile::Builder::new().prefix("kindred-test-").tempdir()?;
         make_secrets(root.path())?;
-        let net = gateway_net(root.path(), options)?;
+        let net = net_as(root.path(), options, "gateway")?;
         let names = REGIONS.map(|region| format!("{region}-0"));
         let mut ports = free_ports(4 * REGIONS.len())?;
         let peers = ports.split_off(3 * REGIONS.len());
@@ -162,6 +163,13 @@ impl Cluster {
         self.wait_serving().await?;
         for node in 0..REGIONS.len() {
             self.wait_home_leader(node).await?;
+        }
+        let net = net_as(self.root.path(), self.options, "operator")?;
+        // A plaintext cluster accepts no operator.
+        for node in self.nodes.iter().filter(|_| !self.options.is_plaintext) {
+            let operator = Client::connect(net.clone(), std::slice::from_ref(&node.gateway))?;
+            eventually("the nodes to register", WAIT_TIMEOUT, async || check_registered(&operator, &node.name).await)
+                .await?;
         }
         self.wait_serving().await
     }
@@ -306,11 +314,11 @@ fn make_secrets(root: &Path) -> anyhow::Result<()> {
     make_certificates(&root.join("tls"))
 }
 
-fn gateway_net(root: &Path, options: Options) -> anyhow::Result<Arc<dyn Net>> {
+fn net_as(root: &Path, options: Options, holder: &str) -> anyhow::Result<Arc<dyn Net>> {
     if options.is_plaintext {
         return Ok(Arc::new(Tcp));
     }
-    Ok(Arc::new(Tls::new(Arc::new(Tcp), files(&root.join("tls"), "gateway"))?))
+    Ok(Arc::new(Tls::new(Arc::new(Tcp), files(&root.join("tls"), holder))?))
 }
 
 struct NodeSpec<'a> {

@@ -1,6 +1,7 @@
 //! Starts, signals and kills `kindred serve` processes. Callers write the configuration files.
 
-use std::ops::RangeFrom;
+use std::collections::VecDeque;
+use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
@@ -166,19 +167,43 @@ pub fn command(program: &Path, namespace: Option<&str>) -> Command {
 
 /// Finds unused loopback ports. Successive calls return different ports, also in different threads.
 ///
+/// A port is unbound until its node starts, and while the node is down. To keep other processes from choosing it, this
+/// one holds the UDP port of the same number as a lock, for the last 256 ports that it has returned.
+///
 /// The ports are below the kernel's ephemeral range. Otherwise an outgoing connection could take the port of a killed
 /// node and prevent its restart.
 pub fn free_ports(count: usize) -> anyhow::Result<Vec<u16>> {
     const FIRST: u32 = 12_000;
     const RANGE: u32 = 20_000;
-    // Locked for the whole call, so that another thread gets no port between two of this call's.
-    static OFFSETS: Mutex<RangeFrom<u32>> = Mutex::new(0..);
-    let mut offsets = OFFSETS.lock().unwrap_or_else(PoisonError::into_inner);
+    const LOCKS_MAX: usize = 256;
+    // The next offset and the locks. Held for the whole call, so that another thread gets no port between this call's.
+    static STATE: Mutex<(u32, VecDeque<UdpSocket>)> = Mutex::new((0, VecDeque::new()));
+    let (offset, locks) = &mut *STATE.lock().unwrap_or_else(PoisonError::into_inner);
     // Concurrent processes start at different offsets.
     let start = std::process::id() % RANGE * 97;
-    let candidates = offsets.by_ref().take(RANGE as usize).map(|offset| FIRST + (start + offset) % RANGE);
-    let is_free = |port: &u16| std::net::TcpListener::bind(("127.0.0.1", *port)).is_ok();
-    let ports: Vec<_> = candidates.flat_map(u16::try_from).filter(is_free).take(count).collect();
+    let candidates = std::iter::repeat_with(|| {
+        *offset = (*offset + 1) % RANGE;
+        FIRST + (start + *offset) % RANGE
+    });
+    let claim = |port: &u16| {
+        let address = (Ipv4Addr::LOCALHOST, *port);
+        let lock = UdpSocket::bind(address).ok().filter(|_| TcpListener::bind(address).is_ok());
+        lock.map(|lock| locks.push_back(lock)).is_some()
+    };
+    let ports: Vec<_> = candidates.take(RANGE as usize).flat_map(u16::try_from).filter(claim).take(count).collect();
+    locks.drain(..locks.len().saturating_sub(LOCKS_MAX));
     ensure!(ports.len() == count, "fewer than {count} loopback ports are free");
     Ok(ports)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn free_port_is_locked_but_can_be_listened_on() {
+        let address = (Ipv4Addr::LOCALHOST, free_ports(1).unwrap()[0]);
+        assert_eq!(UdpSocket::bind(address).unwrap_err().kind(), std::io::ErrorKind::AddrInUse);
+        TcpListener::bind(address).unwrap();
+    }
 }

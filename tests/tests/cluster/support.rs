@@ -20,6 +20,17 @@ pub async fn start() -> Cluster {
     Cluster::start(Options::default()).await.unwrap()
 }
 
+/// Keeps a stall of the machine from causing an election. A leader that is killed is still replaced at once.
+pub fn slow_elections(node: &mut NodeProcess) {
+    node.set_env("KINDRED_RAFT__ELECTION_MIN_MS", "1500");
+    node.set_env("KINDRED_RAFT__ELECTION_MAX_MS", "2500");
+}
+
+/// Starts a cluster for a test that depends on which node leads.
+pub async fn start_with_stable_leaders() -> Cluster {
+    Cluster::start_with(Options::default(), |node| slow_elections(node)).await.unwrap()
+}
+
 /// Starts a cluster. Returns it with a client of all three nodes and a factory for test devices.
 pub async fn start_with_users() -> (Cluster, Client, TestUsers) {
     let cluster = start().await;

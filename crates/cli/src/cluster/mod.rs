@@ -2,6 +2,7 @@
 //! or any number in one.
 
 pub mod convergence;
+pub mod registration;
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -15,6 +16,7 @@ use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use self::registration::check_registered;
 use crate::launcher::{self, NodeProcess, Signal, free_ports};
 use crate::output::Exit;
 use crate::region_keys::KekFile;
@@ -25,6 +27,9 @@ pub const REGIONS: [&str; 3] = ["amsterdam", "boston", "chennai"];
 
 /// The gateway, node, operations and web ports of a node in its own network namespace.
 const PORTS: [u16; 4] = [7400, 7401, 7402, 7403];
+
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Where the nodes run.
 #[derive(Debug, Clone)]
@@ -173,7 +178,7 @@ impl Cluster {
         Self::start_with_layout(options, Layout::ThreeRegions, env).await
     }
 
-    /// Writes each node's configuration, starts the initial nodes and waits until they are serving.
+    /// Writes each node's configuration, starts the initial nodes and waits until they serve and are registered.
     pub async fn start_with_layout(options: Options, layout: Layout, env: &Env) -> anyhow::Result<Self> {
         let (root, temporary) = match &options.data {
             Some(dir) => (dir.clone(), None),
@@ -239,8 +244,28 @@ impl Cluster {
         }
         let mut cluster = Self { nodes, tls: secrets.tls, net, _temporary: temporary };
         cluster.nodes.iter_mut().take(layout.started()).try_for_each(NodeProcess::spawn)?;
-        cluster.wait_ready(Duration::from_secs(60)).await?;
+        let deadline = Instant::now() + START_TIMEOUT;
+        cluster.wait_ready(START_TIMEOUT).await?;
+        cluster.wait_registered(deadline).await?;
         Ok(cluster)
+    }
+
+    async fn wait_registered(&self, deadline: Instant) -> anyhow::Result<()> {
+        let net = crate::connect::net(self.tls.as_deref(), Role::Operator.name())?;
+        for node in self.nodes.iter().filter(|node| node.pid().is_some()) {
+            let operator = Client::connect(net.clone(), std::slice::from_ref(&node.gateway))?;
+            let mut cause = format!("node {} does not answer", node.name);
+            let poll = async {
+                while let Err(latest) = check_registered(&operator, &node.name).await {
+                    cause = latest;
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            if timeout_at(deadline, poll).await.is_err() {
+                bail!("waited {} s for the cluster: {cause}; see {}", START_TIMEOUT.as_secs(), node.log().display());
+            }
+        }
+        Ok(())
     }
 
     pub fn gateways(&self) -> Vec<String> {
@@ -296,7 +321,7 @@ async fn wait_serving(node: &mut NodeProcess, net: &Arc<dyn Net>) -> anyhow::Res
         if node.health(net.clone()).await.is_ok() {
             return Ok(());
         }
-        sleep(Duration::from_millis(50)).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 

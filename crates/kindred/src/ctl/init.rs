@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_cli::cluster::registration::check_registered;
 use kindred_cli::connect::{ClusterArgs, is_final, rpc_error};
 use kindred_cli::output::{self, Exit, Output};
 use kindred_cli::records::printable;
@@ -23,6 +24,7 @@ struct Init<'a> {
     net: Arc<dyn Net>,
     /// Whether this command has asked a node to form the cluster.
     has_requested: bool,
+    has_formed: bool,
     waiting_for: String,
 }
 
@@ -30,11 +32,12 @@ pub(super) async fn run(nodes: &ClusterArgs, output: Output) -> anyhow::Result<(
     let net = nodes.net(Role::Operator)?;
     nodes.client_over(net.clone())?;
     let waiting_for = format!("no response from {}", nodes.addresses().join(", "));
-    let mut init = Init { addresses: nodes.addresses(), net, has_requested: false, waiting_for };
+    let mut init = Init { addresses: nodes.addresses(), net, has_requested: false, has_formed: false, waiting_for };
     let limit = nodes.timeout().unwrap_or(TIMEOUT_DEFAULT);
     let Ok(formed) = timeout(limit, init.until_formed(output)).await else {
         let limit = output::duration(u64::try_from(limit.as_millis())?);
-        return Err(Exit::unavailable(format!("init: no cluster after {limit}: {}", init.waiting_for)));
+        let state = if init.has_formed { "the cluster has formed but is incomplete" } else { "no cluster" };
+        return Err(Exit::unavailable(format!("init: {state} after {limit}: {}", init.waiting_for)));
     };
     formed?;
     let text = if init.has_requested { "Formed the cluster." } else { "The cluster exists already; nothing changed." };
@@ -61,7 +64,8 @@ impl Init<'_> {
         let replies = futures::future::join_all(clients.iter().map(status)).await;
         let in_state = |state| replies.iter().position(|reply| reply.as_ref().is_ok_and(|it| it.state() == state));
         if in_state(BootstrapState::Formed).is_some() && in_state(BootstrapState::Forming).is_none() {
-            return Ok(true);
+            self.has_formed = true;
+            return Ok(!self.has_requested || self.is_usable(&clients, &replies).await);
         }
         let (mut causes, mut silent, mut of_bootstrap_node) = (Vec::new(), Vec::new(), None);
         for (address, reply) in self.addresses.iter().zip(&replies) {
@@ -86,6 +90,20 @@ impl Init<'_> {
             };
         }
         Ok(false)
+    }
+
+    /// Whether the new cluster has recorded its members and its version, so that the next command is not refused.
+    async fn is_usable(&mut self, clients: &[Client], replies: &[Result<InitReply, Error>]) -> bool {
+        for (client, reply) in clients.iter().zip(replies) {
+            if let Ok(reply) = reply
+                && reply.state() == BootstrapState::Formed
+                && let Err(cause) = check_registered(client, &reply.node).await
+            {
+                self.waiting_for = printable(&cause);
+                return false;
+            }
+        }
+        true
     }
 
     fn connect(&self, address: &String) -> Result<Client, Error> {

@@ -119,8 +119,8 @@ impl Ports {
     }
 
     fn any(&mut self) -> anyhow::Result<u16> {
-        // More than one candidate, because a port that is free for TCP may be locked or already chosen.
-        let port = free_ports(8)?.into_iter().find(|port| self.lock(*port) && self.take(*port).is_ok());
+        // `free_ports` skips locked ports, and locks the one that it returns.
+        let port = free_ports(1)?.into_iter().find(|port| self.take(*port).is_ok());
         port.context("found no free loopback port; choose ports with --port")
     }
 

@@ -35,7 +35,7 @@ async fn learner_count_follows_the_policy_and_a_drained_node_keeps_only_the_meta
         let report = set.wait_healthy(5);
         assert_eq!(report["balance"], json!({ "partial": true, "balanced": true, "moves": [], "planned": [] }));
         assert_eq!(replica_counts(&set), [3, 3, 3]);
-        let screen = String::from_utf8(set.command(&[0], "status").output().unwrap().stdout).unwrap();
+        let screen = String::from_utf8(set.command(&[0], "status --wait").output().unwrap().stdout).unwrap();
         assert!(screen.contains("\nbalance    balanced\n") && screen.contains("kindred-4"), "{screen}");
 
         for (flags, learners, replicas) in

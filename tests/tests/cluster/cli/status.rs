@@ -64,11 +64,7 @@ async fn status_follows_a_cluster_from_bootstrap_through_an_outage() {
 async fn incident_is_a_notice_and_a_differing_setting_is_a_problem() {
     run_long_test(2, async {
         let mut set = StatefulSet::start();
-        wait_for("the cluster version to be recorded", async || match set.ctl("incident open --message slow") {
-            opened if opened.status.success() => Ok(()),
-            refused => Err(format!("{refused:?}")),
-        })
-        .await;
+        set.json("incident open --message slow");
         let report = set.wait_healthy(3);
         assert_eq!(kinds(&report["notices"]), ["incident_open"]);
         assert_eq!(report["linking"]["open_incidents"], json!([{ "id": 1, "region": null, "message": "slow" }]));
@@ -138,6 +134,25 @@ fn each_condition_has_its_level() {
         let kinds: Vec<_> = report.problems.iter().map(|problem| problem.kind).collect();
         assert_eq!((report.status, kinds.as_slice()), (level, problems), "{report}");
     }
+}
+
+#[test]
+fn new_cluster_is_degraded_until_its_nodes_and_version_are_recorded() {
+    let mut status = pb::GetClusterStatusReply { cluster_version: 1, target_version: 2, ..cluster(3, 1) };
+    status.nodes[0].cluster_version = 2;
+    let nodes = &mut status.topology.as_mut().unwrap().nodes;
+    let unregistered = nodes.split_off(1);
+    let report = Report::new(&status, None, None);
+    assert_eq!((report.status, report.problems[0].kind), (Level::Degraded, "forming"), "{report}");
+    assert_eq!(report.problems[0].nodes, Vec::from_iter(unregistered.iter().map(|node| node.name.clone())));
+
+    status.topology.as_mut().unwrap().nodes.extend(unregistered);
+    let report = Report::new(&status, None, None);
+    assert_eq!(report.problems[0].message, "the cluster version is not recorded yet");
+    assert_eq!(report.notices, [], "there is no upgrade to finalize");
+
+    status.cluster_version = 2;
+    assert_eq!(Report::new(&status, None, None).status, Level::Healthy);
 }
 
 /// Four nodes and one shard, which is assigned to its three voters.

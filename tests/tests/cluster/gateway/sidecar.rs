@@ -194,6 +194,8 @@ async fn gateways_survive_an_outage_and_apply_revocations() {
         assert!(matches!(unconfirmed, Verdict::Undetermined { .. }), "{unconfirmed:?}");
 
         restart_all(&mut cluster).await;
+        // A linearizable check is undetermined while leadership returns home.
+        cluster.wait_home_leader(1).await.unwrap();
         client.unlink(&phone, &laptop.session, users.request_id()).await.unwrap();
         let applied = eventually("the revocation to reach the gateway", WAIT_TIMEOUT, async || {
             match gateway.check(&laptop_token) {

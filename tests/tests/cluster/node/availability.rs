@@ -10,7 +10,7 @@ use kindred_client::Client;
 use kindred_tests::cluster::EXTRA_NODE;
 use kindred_tests::http::{get, metric};
 use kindred_tests::users::{Level, validate};
-use kindred_tests::{Cluster, REGIONS, ValidationResult, kindred, run_long_test, run_test};
+use kindred_tests::{Cluster, REGIONS, ValidationResult, WAIT_TIMEOUT, eventually, kindred, run_long_test, run_test};
 use kindred_wire::net::{Listener, Net, Stream, channel};
 use kindred_wire::shards::BoxFuture;
 use parking_lot::Mutex;
@@ -112,13 +112,14 @@ async fn shard_without_quorum_leaves_nodes_and_gateways_in_service_across_restar
         let account = TestAccount::new(users.register(&all, "ann", REGIONS[0]).await.unwrap());
         cluster.add(REGIONS[0], 1).unwrap();
         cluster.wait_serving().await.unwrap();
-        let shards = wait_for("the account directory to be split twice", async || {
+        let shards = eventually("the account directory to be split twice", 3 * WAIT_TIMEOUT, async || {
             let list = ctl(&cluster, &["shard", "list"]).await.unwrap()?;
             let shards = list["shards"].as_array().unwrap().clone();
             let is_split = shards.iter().filter(|shard| shard["kind"] == "directory").count() == 2;
             if is_split && list["transfer"].is_null() { Ok(shards) } else { Err(list.to_string()) }
         })
-        .await;
+        .await
+        .unwrap();
         for shard in shards {
             let voters = match shard["kind"].as_str().unwrap() {
                 "metadata" => format!("amsterdam-0,{EXTRA_NODE},chennai-0"),

@@ -59,6 +59,8 @@ async fn init_forms_a_cluster_once_every_peer_is_empty_and_reachable() {
 
         let as_json = format!("{} --output json", init(&cluster, &[2, 1, 0], "60s"));
         assert_eq!(cluster.succeed(&as_json).trim(), r#"{"created":true}"#);
+        let status = operator(&cluster, 1).cluster_status().await.unwrap();
+        assert_eq!((status.topology.unwrap().nodes.len(), status.cluster_version), (3, status.target_version));
         cluster.wait_ready().await;
         let line = wait_logged(&cluster.nodes[0], "operator action").await;
         assert!(line.contains(r#"operator="operator" method="kindred.admin.v1.Bootstrap/Init""#), "{line}");

@@ -7,7 +7,7 @@ use kindred_tests::http::{get, metric};
 use kindred_tests::{REGIONS, TestUsers, run_test};
 
 use crate::public_gateway::site::Site;
-use crate::support::{start, wait_ready, wait_unready};
+use crate::support::{start, start_with_stable_leaders, wait_ready, wait_unready};
 
 /// Upper bound on shutdown when no peer can take over leadership.
 const STOP_TIMEOUT: Duration = Duration::from_secs(15);
@@ -15,7 +15,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(15);
 #[tokio::test]
 async fn serving_node_passes_probes_and_exports_metrics() {
     run_test(async {
-        let cluster = start().await;
+        let cluster = start_with_stable_leaders().await;
         let client = cluster.client(&[0]).unwrap();
         let users = TestUsers::new(&client).await.unwrap();
         let mut phone = users.register(&client, "annika", REGIONS[0]).await.unwrap();

@@ -4,11 +4,11 @@ use kindred_client::{Client, Device};
 use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_tests::http::get;
 use kindred_tests::users::device_info;
-use kindred_tests::{Cluster, REGIONS, run_test};
+use kindred_tests::{Cluster, REGIONS, TestUsers, run_test};
 use kindred_wire::pb::status::v1::{Condition, Segment, Snapshot};
 use kindred_wire::reason::Reason;
 
-use crate::support::{TestAccount, client_as, start_with_users, wait_for};
+use crate::support::{TestAccount, client_as, start_with_stable_leaders, start_with_users, wait_for};
 
 /// More than the 256 segments that a node counts by name.
 const INVENTED: u64 = 400;
@@ -47,7 +47,9 @@ async fn metric_sum(cluster: &Cluster, name: &str, label: &str) -> u64 {
 #[tokio::test]
 async fn counts_are_merged_and_survive_lost_nodes() {
     run_test(async {
-        let (mut cluster, all, users) = start_with_users().await;
+        let mut cluster = start_with_stable_leaders().await;
+        let all = cluster.client(&[0, 1, 2]).unwrap();
+        let users = TestUsers::new(&all).await.unwrap();
         let operator = client_as(&cluster, "operator");
         let mut account = TestAccount::new(users.register(&all, "ann", REGIONS[0]).await.unwrap());
         for node in 0..3 {

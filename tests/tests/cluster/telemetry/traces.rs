@@ -18,7 +18,7 @@ use tracing_subscriber::layer::SubscriberExt as _;
 
 use super::collector::{Collector, Span};
 use super::server::Server;
-use crate::support::{wait_logged, wait_ready};
+use crate::support::{slow_elections, wait_logged, wait_ready};
 
 const CALLER_SPAN: [u8; 8] = [7; 8];
 /// Every attribute that a span of a node or a public gateway may have.
@@ -40,6 +40,7 @@ async fn start_cluster(collector: &Collector, sampler: &str) -> Cluster {
         node.set_env("OTEL_TRACES_SAMPLER", sampler);
         node.set_env("OTEL_TRACES_SAMPLER_ARG", "1e-12");
         node.set_env("KINDRED_TELEMETRY__LOG_FORMAT", "json");
+        slow_elections(node);
     });
     started.await.unwrap()
 }

@@ -188,6 +188,8 @@ impl Scenario {
     async fn expect_attributed_refusal(&mut self, operator: &Client) {
         let mut reference = self.users.open(&self.client).await.unwrap().qr.reference;
         *reference.last_mut().unwrap() ^= 1;
+        // After this, the frontend's nearest replica has applied the ticket.
+        self.link_and_unlink().await;
         self.client.scan(&mut self.phone, &reference, self.users.request_id()).await.unwrap_err();
         wait_for("the refusal to be counted", async || {
             let segments = operator.health(0).await.map_err(|error| error.to_string())?.segments;
@@ -205,7 +207,6 @@ async fn node_without_the_shard_answers_every_call() {
         let operator = client(&cluster, "operator");
         let holders = drain(&operator, NODES[FRONTEND]).await;
         let mut scenario = Scenario::new(client(&cluster, "gateway"), web).await;
-        scenario.link_and_unlink().await;
         scenario.expect_attributed_refusal(&operator).await;
 
         let account = raw(scenario.phone.account.as_bytes());

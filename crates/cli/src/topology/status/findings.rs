@@ -6,7 +6,7 @@ use kindred_core::cluster::settings::{CHANGEABLE, FIXED};
 use kindred_wire::pb::admin::v1::{NodeStanding, NodeState, ShardStanding};
 
 use super::Level::{Degraded, Healthy, Unhealthy};
-use super::{Facts, Finding, Level, Linking, is_caught_up};
+use super::{FORMING, Facts, Finding, Level, Linking, is_caught_up};
 use crate::topology::balance::{Balance, assigned, copying_to};
 use crate::topology::{has_leader, named, pending_change, progress};
 
@@ -26,6 +26,7 @@ pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> 
         return vec![Finding::new("no_members", Unhealthy, message.to_owned(), next_step)];
     }
     let mut findings = unavailable_shards(facts);
+    findings.extend(forming(facts));
     findings.extend(nodes(facts));
     findings.extend(degraded_shards(facts));
     findings.extend(settings(facts));
@@ -108,6 +109,29 @@ fn unavailable_shards(facts: &Facts<'_>) -> Vec<Finding> {
     let no_keys = no_keys
         .for_shards(facts, |shard| shard.members.iter().any(|member| member.node == shard.leader && member.lacks_keys));
     [no_quorum, stale, no_keys].into_iter().flatten().collect()
+}
+
+/// The shards of a new or recovered cluster have their voters before its registry lists them and the cluster version.
+fn forming(facts: &Facts<'_>) -> Option<Finding> {
+    if facts.status.is_stale {
+        return None;
+    }
+    let members = facts.shards.iter().flat_map(|shard| &shard.members).map(|member| &member.node);
+    let registered: BTreeSet<_> = facts.topology.nodes.iter().map(|node| &node.name).collect();
+    let nodes = Vec::from_iter(members.collect::<BTreeSet<_>>().difference(&registered).map(|name| (*name).clone()));
+    let message = if !nodes.is_empty() {
+        format!("not registered yet: {}", named("node", &nodes))
+    } else if is_version_unrecorded(facts) {
+        "the cluster version is not recorded yet".to_owned()
+    } else {
+        return None;
+    };
+    let next_step = "Wait a few seconds. If it persists, read the nodes' logs.";
+    Some(Finding { nodes, ..Finding::new(FORMING, Degraded, message, next_step) })
+}
+
+fn is_version_unrecorded(facts: &Facts<'_>) -> bool {
+    facts.details.values().any(|node| node.cluster_version > facts.status.cluster_version)
 }
 
 fn nodes(facts: &Facts<'_>) -> Vec<Finding> {
@@ -225,6 +249,9 @@ fn linking_notices(linking: &Linking) -> Vec<Finding> {
 }
 
 fn upgrade(facts: &Facts<'_>) -> Option<Finding> {
+    if is_version_unrecorded(facts) {
+        return None;
+    }
     let builds: BTreeSet<_> = facts.details.values().map(|node| (&node.version, &node.commit)).collect();
     let is_pending = facts.status.cluster_version < facts.status.target_version;
     let (message, next_step) = match facts.status.blockers.first() {

@@ -14,6 +14,9 @@ pub use self::screen::{SCREEN_COLUMNS_MAX, SCREEN_LINES_MAX};
 use super::balance::Balance;
 use super::{Tolerance, has_leader, node_state, transfer_json, voters_required};
 
+/// The kind of [`Finding`] for a cluster that has yet to record a member or its version.
+pub(crate) const FORMING: &str = "forming";
+
 /// From best to worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
