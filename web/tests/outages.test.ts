@@ -44,6 +44,8 @@ test('a browser stays signed in while all nodes are down', async ({ newProfile }
   await ui.shows(newcomer, 'It is the service, not you');
   await capture(newcomer, 'diagnosis-server');
   await ui.button(loading, 'Skip history').click();
+  // The page shows the choice once it is stored.
+  await ui.shows(loading, 'You skipped the history.');
   await loading.reload();
   await ui.shows(loading, 'You skipped the history.');
   await ui.shows(loading, /You are still signed in/);
