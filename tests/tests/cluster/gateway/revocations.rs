@@ -151,20 +151,24 @@ async fn isolated_node_reports_its_staleness() {
         let mut feed = Feed::follow(&cluster.client(&[2]).unwrap(), BTreeMap::new());
         let mut age = async |is_expected: fn(u64) -> bool| {
             wait_for("a heartbeat with the expected age", async || {
-                match timeout(Duration::from_secs(9), feed.next()).await {
+                let event = timeout(Duration::from_secs(9), feed.next()).await;
+                println!("{event:?}");
+                match event {
                     Ok(FeedEvent::Alive { age_ms, .. }) if is_expected(age_ms) => Ok(()),
                     other => Err(format!("{other:?}")),
                 }
             })
             .await;
         };
-        age(|age_ms| age_ms < 1_000).await;
+        // The client cannot tell when a heartbeat arrived while it waited, so an age includes up to 1 s of waiting.
+        let is_fresh = |age_ms| age_ms < 2_000;
+        age(is_fresh).await;
         cluster.nodes[0].signal(Signal::STOP).unwrap();
         cluster.nodes[1].signal(Signal::STOP).unwrap();
         age(|age_ms| age_ms > 4_000).await;
         cluster.nodes[0].signal(Signal::CONT).unwrap();
         cluster.nodes[1].signal(Signal::CONT).unwrap();
-        age(|age_ms| age_ms < 1_000).await;
+        age(is_fresh).await;
     })
     .await;
 }
