@@ -175,6 +175,28 @@ fn silent_leader_is_replaced_by_the_election_timeout() {
     assert_eq!(early_elections(&world), 0);
 }
 
+/// The timeouts have almost no spread, so both survivors campaign at about the same time. If neither withdrew, most
+/// votes would split. A few still can, because the network reorders messages.
+#[test]
+fn simultaneous_candidates_rarely_split_the_vote() {
+    let mut terms_taken = Vec::new();
+    for seed in 0..6 {
+        let mut setup = Setup { shards_per_region: 8, ..Setup::new(seed, Network::Messages) };
+        setup.raft_settings.election_max_ms = setup.raft_settings.election_min_ms + 1;
+        let mut world = start(setup);
+        let mut lost = leaders(&world);
+        lost.retain(|_, (leader, _)| *leader == 1);
+        world.inject(&Injection::PowerLoss { nodes: vec![1], lose_per_mille: 0, down_ms: 0 }).unwrap();
+        world.run_for(Duration::from_secs(5)).unwrap();
+        for (shard, (_, term)) in lost {
+            terms_taken.push(world.leader(shard).map(|(_, later)| later - term));
+        }
+        assert_eq!(world.violations(), []);
+    }
+    let splits = terms_taken.iter().filter(|terms| **terms != Some(1)).count();
+    assert!(terms_taken.len() >= 48 && splits <= terms_taken.len() / 8, "terms per election: {terms_taken:?}");
+}
+
 /// Counts the appends of shard [`BOSTON`], from the transport's trace events.
 struct AppendCounter(Arc<AtomicU64>);
 

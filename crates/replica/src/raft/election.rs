@@ -5,6 +5,7 @@
 //! - timeouts and options: `raft_config` in [`crate::host`];
 //! - which replicas may campaign: [`crate::Replica::update_candidacy`];
 //! - vote requests: sent by [`crate::raft::network`], handled by [`crate::transport::server`];
+//! - which of two simultaneous candidates continues: [`crate::raft::candidates`];
 //! - an early election when the leader's process has ended: [`crate::raft::failover`];
 //! - leadership transfer: [`crate::Replica::step_down`] at shutdown, [`crate::cluster::membership`] for placement.
 //!

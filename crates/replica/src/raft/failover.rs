@@ -11,7 +11,6 @@
 //! **Invariant:** an election starts before the lease has expired only on the leader's request, or after a majority of
 //! the voters have lost their connection from the leader (I35).
 
-use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -23,9 +22,10 @@ use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
 
 use crate::host::Replicas;
+use crate::raft::candidates::is_better;
 use crate::raft::codec::Compact as _;
 use crate::raft::election::Timings;
-use crate::raft::types::{LogId, Membership, Types, Vote};
+use crate::raft::types::{Membership, Types, Vote};
 use crate::replica::Replica;
 use crate::transport::frames::{Frame, Kind};
 
@@ -118,8 +118,7 @@ impl LeaderStreams {
         let membership = stored.membership();
         let is_same_leader = own.vote.leader_id.term.checked_add(1) == Some(poll.vote.leader_id.term);
         let yields = if is_candidate(replica, membership) {
-            rank(replica, membership, poll.vote.leader_id.voted_for, poll.last_log_id)
-                > rank(replica, membership, replica.id, own.last_log_id)
+            is_better(replica, membership, poll, own)
         } else {
             poll.last_log_id >= own.last_log_id
         };
@@ -129,18 +128,6 @@ impl LeaderStreams {
 
 fn is_candidate(replica: &Replica, membership: &Membership) -> bool {
     replica.wants_to_lead() && membership.voter_ids().any(|id| id == replica.id)
-}
-
-/// Orders the candidates of a shard: the latest log, then the home region. Replica ids are random, so the last
-/// criterion spreads the shards of a lost leader over the other nodes.
-fn rank(
-    replica: &Replica,
-    membership: &Membership,
-    id: u64,
-    log: Option<LogId>,
-) -> (Option<LogId>, bool, Reverse<u64>) {
-    let is_home = replica.home().zip(membership.get_node(&id)).is_some_and(|(home, member)| member.region == home.0);
-    (log, is_home, Reverse(id))
 }
 
 /// Replaces `node` as the leader of each shard that it no longer leads. Ends when the node reconnects, or when the

@@ -1,6 +1,7 @@
 //! The openraft integration: elections, log storage, state machine, network and snapshots.
 
 mod append_stream;
+pub(crate) mod candidates;
 pub mod codec;
 pub(crate) mod election;
 pub(crate) mod failover;

@@ -19,6 +19,7 @@ use openraft::{Instant as _, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::sleep;
 
 use crate::raft::append_stream::AppendStream;
+use crate::raft::candidates::Withdrawals;
 use crate::raft::codec::{
     AppendResult, Compact, Malformed, append_bytes, decode_append_result, decode_transfer_result,
 };
@@ -44,11 +45,19 @@ pub struct Network {
     pub raft: Arc<OnceLock<Raft>>,
     /// Whether the replica's proposer has commands, so that another entry may follow at once.
     pub is_proposing: Arc<AtomicBool>,
+    pub(crate) withdrawals: Withdrawals,
 }
 
 impl Network {
     pub fn new(peers: Arc<PeerPool>, snapshots: Arc<SnapshotThrottle>, shard: u32) -> Self {
-        Self { peers, snapshots, shard, raft: Arc::default(), is_proposing: Arc::default() }
+        Self {
+            peers,
+            snapshots,
+            shard,
+            raft: Arc::default(),
+            is_proposing: Arc::default(),
+            withdrawals: Withdrawals::default(),
+        }
     }
 }
 
@@ -96,15 +105,24 @@ pub struct RaftClient {
     append_kind: Kind,
     raft: Arc<OnceLock<Raft>>,
     is_proposing: Arc<AtomicBool>,
+    withdrawals: Withdrawals,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = RaftClient;
 
     async fn new_client(&mut self, target: u64, node: &Member) -> RaftClient {
-        let (peers, node, raft) = (self.peers.clone(), node.name.clone(), self.raft.clone());
-        let (snapshots, is_proposing, append_kind) = (self.snapshots.clone(), self.is_proposing.clone(), Kind::Append);
-        RaftClient { peers, snapshots, node, shard: self.shard, replica: target, append_kind, raft, is_proposing }
+        RaftClient {
+            peers: self.peers.clone(),
+            snapshots: self.snapshots.clone(),
+            node: node.name.clone(),
+            shard: self.shard,
+            replica: target,
+            append_kind: Kind::Append,
+            raft: self.raft.clone(),
+            is_proposing: self.is_proposing.clone(),
+            withdrawals: self.withdrawals.clone(),
+        }
     }
 
     async fn new_heartbeat_client(&mut self, target: u64, node: &Member) -> RaftClient {
@@ -245,7 +263,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RpcError> {
-        self.request_vote(Kind::PreVote, request, option).await
+        self.withdrawals.refuse_if_withdrawn(self.request_vote(Kind::PreVote, request, option)).await
     }
 
     async fn full_snapshot(

@@ -30,6 +30,7 @@ use crate::error::{Error, NO_LEADER, RequestError};
 use crate::host::batch_verifier::BatchVerifier;
 use crate::host::disk_space::DiskSpace;
 use crate::host::region_keys::Keyring;
+use crate::raft::candidates::Withdrawals;
 use crate::raft::election::ElectionTimer;
 use crate::raft::freshness::Freshness;
 use crate::raft::log_store::LogStore;
@@ -54,6 +55,7 @@ pub struct Replica {
     pub state: Arc<State>,
     pub freshness: Freshness,
     pub election_timer: ElectionTimer,
+    pub(crate) withdrawals: Withdrawals,
     pub snapshot_receiver: SnapshotReceiver,
     pub(crate) join_queue: JoinQueue,
     home: Option<RegionIndex>,
@@ -94,6 +96,7 @@ impl Replica {
         #[cfg(kindred_mutants)]
         let peers = network.peers.clone();
         let (raft_cell, is_proposing) = (network.raft.clone(), network.is_proposing.clone());
+        let withdrawals = network.withdrawals.clone();
         let started = Raft::new(parts.id, config, network, parts.log, machine).await;
         let raft: Raft = started.map_err(|error| Error::Raft(error.to_string()))?;
         let _ = raft_cell.set(raft.clone());
@@ -106,6 +109,7 @@ impl Replica {
             raft,
             freshness: Freshness::new(parts.env.clone()),
             election_timer: ElectionTimer::default(),
+            withdrawals,
             snapshot_receiver: SnapshotReceiver::default(),
             join_queue: JoinQueue::default(),
             home: parts.home,

@@ -27,9 +27,9 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::cluster::reports::{PeerReport, log_went_backwards};
 use crate::host::Replicas;
 use crate::raft::codec::{AppendResult, Compact, encode_append_result, encode_transfer_result};
-use crate::raft::failover;
 use crate::raft::network::decode_append;
 use crate::raft::types::{LogId, Types, log_id};
+use crate::raft::{candidates, failover};
 use crate::replica::Replica;
 use crate::transport::frames::proto::peer_server;
 use crate::transport::frames::{FRAMES_QUEUED_MAX, Failure, Frame, Frames, Hello, Kind, PeerError, batch_frames};
@@ -411,6 +411,8 @@ async fn handle_request(replicas: &Arc<Replicas>, caller: &str, frame: &Frame) -
             let mut response = replica.raft.pre_vote(request.clone()).await.map_err(stopped)?;
             if request.leadership_transfer {
                 response.vote_granted = replicas.leader_streams.grants(&replica, &request, &response);
+            } else {
+                candidates::on_pre_vote(&replica, &request, &response);
             }
             Ok(response.encode())
         }

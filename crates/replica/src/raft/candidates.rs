@@ -1,0 +1,84 @@
+//! Decides between voters that campaign at the same time.
+//!
+//! Two voters whose election timers fire within their one-way delay grant each other's pre-vote, and would then split
+//! the vote. Each receives the other's request before the response to its own, so the worse candidate can withdraw: it
+//! treats the grants of its round as refusals.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{VoteRequest, VoteResponse};
+
+use crate::raft::types::{LogId, Membership, Types};
+use crate::replica::Replica;
+
+/// The latest term for which a replica has granted a pre-vote to a better candidate.
+#[derive(Clone, Default)]
+pub(crate) struct Withdrawals(Arc<AtomicU64>);
+
+impl Withdrawals {
+    /// Withdraws the pre-votes in flight, but once per term, because the better candidate may be unable to win.
+    fn withdraw(&self, term: u64) {
+        self.0.fetch_max(term, Ordering::Relaxed);
+    }
+
+    /// Awaits the response to one of the replica's own pre-votes. It is a refusal if the replica withdrew meanwhile.
+    pub(crate) async fn refuse_if_withdrawn<E>(
+        &self,
+        call: impl Future<Output = Result<VoteResponse<Types>, E>>,
+    ) -> Result<VoteResponse<Types>, E> {
+        let before = self.0.load(Ordering::Relaxed);
+        let mut response = call.await?;
+        response.vote_granted &= self.0.load(Ordering::Relaxed) == before;
+        Ok(response)
+    }
+}
+
+/// Withdraws the replica's pre-votes in flight if its `response` grants `request` to a better candidate.
+pub(crate) fn on_pre_vote(replica: &Replica, request: &VoteRequest<Types>, response: &VoteResponse<Types>) {
+    let stored = replica.raft.metrics().borrow_watched().membership_config.clone();
+    if response.vote_granted && is_better(replica, stored.membership(), request, response) {
+        replica.withdrawals.withdraw(request.vote.leader_id.term);
+    }
+}
+
+/// Whether the sender of `request` is a better candidate than the replica, whose response is `own`.
+///
+/// Candidates are ordered by the latest log, then the home region, then the replica id. Ids are random, so the last
+/// criterion spreads the shards of a lost leader over the other nodes.
+pub(crate) fn is_better(
+    replica: &Replica,
+    membership: &Membership,
+    request: &VoteRequest<Types>,
+    own: &VoteResponse<Types>,
+) -> bool {
+    let rank = |id: u64, log: Option<LogId>| {
+        let home = replica.home().zip(membership.get_node(&id));
+        (log, home.is_some_and(|(home, member)| member.region == home.0), Reverse(id))
+    };
+    rank(request.vote.leader_id.voted_for, request.last_log_id) > rank(replica.id, own.last_log_id)
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+    use crate::raft::types::Vote;
+
+    #[test]
+    fn candidate_that_never_wins_costs_one_round_per_term() {
+        let withdrawals = Withdrawals::default();
+        let is_granted = |rival_term: Option<u64>| {
+            let call = async {
+                rival_term.into_iter().for_each(|term| withdrawals.withdraw(term));
+                Ok::<_, ()>(VoteResponse::new(Vote::new(4, 1), None, true))
+            };
+            withdrawals.refuse_if_withdrawn(call).now_or_never().unwrap().unwrap().vote_granted
+        };
+        let rounds = [None, Some(5), None, Some(5), Some(6), Some(5), Some(6)];
+        assert_eq!(rounds.map(is_granted), [true, false, true, true, false, true, true]);
+    }
+}
