@@ -165,6 +165,8 @@ pub const ALL: &[&str] = &[
     "feed-skips-at-new-source",
     "moves-unlimited",
     "balancer-oscillates",
+    "assigned-before-finalize",
+    "idle-balancer-replans",
     // client
     "token-cache-outlives-key",
     "snapshot-removes",

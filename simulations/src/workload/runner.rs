@@ -23,6 +23,8 @@ const RESOLVE_TIMEOUT: Duration = Duration::from_secs(240);
 const CONVERGENCE_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long the assignments must stay the same before the replicas count as converged.
 const ASSIGNMENTS_STABLE_FOR: Duration = Duration::from_secs(5);
+/// How long a run with assignments lasts after convergence. The final checks alone end before a slow oscillation shows.
+const ASSIGNMENTS_WATCHED_FOR: Duration = Duration::from_secs(10);
 /// Simulated time after the replicas converge in which the final checks must finish.
 const FINAL_CHECKS_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often replicas are compared while they converge.
@@ -66,8 +68,12 @@ impl Runner<'_> {
         self.run_state.advance_to(Phase::Heal);
         self.run_until(Phase::Quiet, RESOLVE_TIMEOUT)?;
         self.converge()?;
+        let converged_at = self.world.elapsed();
         self.run_state.advance_to(Phase::Serve);
         self.run_until(Phase::Done, FINAL_CHECKS_TIMEOUT)?;
+        while self.world.assignments_age().is_some() && self.world.elapsed() < converged_at + ASSIGNMENTS_WATCHED_FOR {
+            self.step()?;
+        }
         self.settle()
     }
 

@@ -49,11 +49,20 @@ impl Registry {
         home.and_then(|region| self.replica_policies.get(&region).copied()).unwrap_or_default()
     }
 
+    /// Whether the cluster version allows assignments.
+    pub(super) fn allows_assignments(&self) -> bool {
+        #[cfg(kindred_mutants)]
+        if crate::mutants::is("assigned-before-finalize") {
+            return true;
+        }
+        self.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT
+    }
+
     /// Whether a node may lack some shards. If so, a shard gains members only through its assignment.
     pub fn is_partial(&self) -> bool {
         let nodes = || self.nodes.values().filter(|record| record.state != NodeState::Gone).count();
         let is_confined = || self.replica_policies.values().any(|policy| policy.is_confined);
-        self.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT
+        self.allows_assignments()
             && (!self.assignments.is_empty() || nodes() > usize::from(VOTERS_DEFAULT) || is_confined())
     }
 
@@ -64,7 +73,7 @@ impl Registry {
 
     /// Applies the balancer's changes, unless they were planned for another version of the registry.
     pub(super) fn assign(&mut self, version: u64, changes: &AssignmentChanges) -> Result<(), Rejection> {
-        if version != self.version || self.cluster_version < ClusterVersion::PARTIAL_PLACEMENT {
+        if version != self.version || !self.allows_assignments() {
             return Err(Rejection::InvalidRequest("command"));
         }
         for (shard, assignment) in changes {

@@ -351,6 +351,10 @@ impl Command {
         match self {
             Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
             Self::Registry(RegistryStep::Linking(_)) => ClusterVersion::LINKING_POLICY,
+            #[cfg(kindred_mutants)]
+            Self::Registry(RegistryStep::Assign { .. }) if crate::mutants::is("assigned-before-finalize") => {
+                ClusterVersion::default()
+            }
             Self::Registry(
                 RegistryStep::Assign { .. } | RegistryStep::ReplicaPolicy { .. } | RegistryStep::PinLeader { .. },
             ) => ClusterVersion::PARTIAL_PLACEMENT,

@@ -53,6 +53,15 @@ async fn step(replicas: &Replicas, metadata: &Replica, history: &mut NodeHistory
     let (registry, map) = (replicas.registry(), replicas.map());
     let health = history.observe(replicas, &registry, nodes);
     let changes = Cluster { registry: &registry, map: &map, statuses: &statuses, health: &health }.plan();
+    #[cfg(kindred_mutants)]
+    let changes = if changes.is_empty() && kindred_core::mutants::is("idle-balancer-replans") {
+        history.idle_rounds += 1;
+        let mut first = registry.assignments.clone().pop_first().filter(|_| history.idle_rounds.is_multiple_of(8));
+        first.iter_mut().for_each(|(_, assignment)| assignment.leader = None);
+        first.into_iter().map(|(shard, assignment)| (shard, Some(assignment))).collect()
+    } else {
+        changes
+    };
     if changes.is_empty() {
         return;
     }
@@ -115,6 +124,8 @@ struct NodeHistory {
     /// How long each node has been unreachable.
     nodes: BTreeMap<String, Duration>,
     disks: BTreeMap<String, DiskBackoff>,
+    #[cfg(kindred_mutants)]
+    idle_rounds: u32,
 }
 
 impl NodeHistory {

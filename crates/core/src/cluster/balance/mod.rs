@@ -14,7 +14,6 @@ use crate::cluster::assignment::{Assignment, AssignmentChanges};
 use crate::cluster::membership::{Member, ShardStatus, VOTER_LAG_MAX};
 use crate::cluster::registry::{NodeState, Registry};
 use crate::cluster::shard_map::ShardMap;
-use crate::cluster::version::ClusterVersion;
 use crate::id::{RegionIndex, ShardId};
 use crate::limits::{MOVES_MAX, VOTERS_DEFAULT};
 
@@ -47,7 +46,7 @@ pub fn is_needed(registry: &Registry, map: &ShardMap) -> bool {
         shards > 1 && registry.nodes.values().filter(|record| record.node.site.region.0 == region).count() > 1
     };
     registry.is_partial()
-        || (registry.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT
+        || (registry.allows_assignments()
             && registry.nodes.len() >= usize::from(VOTERS_DEFAULT)
             && (0..).zip(map.regions.iter().map(|region| region.shards.len())).any(shares_leaders))
 }
