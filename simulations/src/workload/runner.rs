@@ -225,7 +225,7 @@ impl Runner<'_> {
 
     fn misplaced(&self) -> Option<String> {
         let is_changing = self.world.assignments_age().is_some_and(|age| age < ASSIGNMENTS_STABLE_FOR);
-        if is_changing { Some("the assignments still change".into()) } else { self.world.placement_problem() }
+        self.world.placement_problem().or_else(|| is_changing.then(|| "the assignments still change".into()))
     }
 
     /// Whether each shard is on all its nodes and all its replicas are equal. Skips replicas with undetected

@@ -346,6 +346,12 @@ impl Replicas {
 /// Keeps this node's replica a member of the shard, or deletes it if the shard is assigned to other nodes. It never
 /// stops checking: an uncommitted membership can be rolled back, and a rebuilt replica has a new id.
 pub async fn maintain_membership(replicas: Arc<Replicas>, shard: ShardId) {
+    // The node may have started with a map that lacked the shard. Left closed, a replica that is now assigned to other
+    // nodes would neither vote until it is replaced nor be deleted afterwards.
+    while let Err(error) = replicas.open_if_stored(shard).await {
+        tracing::debug!(shard = shard.0, %error, "cannot look for a stored replica");
+        sleep(MEMBERSHIP_CHECK_INTERVAL).await;
+    }
     loop {
         let registry_changed = replicas.registry_changed.notified();
         let step = match replicas.should_host(shard) {

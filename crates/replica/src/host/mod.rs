@@ -261,7 +261,7 @@ impl Replicas {
             tasks: Mutex::new(vec![verifier_task]),
         });
         if !replicas.identity.incarnations().is_fenced() {
-            replicas.open_stored().await?;
+            replicas.open_all_stored().await?;
             // Without the assignments, the node would create a replica of every shard.
             registry::load_local(&replicas);
         }
@@ -294,17 +294,23 @@ impl Replicas {
     }
 
     /// Opens stored replicas in shard order. Each may hold a newer shard map that lists more of them.
-    async fn open_stored(self: &Arc<Self>) -> Result<(), Error> {
+    async fn open_all_stored(self: &Arc<Self>) -> Result<(), Error> {
         let mut opened = None;
         while let Some((shard, _)) =
             self.shard_map.latest().hosted().into_iter().find(|(shard, _)| Some(*shard) > opened)
         {
             opened = Some(shard);
-            // One failed shard does not fail the node; the supervisor retries it.
-            if self.stored_id(shard)?.is_some()
-                && let Err(error) = self.open(shard).await
-            {
-                self.record_error(shard, &error);
+            self.open_if_stored(shard).await?;
+        }
+        Ok(())
+    }
+
+    /// Opens the shard's replica if it is only on disk. A failed one does not fail the node; the supervisor retries it.
+    pub(crate) async fn open_if_stored(self: &Arc<Self>, shard: ShardId) -> Result<(), Error> {
+        if !self.is_running_or_failed(shard) && self.stored_id(shard)?.is_some() {
+            match self.open(shard).await {
+                Ok(_) | Err(Error::Fenced | Error::ShardRemoved) => {}
+                Err(error) => self.record_error(shard, &error),
             }
         }
         Ok(())

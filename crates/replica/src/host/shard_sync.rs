@@ -37,11 +37,11 @@ impl Replicas {
     pub(crate) fn should_host(&self, shard: ShardId) -> bool {
         match self.registry().assignments.get(&shard) {
             Some(assignment) => assignment.has(&self.identity.name),
-            None => self.is_on_every_node(shard) || self.is_stored(shard),
+            None => self.is_on_every_node(shard) || self.is_running_or_failed(shard),
         }
     }
 
-    fn is_stored(&self, shard: ShardId) -> bool {
+    pub(super) fn is_running_or_failed(&self, shard: ShardId) -> bool {
         self.replica(shard).is_some() || self.is_failed(shard)
     }
 
@@ -50,7 +50,7 @@ impl Replicas {
         if !self.shard_map.latest().hosted().iter().any(|(id, _)| *id == shard) {
             return Err(Error::ShardRemoved);
         }
-        if !self.is_stored(shard) {
+        if !self.is_running_or_failed(shard) {
             return Ok(true);
         }
         let Some(id) = self.stored_id(shard)? else { return Ok(true) };
