@@ -346,18 +346,18 @@ impl Replicas {
 /// Keeps this node's replica a member of the shard, or deletes it if the shard is assigned to other nodes. It never
 /// stops checking: an uncommitted membership can be rolled back, and a rebuilt replica has a new id.
 pub async fn maintain_membership(replicas: Arc<Replicas>, shard: ShardId) {
-    // The node may have started with a map that lacked the shard. Left closed, a replica that is now assigned to other
-    // nodes would neither vote until it is replaced nor be deleted afterwards.
-    while let Err(error) = replicas.open_if_stored(shard).await {
-        tracing::debug!(shard = shard.0, %error, "cannot look for a stored replica");
-        sleep(MEMBERSHIP_CHECK_INTERVAL).await;
-    }
+    // A stored replica is closed if the map at startup lacked its shard, or if opening or deleting it failed. Unless it
+    // is opened, a replica that is assigned to other nodes cannot vote and is never deleted.
+    let mut may_be_closed = true;
     loop {
         let registry_changed = replicas.registry_changed.notified();
-        let step = match replicas.should_host(shard) {
-            true => try_join(&replicas, shard).await,
-            false => replicas.try_delete(shard).await,
+        let opened = if may_be_closed { replicas.open_if_stored(shard).await } else { Ok(()) };
+        let step = match opened {
+            Ok(()) if replicas.should_host(shard) => try_join(&replicas, shard).await,
+            Ok(()) => replicas.try_delete(shard).await,
+            Err(error) => Err(error),
         };
+        may_be_closed = step.is_err();
         let delay = match step {
             Ok(true) => MEMBERSHIP_CHECK_INTERVAL,
             Ok(false) => RETRY_INTERVAL,

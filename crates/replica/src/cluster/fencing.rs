@@ -11,11 +11,11 @@ use std::sync::Arc;
 use kindred_core::id::ShardId;
 use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
-use kindred_wire::shards::Shards as _;
 
 use crate::cluster::incarnation::{Incarnation, Incarnations};
 use crate::error::Error;
 use crate::host::Replicas;
+use crate::host::shard_sync::stored_shards;
 use crate::raft::meta::read_meta;
 use crate::state::AppliedMeta;
 
@@ -57,8 +57,9 @@ pub(crate) async fn run(replicas: Arc<Replicas>) {
 
 /// Persists the fence. Returns true if the node never held data and has moved to `latest` instead.
 async fn fence_or_rejoin(replicas: &Replicas, latest: Incarnation) -> Result<bool, Error> {
-    let shards: Vec<_> = replicas.map().hosted().into_iter().map(|(shard, _)| shard).collect();
     let engine = &replicas.engine;
+    // The shard map may be too old to list every stored shard.
+    let shards = stored_shards(engine.as_ref())?;
     let non_empty = shards.iter().map(|shard| has_data(engine.as_ref(), *shard)).collect::<Result<Vec<_>, _>>()?;
     if non_empty.contains(&true) {
         replicas.identity().save_incarnations(&replicas.log_writer, Batch::new(), None).await?;

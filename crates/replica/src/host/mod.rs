@@ -305,7 +305,7 @@ impl Replicas {
         Ok(())
     }
 
-    /// Opens the shard's replica if it is only on disk. A failed one does not fail the node; the supervisor retries it.
+    /// Opens the shard's replica if it is only on disk. If that fails, the supervisor retries it.
     pub(crate) async fn open_if_stored(self: &Arc<Self>, shard: ShardId) -> Result<(), Error> {
         if !self.is_running_or_failed(shard) && self.stored_id(shard)?.is_some() {
             match self.open(shard).await {
