@@ -33,7 +33,7 @@ KINDRED := $(DEBUG_DIR)/kindred
 SIM := $(DEBUG_DIR)/sim
 LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixtures \
 	scripts/dist scripts/package scripts/release scripts/rocksdb scripts/tool scripts/fuzz deploy/runbook/recover \
-	scripts/local-kubernetes
+	scripts/local-kubernetes scripts/version
 LINTED_PYTHON := $(wildcard tests/deploy tests/kubernetes)
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json
 # Release 0.1.0, with which every later commit stays compatible.
@@ -115,6 +115,7 @@ check: tidy check-dependencies check-python check-web ## run all formatters and 
 	@cargo check --package kindred-client
 	@shellcheck $(LINTED_SCRIPTS)
 	@scripts/check-protos
+	@scripts/version check
 
 check-dependencies: ## check the licenses, bans and sources of all crates against deny.toml
 	@"$$(scripts/tool cargo-deny)" --locked check licenses bans sources

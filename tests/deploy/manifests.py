@@ -123,7 +123,7 @@ def upgrade(live: Sequence[Object], values: Object | None = None) -> list[Object
 
 
 def kustomize(*components: str) -> list[Object]:
-    """Builds an overlay like the one that release 0.1.0 documents, with these components."""
+    """Builds an overlay of the base with these components."""
     with tempfile.TemporaryDirectory() as name:
         directory = Path(name)
         for part in ("base", "components"):
@@ -132,7 +132,6 @@ def kustomize(*components: str) -> list[Object]:
             "namespace": "kindred",
             "resources": ["base"],
             "components": [f"components/{component}" for component in components],
-            "images": [{"name": "kindred", "newTag": "0.1.0"}],
         }
         (directory / "kustomization.yaml").write_text(json.dumps(overlay))
         return parse(run(tool("kustomize"), "build", directory))
