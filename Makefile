@@ -188,8 +188,7 @@ fuzz: export FUZZ_ROUNDS := $(FUZZ_ROUNDS)
 fuzz: export FUZZ_SEED := $(or $(FUZZ_SEED),$(shell date +%s))
 fuzz: ## fuzz every decoder with FUZZ_ROUNDS (50) times the inputs of `make test`, from FUZZ_SEED (the current time)
 	@echo "FUZZ_ROUNDS=$(FUZZ_ROUNDS) FUZZ_SEED=$(FUZZ_SEED) make fuzz repeats this run"
-	@cargo test --workspace --quiet --no-fail-fast --test fuzz
-	@cargo test --workspace --quiet --no-fail-fast --lib --bin kindred --test store --test frontend -- fuzz
+	@cargo test --workspace --quiet --no-fail-fast --tests -- fuzz
 
 fuzz-guided: ## run cargo fuzz for FUZZ_SECONDS (60) on each of FUZZ_TARGETS (all six)
 	@scripts/fuzz "$(FUZZ_SECONDS)" $(FUZZ_TARGETS)

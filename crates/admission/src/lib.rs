@@ -3,7 +3,7 @@
 //! ```text
 //!   call ─► Budgets: check ─► Gate: fair queue, adaptive limit ─► Budgets: charge ─► shard
 //!                │                      │
-//!                └───── Refusal ────────┴─► Holds: delay the reply
+//!                └───── Refusal ────────┴─► RefusalDelays: delay the reply
 //! ```
 //!
 //! This crate knows nothing about gRPC, signatures or commands; keys are opaque bytes. All state belongs to one node,
@@ -16,18 +16,18 @@ mod budgets;
 mod config;
 mod expiring;
 mod gate;
-mod holds;
 pub mod limits;
 mod rate_limit;
 mod refusal;
+mod refusal_delays;
 
 pub use address::AddressPrefix;
 pub use budgets::{Budgets, OpenCharge, OpenKeys, ScanCharge, ScanKeys};
 pub use config::Config;
 pub use gate::{Call, Flow, Gate, GateStatus, Permit, Priority};
-pub use holds::{ConnectionLoad, Holds};
 pub use rate_limit::{Clock, RateLimit};
 pub use refusal::{Refusal, Scope};
+pub use refusal_delays::{ConnectionLoad, RefusalDelays};
 
 /// An account, device key, app version or other key of a table.
 type Key = std::sync::Arc<[u8]>;

@@ -45,9 +45,9 @@ pub const DIAGNOSES_PER_SECOND: NonZeroU32 = NonZeroU32::new(20).unwrap();
 pub const DIAGNOSES_BURST: NonZeroU32 = NonZeroU32::new(100).unwrap();
 
 /// Refusals that a node delays at once. Further ones are sent immediately.
-pub const HOLDS_MAX: usize = 32_768;
+pub const DELAYED_REFUSALS_MAX: usize = 32_768;
 /// The longest that a refusal is delayed, including its time in a queue. Clients time out after 10 s or more.
-pub const HOLD_MAX: Duration = Duration::from_secs(8);
+pub const REFUSAL_DELAY_MAX: Duration = Duration::from_secs(8);
 
 const _: () = assert!(CONCURRENCY_MIN < CONCURRENCY_INITIAL && CONCURRENCY_INITIAL < CONCURRENCY_MAX);
 const _: () = assert!(SHEDDABLE_WAIT_MAX.as_millis() < PROTECTED_WAIT_MAX.as_millis());

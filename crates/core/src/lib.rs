@@ -1,7 +1,7 @@
 //! Kindred's domain model: types, limits and the deterministic state machine of a shard.
 //!
 //! ```text
-//!   Submission ─admit(view, …)→ Envelope ─┐ batched by the leader into an Entry
+//!   Submission ─authenticate(view, …)→ Invocation ─┐ batched by the leader into an Entry
 //!                                         ▼
 //!   View ─────► apply(view, entry, log_index, region) ──► ApplyResult { changes, replies, touched, … }
 //!    ▲                                                        │
@@ -13,7 +13,7 @@
 //! protobuf or async. **Invariant:** the state machine never iterates over a hash map, and takes time and randomness
 //! only from the log entry.
 //!
-//! Start with [`model`], then read `command`, `state`, `apply`, `invariants`, `admit` and `query` in [`state_machine`].
+//! Start with [`model`], then read `command`, `state`, `apply`, `invariants`, `authenticate` and `query` in [`state_machine`].
 //! A link is applied in `state_machine/apply/account.rs`.
 //!
 //! - [`id`], [`limits`], [`env`](mod@env): identifiers, every bound, and the interfaces for time and randomness.
@@ -23,12 +23,13 @@
 //! - [`crypto`]: signed encodings, signature verification, nonces and region keys.
 //! - [`cluster`]: shard map, node registry, replica placement and membership planning.
 //! - [`migration`]: moving accounts between regions and slots between shards.
-//! - [`recovery`]: incarnations, and repair of state that a disaster recovery lost.
+//! - [`disaster_recovery`]: incarnations, and repair of state that a disaster recovery lost.
 
 pub mod account;
 pub mod cluster;
 pub mod code;
 pub mod crypto;
+pub mod disaster_recovery;
 pub mod env;
 pub mod handoff;
 pub mod id;
@@ -39,9 +40,29 @@ pub mod model;
 #[cfg(kindred_mutants)]
 pub mod mutants;
 pub mod reconcile;
-pub mod recovery;
 pub mod state_machine;
 
 // Paths that release 0.1.0 exposed to users of `kindred-client`.
 #[doc(hidden)]
 pub use {account::set_digest as digest, crypto::canonical, crypto::request_hash as arguments};
+
+// Paths of release 0.2.0.
+#[doc(hidden)]
+pub use disaster_recovery as recovery;
+
+/// A hook for a deliberate bug: one statement that calls the crate's `mutants` module. It is compiled only under
+/// `--cfg kindred_mutants`.
+#[doc(hidden)]
+#[macro_export]
+macro_rules! mutant {
+    (let $($binding:tt)*) => {
+        #[cfg(kindred_mutants)]
+        let $($binding)*;
+    };
+    ($($statement:tt)*) => {
+        #[cfg(kindred_mutants)]
+        {
+            $($statement)*;
+        };
+    };
+}

@@ -197,7 +197,7 @@ pub const PLACED_MAX: usize = 256;
 /// Longest value of a shared setting that an operator changes.
 pub const SETTING_BYTES_MAX: usize = 128;
 
-/// Counter range of one incarnation ([`crate::recovery::incarnation`]), for log indexes and account versions. It lasts
+/// Counter range of one incarnation ([`crate::disaster_recovery::incarnation`]), for log indexes and account versions. It lasts
 /// 34 years at 1,000 entries per second.
 pub const INCARNATION_NUMBERS: u64 = 1 << 40;
 /// Most lossy recoveries of one cluster.
@@ -263,7 +263,7 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 // A stored reply must outlive any moment at which its request could be proposed again, or a late retry would run twice.
 // Shard time never runs faster than real time, so the factor of two covers the queue and the retry.
 const _: () = assert!(RESULT_TTL_MS >= 2 * PROPOSE_WITHIN_MS_MAX);
-// A captured request cannot be replayed. It is admitted at most NONCE_TTL_MS after its nonce was issued, plus
+// A captured request cannot be replayed. It is accepted at most NONCE_TTL_MS after its nonce was issued, plus
 // NONCE_AHEAD_MS_MAX if the issuer's clock was ahead, and proposed at most PROPOSE_WITHIN_MS_MAX later. It was first
 // applied no earlier than NONCE_AHEAD_MS_MAX before the time in its nonce, and its reply is stored for RESULT_TTL_MS
 // from then. So the stored reply exists whenever the request could be proposed again. (Between proposal and apply,

@@ -5,11 +5,11 @@
 //! first recorded, which blocks readmission, then applied to every account that could hold the session, and published
 //! last.
 
+use kindred_core::disaster_recovery::incarnation::of;
+use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::id::{AccountId, Digest, RegionIndex, RequestId, ShardId};
 use kindred_core::limits::{REMINDERS_MAX, REVOCATION_TTL_MS, SESSIONS_PER_QUERY_MAX};
 use kindred_core::model::{EndReason, Rejection, Stub};
-use kindred_core::recovery::incarnation::of;
-use kindred_core::recovery::repair::{LostSession, Repair};
 use kindred_core::state_machine::command::{Command, Principal};
 use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query};

@@ -6,7 +6,6 @@ mod companion;
 mod config;
 mod ctl;
 mod dev;
-mod edge;
 #[cfg(test)]
 mod fuzz;
 mod gateway;
@@ -17,6 +16,7 @@ mod progress;
 mod recover;
 mod serve;
 mod session;
+mod sidecar;
 mod telemetry;
 mod token;
 mod tools;
@@ -77,7 +77,7 @@ enum Command {
     /// Run the public gateway, which serves browsers and phones over gRPC-Web.
     Gateway(Box<gateway::Args>),
     /// Run the sidecar that checks tokens for NGINX, Envoy and other gateways.
-    Edge(edge::Args),
+    Edge(sidecar::Args),
     /// Administer accounts, keys, nodes, shards and regions.
     Ctl(ctl::Args),
     /// Benchmark links, validations, pairings and watches on a local cluster; `compare` adds other systems.
@@ -128,7 +128,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Companion(args) => runtime(1)?.block_on(companion::run(args)),
         Command::Token(args) => runtime(1)?.block_on(token::run(args)),
         Command::Gateway(args) => runtime(0)?.block_on(gateway::run(*args)),
-        Command::Edge(args) => runtime(0)?.block_on(edge::run(args)),
+        Command::Edge(args) => runtime(0)?.block_on(sidecar::run(args)),
         Command::Ctl(args) => runtime(1)?.block_on(ctl::run(args)),
         Command::Bench(args) => tools::exec("bench", &args.arguments),
         Command::Sim(args) => tools::exec("sim", &args.arguments),

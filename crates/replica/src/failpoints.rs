@@ -12,7 +12,7 @@
 use std::sync::Arc;
 
 use kindred_core::id::AccountId;
-use kindred_core::state_machine::command::{Command, Envelope};
+use kindred_core::state_machine::command::{Command, Invocation};
 use kindred_store::codec::decode_entry;
 use kindred_wire::shards::{FailpointHook, NoFailpoints};
 use openraft::EntryPayload;
@@ -45,11 +45,11 @@ impl LinkFailpoints {
     }
 
     /// The accounts of the Link commands in `commands`. Empty unless a failpoint is armed.
-    pub fn linked_accounts(&self, commands: &[Envelope]) -> Vec<AccountId> {
+    pub fn linked_accounts(&self, commands: &[Invocation]) -> Vec<AccountId> {
         if !self.0.is_armed() {
             return Vec::new();
         }
-        let accounts = commands.iter().filter_map(|envelope| match &envelope.command {
+        let accounts = commands.iter().filter_map(|invocation| match &invocation.command {
             Command::Link { approval, .. } => Some(approval.account.clone()),
             _ => None,
         });

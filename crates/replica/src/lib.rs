@@ -1,7 +1,7 @@
 //! Multi-Raft for one node: runs one openraft group per shard, over a shared log writer and shared peer connections.
 //!
 //! ```text
-//!   Shards::submit ─► Replica ─admit─► Proposer ─► openraft ─┬─► LogStore ─► LogWriter (one fsync for all shards)
+//!   Shards::submit ─► Replica ─authenticate─► Proposer ─► openraft ─┬─► LogStore ─► LogWriter (shared fsync)
 //!        │ forward (once)                                    ├─► PeerConnection ─► PeerService (other nodes)
 //!        └─► leader's node                                   └─► StateMachine ─core::apply─► State
 //! ```

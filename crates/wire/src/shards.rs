@@ -1,4 +1,4 @@
-//! The interface through which a frontend reaches shards, whether they are local, remote or simulated.
+//! The interfaces through which a frontend reaches shards, whether they are local, remote or simulated.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -10,15 +10,14 @@ use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::{Build, ClusterVersion};
-use kindred_core::crypto::signatures::{SignedMessage, verify};
+use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
 use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::{Answer, Query};
 
-use crate::pb::admin::v1::TakeBackupReply;
-use crate::pb::admin::v1::{BootstrapState, InitReply};
+use crate::pb::admin::v1::{InitReply, TakeBackupReply};
 use crate::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use crate::routing::subscribers::{AckQuery, AckReport, Subscribers};
 
@@ -90,17 +89,10 @@ pub struct LocalView {
     pub members: BTreeMap<ShardId, Vec<Member>>,
 }
 
-/// Access to every shard of the cluster from one node. A request for a slot that has migrated is forwarded to the new
-/// owner, and waits briefly if the migration is in progress. Afterwards [`Shards::map`] is at least as new as the
-/// answer.
-pub trait Shards: Send + Sync + 'static {
-    /// The cluster id that devices sign. `None` until this node has joined a cluster, and while its settings differ
-    /// from the cluster's.
-    fn cluster(&self) -> Option<ClusterId>;
-    /// Tells this cluster from others with the same id. Meaningful only once [`Self::cluster`] is known.
-    fn instance(&self) -> Instance {
-        Instance::default()
-    }
+/// Commands and queries for every shard of the cluster, from one node. A request for a slot that has migrated is
+/// forwarded to the new owner, and waits briefly if the migration is in progress. Afterwards [`Self::map`] is at least
+/// as new as the answer.
+pub trait ShardData: Send + Sync + 'static {
     fn map(&self) -> Arc<ShardMap>;
     /// This node's region.
     fn region(&self) -> RegionIndex;
@@ -112,100 +104,84 @@ pub trait Shards: Send + Sync + 'static {
         query: Query,
         consistency: Consistency,
     ) -> BoxFuture<'_, Result<ReadResult, ShardError>>;
+}
+
+/// What this node can do for a request without a call to a leader.
+pub trait LocalReplicas: ShardData {
     /// Queries this node's replica without waiting or forwarding. `None` unless that replica has a live leader. The
     /// state is committed, but a newer one may exist.
-    fn query_applied(&self, _shard: ShardId, _query: &Query) -> Option<ReadResult> {
-        None
-    }
+    fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult>;
     /// Whether this node answers local reads of the shard from its own replica, and not through another node.
-    fn has_replica(&self, _shard: ShardId) -> bool {
-        true
-    }
-    /// The region's ticket keys. Empty if this node cannot decrypt them or has not loaded them yet.
-    fn ticket_keys(&self, _region: RegionIndex) -> Arc<TicketKeys> {
-        Arc::default()
-    }
-    /// Verifies a proof that is about to be submitted. A leader on this node does not verify it again.
-    fn verify_proof(&self, proof: SignedMessage) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(verify(&proof.key, &proof.message, &proof.signature)))
-    }
+    fn has_replica(&self, shard: ShardId) -> bool;
+    /// Whether this node believes that it leads the shard. Two nodes may briefly both do so.
+    fn is_leader(&self, shard: ShardId) -> bool;
     /// Completes when `aggregate` may have changed since this call, or after `timeout_ms`. Read again in either case.
     /// Call this before reading, so that no change is missed.
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()>;
+    /// The shards that hold suspensions for accounts of other regions, according to the nearest replicas. Cheap to
+    /// call.
+    fn shards_with_suspensions(&self) -> Vec<ShardId>;
+    /// The region's ticket keys. Empty if this node cannot decrypt them or has not loaded them yet.
+    fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys>;
+    /// Verifies a proof that is about to be submitted. A leader on this node does not verify it again.
+    fn verify_proof(&self, proof: SignedMessage) -> BoxFuture<'_, bool>;
+}
+
+/// The cluster's identity, version, nodes and leaders, as this node knows them.
+pub trait ClusterView: Send + Sync + 'static {
+    /// The cluster id that devices sign. `None` until this node has joined a cluster, and while its settings differ
+    /// from the cluster's.
+    fn cluster(&self) -> Option<ClusterId>;
+    /// Tells this cluster from others with the same id. Meaningful only once [`Self::cluster`] is known.
+    fn instance(&self) -> Instance;
+    /// The cluster version that this node has reached, which decides the commands that it may submit.
+    fn cluster_version(&self) -> ClusterVersion;
+    /// This node's copy of the registry, which may be out of date. Cheap to call.
+    fn registry(&self) -> Arc<Registry>;
+    /// How long a change takes to reach [`Self::registry`] on a healthy node.
+    fn registry_lag(&self) -> std::time::Duration;
+    fn node_name(&self) -> String;
+    /// The node that leads the shard. `None` without recent contact with a leader that has a quorum.
+    fn leader(&self, shard: ShardId) -> Option<String>;
+    /// The bytes of the keys and values in the shard's slots, as last measured. `None` before the first measurement.
+    fn shard_bytes(&self, shard: ShardId) -> Option<u64>;
+    /// The status of a shard's members as its leader sees them. `None` if the leader does not answer.
+    fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>>;
+    fn local_view(&self) -> LocalView;
+}
+
+/// State that each node keeps in memory and shares with its peers: revocation acknowledgements and pairing health.
+pub trait PeerExchange: Send + Sync + 'static {
     /// The gateways subscribed to the revocation feed at this node.
     fn subscribers(&self) -> &Arc<Subscribers>;
     /// Names of the other nodes.
-    fn peers(&self) -> Vec<String> {
-        Vec::new()
-    }
+    fn peers(&self) -> Vec<String>;
     /// Runs `query` against the revocation subscribers of another node. `None` if that node does not answer.
-    fn peer_acks(&self, _peer: String, _query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
-        Box::pin(std::future::ready(None))
-    }
-    /// The shards that hold suspensions for accounts of other regions, according to the nearest replicas. Cheap to
-    /// call.
-    fn shards_with_suspensions(&self) -> Vec<ShardId> {
-        Vec::new()
-    }
-    /// The status of a shard's members as its leader sees them. `None` if the leader does not answer.
-    fn shard_status(&self, _shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
-        Box::pin(std::future::ready(None))
-    }
-    /// The cluster version that this node has reached, which decides the commands that it may submit.
-    fn cluster_version(&self) -> ClusterVersion {
-        ClusterVersion::LATEST
-    }
-    /// This node's copy of the registry, which may be out of date. Cheap to call.
-    fn registry(&self) -> Arc<Registry> {
-        Arc::default()
-    }
-    /// How long a change takes to reach [`Self::registry`] on a healthy node.
-    fn registry_lag(&self) -> std::time::Duration {
-        std::time::Duration::ZERO
-    }
-    /// Whether this node believes that it leads the shard. Two nodes may briefly both do so.
-    fn is_leader(&self, _shard: ShardId) -> bool {
-        false
-    }
-    fn node_name(&self) -> String {
-        String::new()
-    }
-    /// The node that leads the shard. `None` without recent contact with a leader that has a quorum.
-    fn leader(&self, _shard: ShardId) -> Option<String> {
-        Some(self.node_name())
-    }
-    /// The bytes of the keys and values in the shard's slots, as last measured. `None` before the first measurement.
-    fn shard_bytes(&self, _shard: ShardId) -> Option<u64> {
-        None
-    }
+    fn peer_acks(&self, peer: String, query: AckQuery) -> BoxFuture<'_, Option<AckReport>>;
     /// Passes applied events and peers' health requests to `observer`. Only the first call has an effect.
-    fn set_observer(&self, _observer: Arc<dyn HealthObserver>) {}
+    fn set_observer(&self, observer: Arc<dyn HealthObserver>);
     /// The other nodes that are not decommissioned, and whether [`Self::peer_health`] can reach each one now.
-    fn health_peers(&self) -> BTreeMap<String, bool> {
-        BTreeMap::new()
-    }
+    fn health_peers(&self) -> BTreeMap<String, bool>;
     /// Sends `request` to another node's observer. `None` if that node is too old or does not answer within a second.
-    fn peer_health(&self, _peer: String, _request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
-        Box::pin(std::future::ready(None))
-    }
-    fn local_view(&self) -> LocalView {
-        LocalView::default()
-    }
-    /// Briefly allows a node with manual bootstrap to form a cluster.
-    fn request_bootstrap(&self) {}
-    /// Whether this node belongs to a cluster, and otherwise what it waits for.
-    fn bootstrap_status(&self) -> InitReply {
-        InitReply { state: BootstrapState::Formed.into(), node: self.node_name(), ..InitReply::default() }
-    }
-    /// Transfers leadership to the voter on the named node. Returns true once the leader has changed.
-    fn transfer_leader(&self, _shard: ShardId, _to: String) -> BoxFuture<'_, bool> {
-        Box::pin(std::future::ready(false))
-    }
-    /// Starts a backup of every shard, with all writes that were acknowledged before this call.
-    fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>> {
-        Box::pin(std::future::ready(Err(crate::status::Failure::new(crate::reason::Reason::ShardUnavailable).into())))
-    }
+    fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>>;
 }
+
+/// Operator actions that are not log commands.
+pub trait NodeControl: Send + Sync + 'static {
+    /// Briefly allows a node with manual bootstrap to form a cluster.
+    fn request_bootstrap(&self);
+    /// Whether this node belongs to a cluster, and otherwise what it waits for.
+    fn bootstrap_status(&self) -> InitReply;
+    /// Transfers leadership to the voter on the named node. Returns true once the leader has changed.
+    fn transfer_leader(&self, shard: ShardId, to: String) -> BoxFuture<'_, bool>;
+    /// Starts a backup of every shard, with all writes that were acknowledged before this call.
+    fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>>;
+}
+
+/// Everything that a node offers its frontend. Code that needs less takes one of the parts.
+pub trait Shards: LocalReplicas + ClusterView + PeerExchange + NodeControl {}
+
+impl<T: LocalReplicas + ClusterView + PeerExchange + NodeControl> Shards for T {}
 
 /// Failpoints at which a test can pause the pairing saga.
 pub trait FailpointHook: Send + Sync + 'static {

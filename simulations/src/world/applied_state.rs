@@ -8,10 +8,10 @@ use kindred_check::Tombstone;
 use kindred_check::log::{AppliedState, LiveSession};
 use kindred_core::account::account_recovery::AccountRecoveryStep;
 use kindred_core::crypto::canonical::sha256;
+use kindred_core::disaster_recovery::repair::Repair;
 use kindred_core::id::{AccountId, Digest, SessionId, ShardId, TicketId};
 use kindred_core::migration::slots::SlotMigrationStep;
 use kindred_core::model::{ApprovalKind, Session, SharedSession};
-use kindred_core::recovery::repair::Repair;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::{Key, Record, Shard, View as _};
 use kindred_store::codec::{decode_entry, verify_checksum};
@@ -80,27 +80,27 @@ pub(super) fn read_account(
     if let Some(entry) = entry.and_then(|entry| decode_entry(entry).ok()) {
         found.has_unknown_commands = false;
         let sessions = account.map(|account| account.sessions).unwrap_or_default();
-        for envelope in &entry.commands {
-            let (linked, named) = linked_and_named(&envelope.command, id, &sessions, versions);
+        for invocation in &entry.commands {
+            let (linked, named) = linked_and_named(&invocation.command, id, &sessions, versions);
             found.linked.extend(linked.iter().map(ToString::to_string));
             found.named.extend(named.iter().map(ToString::to_string));
-            found.has_handoff_command |= match &envelope.command {
+            found.has_handoff_command |= match &invocation.command {
                 Command::Handoff { account, .. } => account == id,
                 Command::ReportHandoffs(reports) => reports.iter().any(|report| report.account == *id),
                 _ => false,
             };
             if let Command::Pin { account, session, .. }
             | Command::RotateDeviceKey { account, session, .. }
-            | Command::Connect { account, session, .. } = &envelope.command
+            | Command::Connect { account, session, .. } = &invocation.command
                 && account == id
             {
                 found.touched.push(session.to_string());
             }
-            if let Command::Transfer(SlotMigrationStep::Stage(batch)) = &envelope.command {
+            if let Command::Transfer(SlotMigrationStep::Stage(batch)) = &invocation.command {
                 found.is_slot_import |=
                     batch.records.iter().any(|(key, _)| matches!(key, Key::Account(of) if of == id));
             }
-            if let Command::Repair(Repair::Readmit(readmission)) = &envelope.command {
+            if let Command::Repair(Repair::Readmit(readmission)) = &invocation.command {
                 // The session may still exist and have lost only its latest key.
                 found.touched.push(readmission.session.to_string());
             }

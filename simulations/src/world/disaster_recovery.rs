@@ -120,7 +120,7 @@ fn log(disk: &dyn Read, shard: ShardId) -> Vec<LogEntry> {
 fn opened_tickets(entry: &LogEntry) -> Vec<String> {
     let EntryPayload::Normal(data) = &entry.payload else { return Vec::new() };
     let commands = codec::decode_entry(&data.0).map(|entry| entry.commands).unwrap_or_default();
-    let tickets = commands.iter().filter_map(|envelope| match &envelope.command {
+    let tickets = commands.iter().filter_map(|invocation| match &invocation.command {
         Command::Open { ticket, .. } => Some(ticket.to_string()),
         _ => None,
     });

@@ -2,7 +2,7 @@
 
 use kindred_check::{IncidentStatus, LinkingState, RolloutState, RolloutStatus};
 use kindred_core::linking::{self, Linking};
-use kindred_wire::shards::Shards;
+use kindred_wire::shards::ClusterView;
 
 use crate::world::{EventKind, World};
 
@@ -18,7 +18,7 @@ impl World {
     pub(super) fn observe_linking(&mut self) {
         for node in 0..self.nodes.len() {
             let Some(replicas) = self.replicas(node) else { continue };
-            let registry = Shards::registry(replicas.as_ref());
+            let registry = ClusterView::registry(replicas.as_ref());
             let view = self.linking_views.entry(node).or_default();
             if std::mem::replace(&mut view.revision, registry.version) == registry.version {
                 continue;

@@ -22,7 +22,7 @@ use kindred_store::codec::{self, Kind};
 use kindred_store::engine::{Column, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::simulated::Observer;
-use kindred_wire::shards::{FailpointHook as _, Shards as _};
+use kindred_wire::shards::{FailpointHook as _, ShardData as _};
 use openraft::EntryPayload;
 use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
@@ -402,7 +402,7 @@ impl TapState {
 
 fn version_of_entry(data: &Bytes) -> ClusterVersion {
     let commands = codec::decode_entry(data).map(|entry| entry.commands).unwrap_or_default();
-    let versions = commands.iter().map(|envelope| match &envelope.command {
+    let versions = commands.iter().map(|invocation| match &invocation.command {
         Command::Registry(RegistryStep::Finalize { version, .. }) => *version,
         command => command.required_version(),
     });

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::crypto::canonical::Canonical;
+use crate::disaster_recovery::incarnation::is_complete_sequence;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use crate::limits::{
     BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_DEFAULT, COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN,
@@ -16,7 +17,6 @@ use crate::limits::{
 };
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::{Account, Deletion, Receipt, Role, Session, Stub, TicketOutcome, Tombstone, oversized_field};
-use crate::recovery::incarnation::is_complete_sequence;
 use crate::state_machine::invariants::check_account;
 use crate::state_machine::state::{Key, ReadError, Record, Shard, View};
 

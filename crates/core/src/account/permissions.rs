@@ -299,7 +299,7 @@ pub fn is_allowed_while_locked(action: Action, kind: ActorKind) -> bool {
         || matches!(action, Action::Decide | Action::Begin | Action::Bookkeeping)
 }
 
-/// Whether an operator may perform the action on any target. If not, `admit` rejects it early.
+/// Whether an operator may perform the action on any target. If not, `authenticate` rejects it early.
 pub fn is_for_operators(action: Action) -> bool {
     Target::ALL.iter().any(|target| matches!(rule(action, *target, ActorKind::Operator), Rule::Allow | Rule::Ends(_)))
 }

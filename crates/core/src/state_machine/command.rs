@@ -8,6 +8,7 @@ use crate::cluster::version::ClusterVersion;
 use crate::code::{CodeLookup, MatchNumber};
 use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::KeyStep;
+use crate::disaster_recovery::repair::Repair;
 use crate::handoff::{HandoffStep, Report};
 use crate::id::{
     AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
@@ -16,7 +17,6 @@ use crate::linking::terms::TicketTerms;
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
 use crate::model::{Approval, Device, Method, Requester, Scan, TicketOutcome};
-use crate::recovery::repair::Repair;
 use crate::state_machine::outcome::Aggregate;
 
 /// One Raft log entry: a batch of commands, plus the time and randomness that the proposing leader supplied.
@@ -37,12 +37,12 @@ pub struct Entry {
     /// Whether the tickets that this entry opens are compact (`docs/design/pairing.md`). True from cluster version 2.
     pub is_compact: bool,
     /// The commands, in order; at most [`crate::limits::ENTRY_COMMANDS_MAX`].
-    pub commands: Vec<Envelope>,
+    pub commands: Vec<Invocation>,
 }
 
 /// A command with its idempotency key and authenticated principal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Envelope {
+pub struct Invocation {
     /// Idempotency key, scoped to the command's account or ticket.
     pub request: RequestId,
     /// Linking policy in force at the frontend.
@@ -51,6 +51,10 @@ pub struct Envelope {
     pub principal: Principal,
     pub command: Command,
 }
+
+/// The name in release 0.2.0.
+#[doc(hidden)]
+pub type Envelope = Invocation;
 
 /// The authenticated author of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -186,7 +190,7 @@ pub enum Command {
     Connect { account: AccountId, session: SessionId, gateway: String, continues: u64 },
     /// Metadata shard: changes the node registry or shard placement.
     Registry(RegistryStep),
-    /// Repairs state that a recovery lost ([`crate::recovery::repair`]).
+    /// Repairs state that a recovery lost ([`crate::disaster_recovery::repair`]).
     Repair(Repair),
     /// Operator: starts migrating the account to another home region ([`crate::migration::account`]).
     MoveHome { account: AccountId, to: RegionIndex },
@@ -218,7 +222,7 @@ pub enum Decision {
 /// approval's signature is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission {
-    pub envelope: Envelope,
+    pub invocation: Invocation,
     /// The device's signature over the request; `None` if no device signed it.
     pub proof: Option<DeviceProof>,
     /// For ReplacePrimary and RotateDeviceKey: proof of possession of the new key. It names the account and no session.

@@ -2,15 +2,15 @@
 
 use std::borrow::Borrow;
 
+use crate::disaster_recovery::repair::Repair;
 use crate::id::{KeyType, PublicKey};
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
 use crate::model::{Session, TicketState, Tombstone};
-use crate::recovery::repair::Repair;
-use crate::state_machine::command::{Command, Envelope};
+use crate::state_machine::command::{Command, Invocation};
 use crate::state_machine::state::{Key, Record};
 
-impl Envelope {
+impl Invocation {
     /// Whether the command or its principal has a P-256 key.
     pub fn has_p256_key(&self) -> bool {
         self.principal.key().is_some_and(is_p256) || self.command.has_p256_key()

@@ -1,7 +1,7 @@
-//! A shard's replicated state machine: commands are admitted, then applied; queries read the result.
+//! A shard's replicated state machine: commands are authenticated, then applied; queries read the result.
 
-pub mod admit;
 pub mod apply;
+pub mod authenticate;
 pub mod command;
 pub mod events;
 pub mod invariants;
@@ -10,3 +10,12 @@ pub mod memory;
 pub mod outcome;
 pub mod query;
 pub mod state;
+
+/// Names of release 0.2.0.
+#[doc(hidden)]
+pub mod admit {
+    pub use super::authenticate::{
+        AuthenticationContext as AdmissionContext, PendingAuthentication as PendingAdmission, authenticate as admit,
+        examine,
+    };
+}

@@ -2,13 +2,13 @@
 
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::linking::limits::{CLOSED_INCIDENTS_KEPT, EVENTS_KEPT, ROLLOUTS_KEPT};
 use kindred_core::linking::{
     AppVersion, EventKind, Linking, LinkingPolicy, LinkingStep, Plan, PolicyRefusal, RolloutAction, RolloutState,
     Stage, StepContext,
 };
 use kindred_core::model::{Device, Method};
-use kindred_core::recovery::incarnation;
 use kindred_test_support::fuzz;
 
 use crate::support::*;

@@ -11,7 +11,9 @@ use std::time::Duration;
 use ::metrics::{Gauge, Histogram};
 use http::Extensions;
 use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
-use kindred_admission::{Budgets, Call, Clock, Config, Flow, Gate, Holds, Permit, Priority, RateLimit, Refusal, Scope};
+use kindred_admission::{
+    Budgets, Call, Clock, Config, Flow, Gate, Permit, Priority, RateLimit, Refusal, RefusalDelays, Scope,
+};
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::env::Env;
@@ -33,7 +35,7 @@ use crate::principal::require_operator;
 pub(crate) struct Admission {
     gate: Gate,
     budgets: Budgets,
-    holds: Holds,
+    refusal_delays: RefusalDelays,
     diagnoses: RateLimit,
     /// Metric handles, registered at first use: the wait of each priority, and the gauges for the limit and the queue.
     waits: [OnceLock<Histogram>; Priority::ALL.len()],
@@ -49,7 +51,7 @@ impl Admission {
             gate: Gate::new(config, clock.clone()),
             diagnoses: RateLimit::with_burst(Scope::Node, DIAGNOSES_PER_SECOND, DIAGNOSES_BURST, &clock),
             budgets: Budgets::new(config, clock),
-            holds: Holds::default(),
+            refusal_delays: RefusalDelays::default(),
             waits: Default::default(),
             gauges: OnceLock::new(),
         })
@@ -79,7 +81,7 @@ impl Drop for GaugeUpdate<'_> {
 
 /// When a call must stop waiting, so that its caller gets a refusal instead of a timeout.
 fn wait_deadline() -> Instant {
-    Instant::now() + deadline::remaining().map_or(kindred_admission::limits::HOLD_MAX, |left| left * 3 / 4)
+    Instant::now() + deadline::remaining().map_or(kindred_admission::limits::REFUSAL_DELAY_MAX, |left| left * 3 / 4)
 }
 
 fn count_refusal(refusal: &Refusal, priority: Priority) {
@@ -126,7 +128,7 @@ impl ServiceContext {
             submission.propose_within_ms = submission.propose_within_ms.min(millis(left));
         }
         let Some(admission) = self.admission() else { return self.shards().submit(shard, submission).await };
-        let _permit = match submission.envelope.command {
+        let _permit = match submission.invocation.command {
             Command::Unlink { .. } | Command::UnlinkOthers { .. } | Command::Revoke { .. } => {
                 admission.enter(shard, Priority::Unlink, Flow::default()).await.ok()
             }
@@ -149,10 +151,10 @@ impl ServiceContext {
         shard: ShardId,
         submission: &Submission,
     ) -> Result<Option<Permit<'_>>, Failure> {
-        let is_new = matches!(submission.envelope.command, Command::Open { .. });
+        let is_new = matches!(submission.invocation.command, Command::Open { .. });
         let Some(admission) = self.admission().filter(|_| !is_new) else { return Ok(None) };
         #[cfg(kindred_mutants)]
-        if let Command::Approve { approval, .. } = &submission.envelope.command
+        if let Command::Approve { approval, .. } = &submission.invocation.command
             && kindred_core::mutants::is("budget-blocks-approval")
         {
             let keys = kindred_admission::ScanKeys { account: approval.account.as_bytes(), request: [0; 32] };

@@ -84,7 +84,7 @@ pub(crate) struct Place<'a> {
 impl Admission {
     async fn refuse_open(&self, refusal: Refusal, origin: &Origin, times: (Instant, Instant)) -> Failure {
         count_refusal(&refusal, Priority::NewPairing);
-        failure(self.holds.hold(refusal, times, origin.connection.as_ref()).await)
+        failure(self.refusal_delays.delay(refusal, times, origin.connection.as_ref()).await)
     }
 }
 
@@ -165,7 +165,7 @@ impl ServiceContext {
     /// False if the leader will open no ticket for this submission, because it lacks a nonce or a valid proof.
     async fn could_open(&self, device_key: &PublicKey, submission: &Submission) -> bool {
         let Some(proof) = submission.proof.as_ref().filter(|proof| !proof.nonce.is_empty()) else { return false };
-        let signed = request_hash::of_command(&submission.envelope.command, submission.reference.as_deref());
+        let signed = request_hash::of_command(&submission.invocation.command, submission.reference.as_deref());
         let Some((method, arguments)) = signed else { return false };
         self.is_chargeable(device_key, proof, (method, &arguments)).await
     }
@@ -174,7 +174,7 @@ impl ServiceContext {
     #[cfg(kindred_mutants)]
     fn mutant_charge_named_account(&self, admission: &Admission, submission: &Submission) {
         if let Command::Open { method: kindred_core::model::Method::Code { account, .. }, ticket, .. } =
-            &submission.envelope.command
+            &submission.invocation.command
             && kindred_core::mutants::is("stranger-spends-budget")
         {
             let request = kindred_core::crypto::canonical::sha256(&[&ticket.0]).0;
@@ -184,7 +184,7 @@ impl ServiceContext {
 }
 
 fn ttl_ms(submission: &Submission) -> u64 {
-    match &submission.envelope.command {
+    match &submission.invocation.command {
         Command::Open { terms: Some(terms), .. } => terms.ttl_ms,
         _ => CODE_TICKET_TTL_MS,
     }

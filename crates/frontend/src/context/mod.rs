@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::signatures::verify;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, Digest, PublicKey, RegionIndex, RequestId, SessionId, ShardId, TicketId};
 use kindred_core::limits::PROPOSE_WITHIN_MS_MAX;
 use kindred_core::model::{Account, DirectoryEntry, Rejection, Stub, Ticket};
-use kindred_core::recovery::incarnation;
-use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
+use kindred_core::state_machine::command::{Command, Invocation, Principal, Submission};
 use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_wire::convert;
@@ -110,11 +110,11 @@ impl SignedRequest {
 
 /// Builds a submission without a device proof, for a principal that this node vouches for.
 pub(crate) fn trusted_submission(request: RequestId, principal: Principal, command: Command) -> Submission {
-    unsigned_submission(Envelope { request, policy_version: POLICY_VERSION, principal, command })
+    unsigned_submission(Invocation { request, policy_version: POLICY_VERSION, principal, command })
 }
 
-fn unsigned_submission(envelope: Envelope) -> Submission {
-    Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_WITHIN_MS }
+fn unsigned_submission(invocation: Invocation) -> Submission {
+    Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_WITHIN_MS }
 }
 
 pub(crate) fn operator_submission(request: RequestId, name: &str, command: Command) -> Submission {
@@ -281,9 +281,9 @@ impl ServiceContext {
         &self,
         account: &AccountId,
         home: RegionIndex,
-        envelope: Envelope,
+        invocation: Invocation,
     ) -> Result<CommitResult, ShardError> {
-        let submission = unsigned_submission(envelope);
+        let submission = unsigned_submission(invocation);
         let submit = account_routing::submit(self.shards(), (account, home), &submission, MIGRATION_WAIT);
         let committed =
             tokio::time::timeout(SUBMIT_TIMEOUT, submit).await.unwrap_or(Err(ShardError::OutcomeUnknown))?;
@@ -533,7 +533,7 @@ pub(crate) fn feed_position(committed: &CommitResult) -> Option<ShardPosition> {
 }
 
 fn caller(submission: &Submission) -> Option<SessionId> {
-    match &submission.envelope.principal {
+    match &submission.invocation.principal {
         Principal::Session { session, .. } | Principal::Token(session) => Some(*session),
         _ => None,
     }

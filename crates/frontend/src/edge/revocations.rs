@@ -15,12 +15,12 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 use futures::stream::{self, BoxStream, Fuse, FuturesUnordered};
 use futures::{FutureExt as _, StreamExt as _};
+use kindred_core::disaster_recovery::incarnation::of;
 use kindred_core::id::ShardId;
 use kindred_core::limits::{
     COMPANION_LIMIT_MAX, ENTRY_COMMANDS_MAX, REVOCATION_TTL_MS, REVOCATIONS_SEEN_MAX, SHARD_TIME_STEP_MS_MAX,
 };
 use kindred_core::model::RevocationBatch;
-use kindred_core::recovery::incarnation::of;
 use kindred_core::state_machine::query::Answer;
 use kindred_wire::caller::Caller;
 use kindred_wire::convert;

@@ -97,10 +97,10 @@ impl ServiceContext {
     /// outcome is unknown, because the cluster continues the saga.
     async fn link(&self, ticket: &Ticket, caller: &SessionId) -> Result<(Receipt, u64), Failure> {
         let TicketState::Approved { scan, .. } = &ticket.state else { return Err(unexpected()) };
-        let envelope = link_command(ticket).ok_or_else(unexpected)?;
+        let invocation = link_command(ticket).ok_or_else(unexpected)?;
         let attempts = tokio::time::timeout(LINK_TIMEOUT, async {
             loop {
-                let backoff_ms = match self.submit_home(&scan.account, scan.home, envelope.clone()).await {
+                let backoff_ms = match self.submit_home(&scan.account, scan.home, invocation.clone()).await {
                     Ok(committed) => return committed,
                     Err(ShardError::Unavailable { retry_after_ms } | ShardError::Overloaded { retry_after_ms }) => {
                         retry_after_ms

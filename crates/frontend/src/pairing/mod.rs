@@ -16,7 +16,7 @@ use kindred_core::crypto::request_hash::{self, METHOD_CANCEL, METHOD_SCAN};
 use kindred_core::id::{RequestId, Slot, TicketId};
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
 use kindred_core::model::{Rejection, Role, Scan, Ticket, TicketState};
-use kindred_core::state_machine::command::{Command, Decision, Envelope, Principal};
+use kindred_core::state_machine::command::{Command, Decision, Invocation, Principal};
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
@@ -318,9 +318,9 @@ impl ServiceContext {
     ) -> Result<CancelOutcome, Failure> {
         let command =
             Command::DecideTicket { account: scan.account.clone(), ticket: ticket.id, decision: Decision::Cancelled };
-        let envelope =
-            Envelope { request, policy_version: ticket.policy_version(), principal: Principal::Cluster, command };
-        match self.submit_home(&scan.account, scan.home, envelope).await?.reply {
+        let invocation =
+            Invocation { request, policy_version: ticket.policy_version(), principal: Principal::Cluster, command };
+        match self.submit_home(&scan.account, scan.home, invocation).await?.reply {
             Ok(Outcome::Decided(outcome)) => Ok(match outcome_to_result(&outcome, None) {
                 Ok(receipt) => CancelOutcome::Linked(linked_message(ticket, &scan.account, &receipt, None)),
                 Err(failure) if failure.reason == Reason::TicketCancelled => CancelOutcome::Cancelled(pb::Cancelled {}),

@@ -7,7 +7,7 @@ use crate::support::{Cluster, validate_request};
 use kindred_client::gateway::Options;
 use kindred_client::revocations::{Feed, FeedEvent};
 use kindred_client::{Client, Gateway, LinkedDevice, Verdict as GatewayVerdict};
-use kindred_core::recovery::incarnation::of;
+use kindred_core::disaster_recovery::incarnation::of;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::session::v1::tombstone::Actor;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;

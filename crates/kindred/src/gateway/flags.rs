@@ -14,7 +14,7 @@ use kindred_gateway::{
     parse_network,
 };
 
-use crate::edge::dpop::read_nonce_key;
+use crate::sidecar::dpop::read_nonce_key;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ConfigFlags {

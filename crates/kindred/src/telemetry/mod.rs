@@ -150,7 +150,7 @@ mod tests {
             kindred_replica::metrics::ALL,
             kindred_frontend::metrics::ALL,
             kindred_node::metrics::ALL,
-            crate::edge::metrics::ALL,
+            crate::sidecar::metrics::ALL,
             kindred_gateway::metrics::ALL,
             super::ALL,
             super::sampler::ALL,

@@ -17,7 +17,7 @@ use kindred_core::id::{ShardId, Slot};
 use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
-use kindred_wire::shards::{Consistency, Shards as _};
+use kindred_wire::shards::{Consistency, ShardData as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::messages::Summary;

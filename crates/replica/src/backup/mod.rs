@@ -19,7 +19,7 @@ use kindred_wire::pb::admin::v1::{
     BackupChunk, BackupHeader, BackupRecord, BackupShard, BackupTrailer, TakeBackupReply,
 };
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::{BackupMessages, Shards as _};
+use kindred_wire::shards::{BackupMessages, ClusterView as _};
 use kindred_wire::status::{Failure, WHY};
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;

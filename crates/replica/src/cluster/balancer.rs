@@ -11,7 +11,7 @@ use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::command::Command;
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::ShardData as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::registry::load_local;

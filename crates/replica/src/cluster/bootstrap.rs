@@ -25,7 +25,7 @@ use bytes::{Bytes, BytesMut};
 use kindred_core::cluster::settings::FIXED;
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_wire::pb::admin::v1::{BootstrapState, InitReply};
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::ShardData as _;
 use openraft::errors::{InitializeError, RaftError};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};

@@ -15,10 +15,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kindred_core::cluster::membership::{self, Plan, ShardStatus, ShardView, Step};
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::NODES_MAX;
-use kindred_core::recovery::incarnation;
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::ShardData as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _, Precondition};
 use parking_lot::Mutex;

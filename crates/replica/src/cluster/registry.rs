@@ -25,7 +25,7 @@ use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::codec::{decode_query_result, encode_query};
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::{ClusterView as _, ShardData as _};
 use tokio::time::{sleep, timeout};
 
 use crate::host::Replicas;

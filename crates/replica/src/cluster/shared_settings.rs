@@ -16,7 +16,7 @@ use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::engine::Engine;
 use kindred_store::keys::MetaKey;
 use kindred_store::state::StateView;
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::ShardData as _;
 use kindred_wire::token::signing::Vault;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};

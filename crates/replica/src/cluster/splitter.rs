@@ -13,7 +13,7 @@ use kindred_core::state_machine::command::Command;
 use tokio::time::{Instant, timeout};
 
 use crate::host::Replicas;
-use crate::internal::{STEP_TIMEOUT, internal_envelope};
+use crate::internal::{STEP_TIMEOUT, internal_invocation};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Pause after any change of the map, in which peers report the sizes that follow from it.
@@ -77,8 +77,8 @@ fn due_split(replicas: &Replicas, map: &ShardMap, split_above: Option<u64>) -> O
 /// Returns false if the metadata shard refused the map. Without a response, the next poll finds out.
 async fn start_split(replicas: &Replicas, shard: ShardId, next: ShardMap) -> bool {
     let Some(metadata) = replicas.directory_replica() else { return true };
-    let envelope = internal_envelope(Command::Transfer(SlotMigrationStep::Decide(Box::new(next))));
-    let Ok(committed) = metadata.propose(envelope, Instant::now() + STEP_TIMEOUT).await else { return true };
+    let invocation = internal_invocation(Command::Transfer(SlotMigrationStep::Decide(Box::new(next))));
+    let Ok(committed) = metadata.propose(invocation, Instant::now() + STEP_TIMEOUT).await else { return true };
     if committed.reply.is_ok() {
         metrics::counter!(crate::metrics::AUTOMATIC_SPLITS).increment(1);
         tracing::info!(shard = shard.0, bytes = replicas.measured_bytes(shard), "splitting the shard automatically");

@@ -1,8 +1,8 @@
 //! The gauges that describe replication and open tickets. Each covers all shards of the node, so that no series
 //! outlives a shard or a leadership.
 
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::limits::CODE_TICKET_TTL_MS;
-use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::state::{Shard, Timer};
 use kindred_store::state::StateView;
 use openraft::Instant as _;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use kindred_core::cluster::assignment::Assignment;
 use kindred_core::id::ShardId;
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::ShardData as _;
 
 use crate::host::Replicas;
 use crate::replica::Replica;

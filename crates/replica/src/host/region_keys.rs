@@ -19,7 +19,7 @@ use kindred_core::limits::TICK_INTERVAL_MS;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, View as _};
-use kindred_wire::shards::{Consistency, Shards as _};
+use kindred_wire::shards::{Consistency, ShardData as _};
 use kindred_wire::token::signing::Vault;
 use parking_lot::RwLock;
 use tokio::time::{sleep, timeout};

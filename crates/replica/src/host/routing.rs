@@ -24,7 +24,10 @@ use kindred_store::codec::{
 };
 use kindred_wire::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
-use kindred_wire::shards::{BackupMessages, BoxFuture, Consistency, LocalView, ReadResult, ShardError, Shards};
+use kindred_wire::shards::{
+    BackupMessages, BoxFuture, ClusterView, Consistency, LocalReplicas, LocalView, NodeControl, PeerExchange,
+    ReadResult, ShardData, ShardError,
+};
 use tokio::time::{Instant, sleep};
 
 use crate::error::{NO_LEADER, RequestError};
@@ -97,7 +100,7 @@ impl Replicas {
         loop {
             let committed = self.submit_to_leader(shard, &mut submission).await?;
             let is_wrong = matches!(committed.reply, Err(Rejection::WrongShard));
-            let Some(slot) = is_wrong.then(|| submission.envelope.command.slot()).flatten() else {
+            let Some(slot) = is_wrong.then(|| submission.invocation.command.slot()).flatten() else {
                 return Ok(CommitResult { shard: committed.shard.or(Some(shard)), ..committed });
             };
             shard = Box::pin(self.resolve_owner(shard, slot, &mut deadline)).await?;
@@ -299,25 +302,7 @@ fn members_of(assignment: &Assignment, registry: &Registry) -> Vec<Member> {
     members.collect()
 }
 
-impl Shards for Replicas {
-    fn cluster(&self) -> Option<ClusterId> {
-        // Without a cluster id the frontend signs no tokens, and clients try another node.
-        self.id_for_devices().filter(|_| !self.settings_check.is_refused())
-    }
-
-    fn instance(&self) -> Instance {
-        let generated = self.public_id.and(self.identity.cluster());
-        generated.as_ref().map(Instance::of_successor).unwrap_or_default()
-    }
-
-    fn request_bootstrap(&self) {
-        self.bootstrap_window.request();
-    }
-
-    fn bootstrap_status(&self) -> kindred_wire::pb::admin::v1::InitReply {
-        self.bootstrap_progress()
-    }
-
+impl ShardData for Replicas {
     fn map(&self) -> Arc<ShardMap> {
         self.shard_map.latest()
     }
@@ -338,7 +323,9 @@ impl Shards for Replicas {
     ) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
         Box::pin(self.query_at_owner(shard, query, consistency))
     }
+}
 
+impl LocalReplicas for Replicas {
     fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
         self.assigned_replica(shard)?.query_applied(query)
     }
@@ -347,28 +334,12 @@ impl Shards for Replicas {
         !self.is_remote(shard)
     }
 
-    fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys> {
-        self.keyring.tickets(Some(region))
-    }
-
-    fn verify_proof(&self, proof: SignedMessage) -> BoxFuture<'_, bool> {
-        Box::pin(self.verifier.verify_ahead(proof))
+    fn is_leader(&self, shard: ShardId) -> bool {
+        self.replica(shard).is_some_and(|replica| replica.is_leader())
     }
 
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {
         self.watch_changes(shard, aggregate, Duration::from_millis(timeout_ms))
-    }
-
-    fn subscribers(&self) -> &Arc<Subscribers> {
-        &self.gateways
-    }
-
-    fn peers(&self) -> Vec<String> {
-        self.peer_pool.all().iter().map(|peer| peer.name().to_owned()).collect()
-    }
-
-    fn peer_acks(&self, peer: String, query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
-        Box::pin(async move { self.query_peer_acks(&peer, query).await })
     }
 
     fn shards_with_suspensions(&self) -> Vec<ShardId> {
@@ -380,8 +351,24 @@ impl Shards for Replicas {
         shards
     }
 
-    fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
-        Box::pin(self.fetch_shard_status(shard))
+    fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys> {
+        self.keyring.tickets(Some(region))
+    }
+
+    fn verify_proof(&self, proof: SignedMessage) -> BoxFuture<'_, bool> {
+        Box::pin(self.verifier.verify_ahead(proof))
+    }
+}
+
+impl ClusterView for Replicas {
+    fn cluster(&self) -> Option<ClusterId> {
+        // Without a cluster id the frontend signs no tokens, and clients try another node.
+        self.id_for_devices().filter(|_| !self.settings_check.is_refused())
+    }
+
+    fn instance(&self) -> Instance {
+        let generated = self.public_id.and(self.identity.cluster());
+        generated.as_ref().map(Instance::of_successor).unwrap_or_default()
     }
 
     fn cluster_version(&self) -> ClusterVersion {
@@ -394,10 +381,6 @@ impl Shards for Replicas {
 
     fn registry_lag(&self) -> Duration {
         crate::cluster::registry::POLL_INTERVAL * 3 / 2
-    }
-
-    fn is_leader(&self, shard: ShardId) -> bool {
-        self.replica(shard).is_some_and(|replica| replica.is_leader())
     }
 
     fn node_name(&self) -> String {
@@ -417,16 +400,8 @@ impl Shards for Replicas {
         self.measured_bytes(shard)
     }
 
-    fn set_observer(&self, observer: Arc<dyn HealthObserver>) {
-        self.observer.get_or_init(|| observer);
-    }
-
-    fn health_peers(&self) -> BTreeMap<String, bool> {
-        self.health_peer_states()
-    }
-
-    fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
-        Box::pin(async move { self.query_peer_health(&peer, request).await })
+    fn shard_status(&self, shard: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
+        Box::pin(self.fetch_shard_status(shard))
     }
 
     fn local_view(&self) -> LocalView {
@@ -443,12 +418,48 @@ impl Shards for Replicas {
         members.values_mut().flatten().for_each(|member| member.is_reachable = nodes.contains_key(&member.node));
         LocalView { registry, members, nodes }
     }
+}
 
-    fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>> {
-        Box::pin(async move { Ok(self.start_backup().await?) })
+impl PeerExchange for Replicas {
+    fn subscribers(&self) -> &Arc<Subscribers> {
+        &self.gateways
+    }
+
+    fn peers(&self) -> Vec<String> {
+        self.peer_pool.all().iter().map(|peer| peer.name().to_owned()).collect()
+    }
+
+    fn peer_acks(&self, peer: String, query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
+        Box::pin(async move { self.query_peer_acks(&peer, query).await })
+    }
+
+    fn set_observer(&self, observer: Arc<dyn HealthObserver>) {
+        self.observer.get_or_init(|| observer);
+    }
+
+    fn health_peers(&self) -> BTreeMap<String, bool> {
+        self.health_peer_states()
+    }
+
+    fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
+        Box::pin(async move { self.query_peer_health(&peer, request).await })
+    }
+}
+
+impl NodeControl for Replicas {
+    fn request_bootstrap(&self) {
+        self.bootstrap_window.request();
+    }
+
+    fn bootstrap_status(&self) -> kindred_wire::pb::admin::v1::InitReply {
+        self.bootstrap_progress()
     }
 
     fn transfer_leader(&self, shard: ShardId, to: String) -> BoxFuture<'_, bool> {
         Box::pin(async move { self.request_leadership_transfer(shard, &to).await })
+    }
+
+    fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>> {
+        Box::pin(async move { Ok(self.start_backup().await?) })
     }
 }

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kindred_core::cluster::shard_map::{FIRST_EPOCH, Stage};
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::ShardId;
-use kindred_core::recovery::incarnation;
 use kindred_store::engine::{Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
 use openraft::async_runtime::WatchReceiver as _;

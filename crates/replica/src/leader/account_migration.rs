@@ -16,7 +16,7 @@ use kindred_core::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcom
 use kindred_core::state_machine::query::{Query, is_aborted};
 use kindred_core::state_machine::state::{AccountPayload, Key, ReadError, Record, Shard, View};
 use kindred_wire::routing::account_routing;
-use kindred_wire::shards::{Consistency, Shards};
+use kindred_wire::shards::{Consistency, ShardData};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
@@ -30,7 +30,7 @@ const MIGRATIONS_MAX: usize = 16;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Drives the shard's account migrations whenever this replica is the leader, until aborted.
-pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
     let mut poll = tokio::time::interval(RETRY_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut changes = replica.state.watch(Aggregate::Moves);
@@ -108,7 +108,7 @@ fn failpoint_before(next: &MoveStep) -> &'static str {
 /// Drives one migration attempt of one account.
 struct MigrationDriver<'a> {
     replica: &'a Replica,
-    shards: &'a dyn Shards,
+    shards: &'a dyn ShardData,
     account: &'a AccountId,
     home_epoch: u64,
 }

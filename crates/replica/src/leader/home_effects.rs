@@ -10,7 +10,7 @@ use kindred_core::migration::account::MoveStep;
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::command::Command;
 use kindred_wire::routing::account_routing;
-use kindred_wire::shards::Shards;
+use kindred_wire::shards::ShardData;
 use tokio::time::timeout;
 
 use crate::internal::{STEP_TIMEOUT, internal_submission};
@@ -18,7 +18,7 @@ use crate::internal::{STEP_TIMEOUT, internal_submission};
 /// Delivers one effect: to the account's shard for a code notice, otherwise to `target`. Account shards in
 /// `unreachable` are skipped. The error is the shard that did not respond, or `None` if the account is migrating.
 pub(crate) async fn deliver(
-    shards: &dyn Shards,
+    shards: &dyn ShardData,
     target: ShardId,
     command: Command,
     unreachable: &BTreeSet<ShardId>,

@@ -21,15 +21,15 @@ use kindred_core::limits::{
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Ticket, TicketState};
 use kindred_core::state_machine::apply::link_command;
-use kindred_core::state_machine::command::{Command, Decision, Envelope};
+use kindred_core::state_machine::command::{Command, Decision, Invocation};
 use kindred_core::state_machine::outcome::{Effect, OutboxItem, Outcome};
 use kindred_core::state_machine::state::{Key, ReadError, Record, Shard, Timer, View, due_timers};
 use kindred_wire::routing::account_routing;
-use kindred_wire::shards::Shards;
+use kindred_wire::shards::ShardData;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
-use crate::internal::{STEP_TIMEOUT, internal_envelope, propose, submission};
+use crate::internal::{STEP_TIMEOUT, internal_invocation, propose, submission};
 use crate::replica::Replica;
 
 /// Maximum time between ticks on an idle shard.
@@ -50,7 +50,7 @@ const SAGAS_MAX: usize = 64;
 const LEADERLESS_TICKS: u32 = 4;
 
 /// Runs a shard's background tasks until aborted. They are idle unless the replica is the leader.
-pub async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+pub async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
     let mut tasks = JoinSet::new();
     tasks.spawn(run_timers(replica.clone(), shards.clone()));
     tasks.spawn(account_migration::run(replica.clone(), shards.clone()));
@@ -65,7 +65,7 @@ pub async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
 }
 
 /// Proposes ticks, expires tickets and resumes sagas. Also updates candidacy, on followers too.
-async fn run_timers(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+async fn run_timers(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
     let mut tick = tokio::time::interval(Duration::from_millis(TICK_INTERVAL_MS));
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut sagas = JoinSet::new();
@@ -162,7 +162,7 @@ fn ticket_of(timer: &Timer) -> Option<TicketId> {
 }
 
 /// Has the account's shard decide an approved ticket, then settles the ticket here. Every step is idempotent.
-async fn resume_saga(replica: &Replica, shards: &dyn Shards, id: TicketId) {
+async fn resume_saga(replica: &Replica, shards: &dyn ShardData, id: TicketId) {
     #[cfg(kindred_mutants)]
     if kindred_core::mutants::is("saga-never-resumed") {
         return;
@@ -170,11 +170,11 @@ async fn resume_saga(replica: &Replica, shards: &dyn Shards, id: TicketId) {
     let read = replica.state.read(|view, live| (view.get(&Key::Ticket(id)), live.time_ms));
     let (Ok(Some(Record::Ticket(ticket))), now_ms) = read else { return };
     let TicketState::Approved { scan, .. } = &ticket.state else { return };
-    let Some(envelope) = decision(&ticket, now_ms) else { return };
+    let Some(invocation) = decision(&ticket, now_ms) else { return };
     tracing::info!(shard = replica.shard().0, ticket = %id, "resuming a link that its frontend abandoned");
     // The account may have migrated since the scan.
     let at = (&scan.account, scan.home);
-    let Ok(committed) = account_routing::submit(shards, at, &submission(envelope), Duration::ZERO).await else {
+    let Ok(committed) = account_routing::submit(shards, at, &submission(invocation), Duration::ZERO).await else {
         return;
     };
     if let Ok(Outcome::Decided(outcome)) = committed.reply {
@@ -183,7 +183,7 @@ async fn resume_saga(replica: &Replica, shards: &dyn Shards, id: TicketId) {
 }
 
 /// The command for the account's shard: a link, or an expiry decision if the ticket's deadline has passed.
-fn decision(ticket: &Ticket, now_ms: u64) -> Option<Envelope> {
+fn decision(ticket: &Ticket, now_ms: u64) -> Option<Invocation> {
     let TicketState::Approved { scan, .. } = &ticket.state else { return None };
     let is_in_time = now_ms < ticket.deadline_ms;
     #[cfg(kindred_mutants)]
@@ -192,11 +192,11 @@ fn decision(ticket: &Ticket, now_ms: u64) -> Option<Envelope> {
         return link_command(ticket);
     }
     let account = scan.account.clone();
-    Some(internal_envelope(Command::DecideTicket { account, ticket: ticket.id, decision: Decision::Expired }))
+    Some(internal_invocation(Command::DecideTicket { account, ticket: ticket.id, decision: Decision::Expired }))
 }
 
 /// Delivers outbox effects, then acknowledges them in the log. Delivery is at least once; all effects are idempotent.
-async fn run_outbox(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+async fn run_outbox(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
     let mut changes = replica.state.watch_effects();
     let mut retry = tokio::time::interval(UNREACHABLE_BACKOFF);
     retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -227,7 +227,7 @@ async fn run_outbox(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
 /// Delivers one batch of outbox effects and returns the number acknowledged.
 async fn deliver_batch(
     replica: &Replica,
-    shards: &Arc<dyn Shards>,
+    shards: &Arc<dyn ShardData>,
     unreachable: &mut BTreeMap<ShardId, Instant>,
     first: &mut u64,
 ) -> usize {
@@ -309,7 +309,7 @@ fn scan_outbox(
 
 /// The first shard to contact and the command to deliver. Effects for an account's home region are routed through the
 /// directory shard ([`home_effects`]).
-fn route_effect(shards: &dyn Shards, item: &OutboxItem) -> Option<(ShardId, Command)> {
+fn route_effect(shards: &dyn ShardData, item: &OutboxItem) -> Option<(ShardId, Command)> {
     let map = shards.map();
     Some(match &item.effect {
         Effect::Settle { ticket, outcome } => {

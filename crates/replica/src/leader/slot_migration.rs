@@ -16,12 +16,12 @@ use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, ReadError, Shard, View};
-use kindred_wire::shards::{Consistency, Shards as _};
+use kindred_wire::shards::{ClusterView as _, Consistency, ShardData as _};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::cluster::membership::MEMBERSHIP_POLL_INTERVAL;
 use crate::host::Replicas;
-use crate::internal::{STEP_TIMEOUT, internal_envelope, submission};
+use crate::internal::{STEP_TIMEOUT, internal_invocation, submission};
 use crate::replica::Replica;
 use crate::state::slot_scan::SlotScan;
 
@@ -292,10 +292,10 @@ impl MigrationDriver {
     /// Submits a step once and returns whether it was accepted, or `None` without a response. Steps for this shard are
     /// never forwarded, so success means applied locally.
     async fn try_step(&self, shard: ShardId, step: SlotMigrationStep) -> Option<bool> {
-        let envelope = self.replica.is_leader().then(|| internal_envelope(Command::Transfer(step)))?;
+        let invocation = self.replica.is_leader().then(|| internal_invocation(Command::Transfer(step)))?;
         let committed = match shard == self.replica.shard() {
-            true => self.replica.propose(envelope, Instant::now() + STEP_TIMEOUT).await.ok()?,
-            false => timeout(STEP_TIMEOUT, self.replicas.submit(shard, submission(envelope))).await.ok()?.ok()?,
+            true => self.replica.propose(invocation, Instant::now() + STEP_TIMEOUT).await.ok()?,
+            false => timeout(STEP_TIMEOUT, self.replicas.submit(shard, submission(invocation))).await.ok()?.ok()?,
         };
         Some(committed.reply.is_ok())
     }

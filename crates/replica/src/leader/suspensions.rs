@@ -6,15 +6,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::account::suspension::SignedUnlink;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::model::{DirectoryEntry, Rejection};
-use kindred_core::recovery::incarnation;
-use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
+use kindred_core::state_machine::command::{Command, Invocation, Principal, Submission};
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
 use kindred_core::state_machine::state::{Shard, View as _};
 use kindred_wire::routing::account_routing::{self, HomeSearch};
-use kindred_wire::shards::{Consistency, Shards};
+use kindred_wire::shards::{Consistency, ShardData};
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, timeout};
 
@@ -38,7 +38,7 @@ enum UnlinkOutcome {
 }
 
 /// Retries the unlinks of suspended sessions whenever the replica is the leader, until aborted.
-pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
+pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
     let mut round = tokio::time::interval(ROUND_INTERVAL);
     round.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
@@ -71,7 +71,7 @@ pub(crate) async fn run(replica: Arc<Replica>, shards: Arc<dyn Shards>) {
 /// uses the device's request id.
 async fn resolve(
     replica: &Replica,
-    shards: &dyn Shards,
+    shards: &dyn ShardData,
     pending: &PendingUnlink,
     unreachable: &Mutex<BTreeSet<ShardId>>,
 ) {
@@ -98,13 +98,13 @@ async fn resolve(
 
 /// Submits the unlink to the account's current home region, which may be this one. `None` if it does not respond.
 async fn submit_unlink(
-    shards: &dyn Shards,
+    shards: &dyn ShardData,
     entry: &DirectoryEntry,
     (account, session, unlink): &PendingUnlink,
 ) -> Option<UnlinkOutcome> {
     let command = Command::Unlink { account: account.clone(), session: *session };
-    let envelope = Envelope { request: unlink.request, policy_version: 0, principal: Principal::Cluster, command };
-    let submission = Submission { proof: Some(unlink.proof(account)), ..submission(envelope) };
+    let invocation = Invocation { request: unlink.request, policy_version: 0, principal: Principal::Cluster, command };
+    let submission = Submission { proof: Some(unlink.proof(account)), ..submission(invocation) };
     let mut search = HomeSearch::new(shards, account, entry.home, Duration::ZERO).with_entry(entry);
     let submit = account_routing::submit_with_search(&mut search, |shard| shards.submit(shard, submission.clone()));
     let committed = submit.await.ok()?;

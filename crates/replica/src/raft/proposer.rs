@@ -9,7 +9,7 @@ use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, HANDOFF_REFERENCE_BYTES_MAX};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::SlotMigrationStep;
-use kindred_core::state_machine::command::{Command, Entry, Envelope};
+use kindred_core::state_machine::command::{Command, Entry, Invocation};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_store::codec::encode_entry;
 use kindred_wire::shards::ShardError;
@@ -36,7 +36,7 @@ const GATHER_IDLE_YIELDS: usize = 2;
 
 /// A verified command in the proposal queue.
 pub struct Proposal {
-    pub envelope: Envelope,
+    pub invocation: Invocation,
     /// The command is refused if it is still queued at this time.
     pub deadline: Instant,
     pub reply: oneshot::Sender<Result<CommitResult, RequestError>>,
@@ -98,22 +98,22 @@ impl Proposer {
 
     async fn propose(&mut self, batch: Vec<Proposal>) {
         let now = Instant::now();
-        let (mut envelopes, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        for Proposal { envelope, deadline, reply } in batch {
+        let (mut invocations, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
+        for Proposal { invocation, deadline, reply } in batch {
             if deadline < now {
                 let _ = reply.send(Err(self.expiry_error().into()));
             } else if !reply.is_closed() {
-                envelopes.push(envelope);
+                invocations.push(invocation);
                 waiting.push(reply);
             }
         }
-        if envelopes.is_empty() {
+        if invocations.is_empty() {
             return;
         }
-        self.entry_commands.record(f64::from(u32::try_from(envelopes.len()).unwrap_or(u32::MAX)));
-        let linked_accounts = self.state.failpoints().linked_accounts(&envelopes);
+        self.entry_commands.record(f64::from(u32::try_from(invocations.len()).unwrap_or(u32::MAX)));
+        let linked_accounts = self.state.failpoints().linked_accounts(&invocations);
         self.state.failpoints().reach(PROPOSED, &linked_accounts, 0).await;
-        let Some(entry) = self.stamp(envelopes) else {
+        let Some(entry) = self.stamp(invocations) else {
             waiting.into_iter().for_each(|reply| {
                 let _ = reply.send(Err(RequestError::NotLeader(None)));
             });
@@ -154,7 +154,7 @@ impl Proposer {
 
     /// Builds an entry with the leader's time and entropy; `None` on a non-leader. Elapsed time is measured from the
     /// previous entry of the same term, so time without a leader does not count (I18).
-    fn stamp(&mut self, commands: Vec<Envelope>) -> Option<Entry> {
+    fn stamp(&mut self, commands: Vec<Invocation>) -> Option<Entry> {
         let term = self.raft.as_leader().ok()?.term();
         let now_ms = self.env.clock.monotonic_ms();
         let elapsed_ms = match self.previous {
@@ -196,12 +196,12 @@ async fn gather(queue: &mpsc::Receiver<Proposal>) {
 
 /// Collects queued proposals up to the limits of one entry. Also returns the first one that did not fit.
 fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
-    let mut bytes = weight(&first.envelope);
+    let mut bytes = weight(&first.invocation);
     let mut batch = Vec::with_capacity((queue.len() + 1).min(ENTRY_COMMANDS_MAX));
     batch.push(first);
     while batch.len() < ENTRY_COMMANDS_MAX {
         let Ok(next) = queue.try_recv() else { break };
-        bytes += weight(&next.envelope);
+        bytes += weight(&next.invocation);
         if bytes > ENTRY_BYTES_MAX {
             return (batch, Some(next));
         }
@@ -211,9 +211,9 @@ fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<
 }
 
 /// An upper bound on the encoded size.
-fn weight(envelope: &Envelope) -> usize {
+fn weight(invocation: &Invocation) -> usize {
     const BASE: usize = 4 * 1024;
-    match &envelope.command {
+    match &invocation.command {
         Command::Approve { envelope, .. } => BASE + envelope.len(),
         Command::Expire { tickets } => BASE + 20 * tickets.len(),
         Command::Handoff { .. } => BASE + HANDOFF_REFERENCE_BYTES_MAX,

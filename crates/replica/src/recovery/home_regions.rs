@@ -16,7 +16,7 @@ use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId, ShardId};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Account, DirectoryEntry, DirectoryState, ForwardingRecord};
-use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
+use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
 use kindred_core::state_machine::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_store::keys;
 
@@ -203,11 +203,11 @@ impl Rebuild<'_> {
         commands: Vec<Command>,
     ) -> Result<(), Error> {
         let env = self.env;
-        let envelope = |command| {
+        let invocation = |command| {
             let request = RequestId(env.random());
-            Envelope { request, policy_version: 0, principal: principal.clone(), command }
+            Invocation { request, policy_version: 0, principal: principal.clone(), command }
         };
-        let commands = commands.into_iter().map(envelope).collect();
+        let commands = commands.into_iter().map(invocation).collect();
         let (wall_ms, entropy) = (env.clock.wall_ms(), env.random());
         self.propose(
             shard,

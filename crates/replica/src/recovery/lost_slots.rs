@@ -35,7 +35,7 @@ pub(super) fn final_map(engine: &dyn Engine, shard: ShardId, last: u64) -> Resul
     for_each_unapplied(engine, shard, (at, last), |logged| {
         if let EntryPayload::Normal(data) = logged.payload {
             let mut entry = decode_data(&data.0)?;
-            entry.commands.retain(|envelope| affects_map(&envelope.command));
+            entry.commands.retain(|invocation| affects_map(&invocation.command));
             entry.commands.shrink_to_fit();
             entries.push((logged.log_id.index, entry));
         }

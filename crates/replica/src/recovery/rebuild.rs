@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use kindred_core::cluster::slots::Slots;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
-use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::Entry;
 use kindred_core::state_machine::state::{Change, Key, Record, Shard, View as _};

@@ -10,15 +10,15 @@ use kindred_core::cluster::registry::{Node, NodeState, Registry, RegistryStep, S
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClaimId, ClusterId, PublicKey, RegionIndex, RequestId, ShardId};
 use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::model::{Account, Device, DirectoryState, ForwardingRecord};
-use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::apply::apply;
-use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
+use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
 use kindred_core::state_machine::memory::Memory;
 use kindred_core::state_machine::state::{AccountPayload, Key, Record, View as _};
 use kindred_store::codec::encode_entry as encode_data;
@@ -76,30 +76,30 @@ fn claim(name: &str) -> ClaimId {
     ClaimId([name.as_bytes()[0]; 16])
 }
 
-fn envelope(command: Command, principal: Principal) -> Envelope {
+fn invocation(command: Command, principal: Principal) -> Invocation {
     static NEXT: AtomicU8 = AtomicU8::new(0);
     let request = RequestId([NEXT.fetch_add(1, Ordering::Relaxed); RequestId::LEN]);
-    Envelope { request, policy_version: 0, principal, command }
+    Invocation { request, policy_version: 0, principal, command }
 }
 
-fn claim_command(name: &str) -> Envelope {
+fn claim_command(name: &str) -> Invocation {
     let command = Command::Claim { account: id(name), claim: claim(name), home: RegionIndex(0) };
-    envelope(command, Principal::Cluster)
+    invocation(command, Principal::Cluster)
 }
 
-fn register_command(name: &str) -> Envelope {
+fn register_command(name: &str) -> Invocation {
     let (device_key, device) = (PublicKey::ed25519([name.as_bytes()[0]; 32]), Device::default());
     let command = Command::Register { account: id(name), claim: claim(name), home: RegionIndex(0), device_key, device };
-    envelope(command, Principal::Key(device_key))
+    invocation(command, Principal::Key(device_key))
 }
 
-fn announce_command(name: &str) -> Envelope {
+fn announce_command(name: &str) -> Invocation {
     let site = Site { region: RegionIndex(0), zone: String::new() };
     let node = Node { id: u64::from(name.as_bytes()[0]), address: format!("{name}:1"), site };
-    envelope(Command::Registry(RegistryStep::Announce { name: name.into(), node }), Principal::Cluster)
+    invocation(Command::Registry(RegistryStep::Announce { name: name.into(), node }), Principal::Cluster)
 }
 
-fn entry(index: u64, command: Envelope) -> Entry {
+fn entry(index: u64, command: Invocation) -> Entry {
     let (elapsed_ms, entropy) = (10, [index as u8; 32]);
     Entry {
         elapsed_ms,
@@ -134,13 +134,13 @@ impl Disk {
     }
 
     /// Writes a shard's log: the membership, then one entry in `term` per command.
-    fn log(self, shard: ShardId, term: u64, commands: Vec<Envelope>) -> Self {
+    fn log(self, shard: ShardId, term: u64, commands: Vec<Invocation>) -> Self {
         let ids: Vec<u64> = (0..3).map(|at| u64::from(shard.0) * 10 + at).collect();
         let member = |name: &str| Member { node_id: u64::from(name.as_bytes()[0]), region: 0, name: name.into() };
         let nodes: BTreeMap<_, _> = ids.iter().copied().zip(NODES.map(member)).collect();
         let voters = Membership::new(vec![ids.iter().copied().collect::<BTreeSet<_>>()], nodes).unwrap();
         let first = LogEntry { log_id: log_id(0, 0), payload: EntryPayload::Membership(voters) };
-        let entry = |(index, command): (u64, Envelope)| {
+        let entry = |(index, command): (u64, Invocation)| {
             let data = Data(encode_data(&entry(index, command)));
             LogEntry { log_id: log_id(term, index), payload: EntryPayload::Normal(data) }
         };
@@ -324,7 +324,7 @@ fn diverged_replica_is_the_last_resort_and_no_part_of_a_majority() {
 #[test]
 fn slots_that_a_new_shard_never_received_must_be_named() {
     const NEW: ShardId = ShardId(10_000);
-    let step = |step| envelope(Command::Transfer(step), Principal::Cluster);
+    let step = |step| invocation(Command::Transfer(step), Principal::Cluster);
     let learn = |shard, map: &ShardMap| step(SlotMigrationStep::Learn { shard, map: Box::new(map.clone()) });
     let moving = map().split(HOME).unwrap().with_stage(Stage::Moving);
     let moved_below = |end: u16, epoch: u64| {
@@ -398,7 +398,7 @@ fn directory_entries_and_deletions_are_restored() {
     assert_eq!([survivor.directory("ann"), survivor.directory("bob")], [home, home]);
 
     // Ann was deleted, but her home shard has lost the deletion.
-    let deleted = envelope(Command::MarkDeleted { account: id("ann"), claim: claim("ann") }, Principal::Cluster);
+    let deleted = invocation(Command::MarkDeleted { account: id("ann"), claim: claim("ann") }, Principal::Cluster);
     let survivor =
         Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), deleted]).log(HOME, 1, vec![register_command("ann")]);
     assert_eq!(survivor.recover(&[]).unwrap().deleted_again, 1);
@@ -407,7 +407,7 @@ fn directory_entries_and_deletions_are_restored() {
 
     // The directory shard has lost the deletion.
     let delete = Command::Delete { account: id("ann"), set_version: 1 };
-    let entries = vec![register_command("ann"), envelope(delete, Principal::Operator("ops".into()))];
+    let entries = vec![register_command("ann"), invocation(delete, Principal::Operator("ops".into()))];
     let survivor = Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann")]).log(HOME, 1, entries);
     survivor.recover(&[]).unwrap();
     assert_eq!(survivor.directory("ann"), Some(DirectoryState::Deleted));
@@ -419,7 +419,7 @@ fn migrating_account_ends_up_in_one_region() {
     let map = ShardMap::initial(&["north".to_owned(), "east".to_owned()], 1);
     let moves = || {
         let command = Command::MoveHome { account: id("ann"), to: RegionIndex(1) };
-        vec![register_command("ann"), envelope(command, Principal::Operator("ops".into()))]
+        vec![register_command("ann"), invocation(command, Principal::Operator("ops".into()))]
     };
     let mut north = Memory::default();
     for (index, command) in (1..).zip(moves()) {
@@ -427,7 +427,7 @@ fn migrating_account_ends_up_in_one_region() {
         north.write(&applied.changes);
     }
     let payload = AccountPayload::collect(&north, &id("ann")).unwrap().unwrap();
-    let stage = envelope(Command::Move(MoveStep::Stage(Box::new(payload))), Principal::Cluster);
+    let stage = invocation(Command::Move(MoveStep::Stage(Box::new(payload))), Principal::Cluster);
     let recovered_home = |disk: &Disk| {
         recover(&[&*disk.0], &map, &env(), &mut |_| {}).unwrap();
         let Some(Record::Directory(entry)) = disk.get(DIRECTORY, &Key::Directory(id("ann"))) else { panic!("unknown") };
@@ -454,7 +454,7 @@ fn migrating_account_ends_up_in_one_region() {
 
     // The directory shard committed the migration, but the destination has lost the staged copy.
     let commit = MoveStep::Commit { account: id("ann"), from: RegionIndex(0), to: RegionIndex(1), home_epoch: 2 };
-    let commit = envelope(Command::Move(commit), Principal::Cluster);
+    let commit = invocation(Command::Move(commit), Principal::Cluster);
     let disk =
         Disk::new(0).log(DIRECTORY, 1, vec![claim_command("ann"), commit]).log(HOME, 1, moves()).log(AWAY, 1, vec![]);
     assert_eq!(recovered_home(&disk), RegionIndex(0));

@@ -12,8 +12,8 @@ use kindred_core::env::Env;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_core::limits::{PROPOSALS_QUEUED_MAX, PROPOSE_WITHIN_MS_MAX, TICK_INTERVAL_MS};
 use kindred_core::model::Rejection;
-use kindred_core::state_machine::admit::{AdmissionContext, examine};
-use kindred_core::state_machine::command::{Command, Envelope, Submission};
+use kindred_core::state_machine::authenticate::{AuthenticationContext, examine};
+use kindred_core::state_machine::command::{Command, Invocation, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query, answer};
 use kindred_core::state_machine::state::{Key, ReadError, Record, View as _};
@@ -202,8 +202,8 @@ impl Replica {
         }
         let time_limit = Duration::from_millis(submission.propose_within_ms.min(PROPOSE_WITHIN_MS_MAX));
         let deadline = Instant::now() + time_limit;
-        let envelope = match self.admit(submission).await? {
-            Ok(envelope) => envelope,
+        let invocation = match self.authenticate(submission).await? {
+            Ok(invocation) => invocation,
             // A stored reply is final, and `WrongShard` is only a redirect.
             Err(stored) if stored.log_index > 0 || matches!(stored.reply, Err(Rejection::WrongShard)) => {
                 return Ok(stored);
@@ -217,24 +217,24 @@ impl Replica {
             Err(_) => {
                 // The rejection was based on locally applied state. Confirm that it is current, then check again.
                 self.read_index().await?;
-                if self.lacks_ticket_key(&submission.envelope.command) {
+                if self.lacks_ticket_key(&submission.invocation.command) {
                     self.refresh_keys().await?;
                 }
-                match Box::pin(self.admit(submission)).await? {
-                    Ok(envelope) => envelope,
+                match Box::pin(self.authenticate(submission)).await? {
+                    Ok(invocation) => invocation,
                     Err(committed) => return Ok(committed),
                 }
             }
         };
         // Internal commands bypass this check, because ticks are what frees space.
-        if !self.disk_space.admits(&envelope.command) {
+        if !self.disk_space.admits(&invocation.command) {
             return Err(ShardError::DiskFull.into());
         }
         let span = self.span("raft commit");
-        span.set_variant("kindred.command", &envelope.command);
-        let committed = self.propose(envelope, deadline).await.inspect_err(|error| error.record(&span))?;
+        span.set_variant("kindred.command", &invocation.command);
+        let committed = self.propose(invocation, deadline).await.inspect_err(|error| error.record(&span))?;
         span.set_number("kindred.log_index", committed.log_index);
-        let nonce = self.admission_context(&self.ticket_keys(), committed.shard_time_ms).next_nonce(submission);
+        let nonce = self.authentication_context(&self.ticket_keys(), committed.shard_time_ms).next_nonce(submission);
         Ok(CommitResult { nonce, ..committed })
     }
 
@@ -260,16 +260,16 @@ impl Replica {
         if Box::pin(self.keyring.refresh()).await { Ok(()) } else { Err(NO_LEADER.into()) }
     }
 
-    fn admission_context<'a>(&'a self, keys: &'a TicketKeys, now_ms: u64) -> AdmissionContext<'a> {
-        AdmissionContext { cluster: &self.cluster, shard: self.shard(), keys, now_ms }
+    fn authentication_context<'a>(&'a self, keys: &'a TicketKeys, now_ms: u64) -> AuthenticationContext<'a> {
+        AuthenticationContext { cluster: &self.cluster, shard: self.shard(), keys, now_ms }
     }
 
     /// Checks a submission and returns the command to propose, or a stored reply or rejection. No lock is held while
     /// verifying signatures; `apply` rechecks anything that changed meanwhile.
-    async fn admit(&self, submission: &Submission) -> Result<Result<Envelope, CommitResult>, RequestError> {
+    async fn authenticate(&self, submission: &Submission) -> Result<Result<Invocation, CommitResult>, RequestError> {
         let keys = self.ticket_keys();
         let examined = self.state.read(|view, live| {
-            let context = self.admission_context(&keys, self.state.estimate_time_ms(live));
+            let context = self.authentication_context(&keys, self.state.estimate_time_ms(live));
             examine(view, &context, submission)
         });
         Ok(match self.ok_or_unavailable(examined)? {
@@ -295,13 +295,13 @@ impl Replica {
     }
 
     /// Proposes a verified command and waits for the result.
-    pub async fn propose(&self, envelope: Envelope, deadline: Instant) -> Result<CommitResult, RequestError> {
+    pub async fn propose(&self, invocation: Invocation, deadline: Instant) -> Result<CommitResult, RequestError> {
         // Submitters check the cluster version too, but this node may not have recorded it yet (I25).
-        if envelope.command.required_version() > self.identity.cluster_version() {
+        if invocation.command.required_version() > self.identity.cluster_version() {
             return Err(NO_LEADER.into());
         }
         let (reply, decided) = oneshot::channel();
-        let proposal = Proposal { envelope, deadline, reply };
+        let proposal = Proposal { invocation, deadline, reply };
         if self.proposals.try_send(proposal).is_err() {
             metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
             return Err(ShardError::Overloaded { retry_after_ms: 100 }.into());
@@ -459,5 +459,5 @@ impl Replica {
 /// Whether this is a signed unlink, which another region may turn into a suspension (docs/design/sharding.md). The
 /// client then has that region's nonce, and a leader without a quorum must not keep demanding its own.
 fn may_become_suspension(submission: &Submission) -> bool {
-    submission.proof.is_some() && matches!(submission.envelope.command, Command::Unlink { .. })
+    submission.proof.is_some() && matches!(submission.invocation.command, Command::Unlink { .. })
 }

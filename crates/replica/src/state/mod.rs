@@ -213,7 +213,7 @@ impl State {
         self.has_suspensions.load(Ordering::Relaxed)
     }
 
-    /// Subscribes to changes of `aggregate`, for [`kindred_wire::shards::Shards::changed`].
+    /// Subscribes to changes of `aggregate`, for [`kindred_wire::shards::LocalReplicas::changed`].
     pub fn watch(&self, aggregate: Aggregate) -> Watcher<Aggregate> {
         self.watchers.watch(aggregate)
     }

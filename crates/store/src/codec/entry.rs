@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use kindred_core::code::MatchNumber;
-use kindred_core::state_machine::command::{Command, Decision, Entry, Envelope, Principal};
+use kindred_core::state_machine::command::{Command, Decision, Entry, Invocation, Principal};
 
 use super::Malformed;
 use super::account::account_recovery::{recovery_step_from_proto, recovery_step_to_proto};
@@ -48,25 +48,25 @@ impl TryFrom<pb::Entry> for Entry {
     }
 }
 
-impl From<&Envelope> for pb::Envelope {
-    fn from(envelope: &Envelope) -> Self {
+impl From<&Invocation> for pb::Envelope {
+    fn from(invocation: &Invocation) -> Self {
         Self {
-            request: raw(&envelope.request),
-            policy_version: envelope.policy_version,
-            proven: Some((&envelope.principal).into()),
-            command: Some((&envelope.command).into()),
+            request: raw(&invocation.request),
+            policy_version: invocation.policy_version,
+            proven: Some((&invocation.principal).into()),
+            command: Some((&invocation.command).into()),
         }
     }
 }
 
-impl TryFrom<pb::Envelope> for Envelope {
+impl TryFrom<pb::Envelope> for Invocation {
     type Error = Malformed;
-    fn try_from(envelope: pb::Envelope) -> Result<Self, Malformed> {
+    fn try_from(invocation: pb::Envelope) -> Result<Self, Malformed> {
         Ok(Self {
-            request: id(&envelope.request)?,
-            policy_version: envelope.policy_version,
-            principal: decode_required(envelope.proven, "principal of a command")?,
-            command: decode_required(envelope.command, "command")?,
+            request: id(&invocation.request)?,
+            policy_version: invocation.policy_version,
+            principal: decode_required(invocation.proven, "principal of a command")?,
+            command: decode_required(invocation.command, "command")?,
         })
     }
 }

@@ -49,7 +49,7 @@ impl TryFrom<pb::DeviceProof> for DeviceProof {
 impl From<&Submission> for pb::Submission {
     fn from(submission: &Submission) -> Self {
         Self {
-            envelope: Some((&submission.envelope).into()),
+            envelope: Some((&submission.invocation).into()),
             proof: submission.proof.as_ref().map(Into::into),
             possession: submission.possession.as_ref().map(Into::into),
             reference: submission.reference.as_deref().map(Bytes::copy_from_slice),
@@ -62,7 +62,7 @@ impl TryFrom<pb::Submission> for Submission {
     type Error = Malformed;
     fn try_from(submission: pb::Submission) -> Result<Self, Malformed> {
         Ok(Self {
-            envelope: decode_required(submission.envelope, "envelope of a submission")?,
+            invocation: decode_required(submission.envelope, "envelope of a submission")?,
             proof: submission.proof.map(TryInto::try_into).transpose()?,
             possession: submission.possession.map(TryInto::try_into).transpose()?,
             reference: submission.reference.map(Into::into),

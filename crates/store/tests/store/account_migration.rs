@@ -97,7 +97,7 @@ fn entries() -> Vec<Entry> {
     let begin = Command::MoveHome { account: of(), to: RegionIndex(1) };
     let commands = [begin].into_iter().chain(steps.into_iter().map(Command::Move));
     commands
-        .map(|command| samples::entry(vec![samples::envelope(Principal::Operator("ops".into()), command)]))
+        .map(|command| samples::entry(vec![samples::invocation(Principal::Operator("ops".into()), command)]))
         .collect()
 }
 

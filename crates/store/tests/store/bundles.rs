@@ -4,7 +4,7 @@ use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId, TicketId};
 use kindred_core::model::{EndReason, Stub};
 use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
-use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal, Submission};
+use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal, Submission};
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Comparison, Query};
 use kindred_store::codec;
@@ -82,9 +82,9 @@ fn answers() -> Vec<Answer> {
 
 #[test]
 fn round_trips() {
-    let envelope = samples::envelope(Principal::Operator("ops".into()), install());
-    check_entry(samples::entry(vec![envelope.clone()]));
-    let submission = Submission { envelope, proof: None, reference: None, possession: None, propose_within_ms: 5 };
+    let invocation = samples::invocation(Principal::Operator("ops".into()), install());
+    check_entry(samples::entry(vec![invocation.clone()]));
+    let submission = Submission { invocation, proof: None, reference: None, possession: None, propose_within_ms: 5 };
     assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     for outcome in outcomes() {
         check_committed(commit_result(Ok(outcome)));
@@ -107,7 +107,7 @@ fn truncated_answer_never_equals_the_original() {
 #[test]
 fn matches_golden_file() {
     let mut golden = Golden::default();
-    let entry = samples::entry(vec![samples::envelope(Principal::Operator("ops".into()), install())]);
+    let entry = samples::entry(vec![samples::invocation(Principal::Operator("ops".into()), install())]);
     golden.add("entry.install", &codec::encode_entry(&entry));
     golden.add_all("committed", outcomes().map(Ok).map(commit_result), codec::encode_committed);
     golden.add_all("query", queries(), codec::encode_query);
@@ -125,14 +125,15 @@ fn stubs_round_trip() {
         claim: ClaimId([2; 16]),
         home: RegionIndex(3),
     };
-    let envelope = Envelope { request: RequestId([1; 16]), policy_version: 0, principal: Principal::Cluster, command };
+    let invocation =
+        Invocation { request: RequestId([1; 16]), policy_version: 0, principal: Principal::Cluster, command };
     let entry = Entry {
         elapsed_ms: 1,
         wall_ms: 2,
         entropy: [3; 32],
         assigns_status_indexes: false,
         is_compact: false,
-        commands: vec![envelope],
+        commands: vec![invocation],
     };
     check_entry(entry);
     let before = UnexpectedSession { session: stub.session, seq: stub.seq, state: StoredState::EndedBefore(stub) };

@@ -99,9 +99,10 @@ fn round_trips() {
     }
     for command in commands() {
         check_entry(entry_of(command.clone()));
-        let envelope = samples::envelope(Principal::Cluster, command);
+        let invocation = samples::invocation(Principal::Cluster, command);
         let typed = Some(b"BCDFGHJK".to_vec());
-        let submission = Submission { envelope, proof: None, possession: None, reference: typed, propose_within_ms: 5 };
+        let submission =
+            Submission { invocation, proof: None, possession: None, reference: typed, propose_within_ms: 5 };
         assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     }
     for rejection in rejections() {

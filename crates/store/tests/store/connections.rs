@@ -35,7 +35,7 @@ fn entry() -> Entry {
     Entry {
         assigns_status_indexes: true,
         is_compact: false,
-        ..samples::entry(vec![samples::envelope(Principal::Token(session), command)])
+        ..samples::entry(vec![samples::invocation(Principal::Token(session), command)])
     }
 }
 

@@ -22,7 +22,7 @@ fn p256_keys_round_trip_as_33_bytes() {
     check_query(Query::SessionByKey(account.clone(), device_key));
 
     let rotate = Command::RotateDeviceKey { account, session: samples::primary().id, device_key };
-    let entry = samples::entry(vec![samples::envelope(Principal::Key(device_key), rotate)]);
+    let entry = samples::entry(vec![samples::invocation(Principal::Key(device_key), rotate)]);
     let field = "21026ff03b949241ce1dadd43519e6960e0a85b41a69a05c328103aa2bce1594ca16";
     assert_eq!(hex(&codec::encode_entry(&entry)).matches(field).count(), 2);
     check_entry(entry);

@@ -1,8 +1,8 @@
 //! Round-trip and golden tests for post-recovery repair.
 
+use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::id::{PublicKey, SessionId, ShardId};
 use kindred_core::model::{DirectoryState, EndReason, Stub};
-use kindred_core::recovery::repair::{LostSession, Repair};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, Timer};

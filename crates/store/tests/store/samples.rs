@@ -466,11 +466,11 @@ fn later_commands() -> Vec<Command> {
     ]
 }
 
-pub fn envelope(principal: Principal, command: Command) -> Envelope {
-    Envelope { request: RequestId([5; 16]), policy_version: 6, principal, command }
+pub fn invocation(principal: Principal, command: Command) -> Invocation {
+    Invocation { request: RequestId([5; 16]), policy_version: 6, principal, command }
 }
 
-pub fn entry(commands: Vec<Envelope>) -> Entry {
+pub fn entry(commands: Vec<Invocation>) -> Entry {
     Entry {
         elapsed_ms: 1,
         wall_ms: 1_700_000_000_000,
@@ -489,10 +489,10 @@ pub fn entries() -> Vec<Entry> {
         Principal::Session { session: SessionId([2; 16]), key: PublicKey::ed25519([3; 32]), auth_epoch: 4 },
         Principal::Operator("root".into()),
     ];
-    let envelopes: Vec<_> =
-        commands().into_iter().zip(principals.iter().cycle()).map(|(c, by)| envelope(by.clone(), c)).collect();
-    let mut all: Vec<_> = envelopes.iter().map(|envelope| entry(vec![envelope.clone()])).collect();
-    all.push(entry(envelopes));
+    let invocations: Vec<_> =
+        commands().into_iter().zip(principals.iter().cycle()).map(|(c, by)| invocation(by.clone(), c)).collect();
+    let mut all: Vec<_> = invocations.iter().map(|invocation| entry(vec![invocation.clone()])).collect();
+    all.push(entry(invocations));
     all.push(entry(vec![]));
     all
 }
@@ -508,7 +508,7 @@ pub fn submissions() -> Vec<Submission> {
     };
     let bare = DeviceProof { account: None, session: None, nonce: vec![], ..proof.clone() };
     let of = |command, proof, reference| Submission {
-        envelope: envelope(Principal::Cluster, command),
+        invocation: invocation(Principal::Cluster, command),
         proof,
         possession: None,
         reference,

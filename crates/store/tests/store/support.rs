@@ -11,7 +11,7 @@ use crate::samples;
 
 /// An entry with one internal command.
 pub fn entry_of(command: Command) -> Entry {
-    samples::entry(vec![samples::envelope(Principal::Cluster, command)])
+    samples::entry(vec![samples::invocation(Principal::Cluster, command)])
 }
 
 pub fn commit_result(reply: Reply) -> CommitResult {

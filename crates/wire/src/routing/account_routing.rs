@@ -13,7 +13,7 @@ use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::shards::{Consistency, ReadResult, ShardError, Shards};
+use crate::shards::{Consistency, ReadResult, ShardData, ShardError};
 
 const REDIRECTS_MAX: u8 = 4;
 const POLL_INTERVAL: Duration = Duration::from_millis(40);
@@ -58,7 +58,7 @@ impl Lookup {
 
 /// The state of one search for an account's home region.
 pub struct HomeSearch<'a> {
-    shards: &'a dyn Shards,
+    shards: &'a dyn ShardData,
     account: &'a AccountId,
     home: RegionIndex,
     /// True until the directory shard has been asked for the home region.
@@ -71,7 +71,7 @@ pub struct HomeSearch<'a> {
 
 impl<'a> HomeSearch<'a> {
     /// Starts a search at the cached region `home`. The search waits up to `migration_wait` for a migrating account.
-    pub fn new(shards: &'a dyn Shards, account: &'a AccountId, home: RegionIndex, migration_wait: Duration) -> Self {
+    pub fn new(shards: &'a dyn ShardData, account: &'a AccountId, home: RegionIndex, migration_wait: Duration) -> Self {
         let deadline = Instant::now() + migration_wait;
         Self { shards, account, home, is_guess: true, known_to_exist: false, redirects_left: REDIRECTS_MAX, deadline }
     }
@@ -147,7 +147,10 @@ fn exists(entry: &DirectoryEntry) -> bool {
 
 /// Reads an account's directory entry. A stale entry from the nearest replica is enough, because the region that it
 /// names can redirect. Only a missing entry is confirmed with the leader of the slot's owner (I39).
-pub async fn directory_entry(shards: &dyn Shards, account: &AccountId) -> Result<Option<DirectoryEntry>, ShardError> {
+pub async fn directory_entry(
+    shards: &dyn ShardData,
+    account: &AccountId,
+) -> Result<Option<DirectoryEntry>, ShardError> {
     let unavailable = || ShardError::Unavailable { retry_after_ms: 500 };
     for level in [Consistency::Local, Consistency::Linearizable] {
         let shard = shards.map().directory(account).ok_or_else(unavailable)?;
@@ -166,7 +169,7 @@ pub async fn directory_entry(shards: &dyn Shards, account: &AccountId) -> Result
 /// Submits a command to the account's home region, starting at the cached `home` and following redirects. The reply is
 /// `AccountElsewhere` if a migration outlasts `migration_wait`.
 pub async fn submit(
-    shards: &dyn Shards,
+    shards: &dyn ShardData,
     (account, home): (&AccountId, RegionIndex),
     submission: &Submission,
     migration_wait: Duration,
@@ -208,14 +211,13 @@ mod tests {
     use std::sync::Arc;
 
     use kindred_core::cluster::shard_map::ShardMap;
-    use kindred_core::id::{ClaimId, ClusterId, RequestId};
+    use kindred_core::id::{ClaimId, RequestId};
     use kindred_core::model::ForwardingRecord;
-    use kindred_core::state_machine::command::{Command, Envelope, Principal};
-    use kindred_core::state_machine::outcome::{Aggregate, Outcome};
+    use kindred_core::state_machine::command::{Command, Invocation, Principal};
+    use kindred_core::state_machine::outcome::Outcome;
 
     use super::Lookup::{Found, NotFound, Unavailable};
     use super::*;
-    use crate::routing::subscribers::Subscribers;
     use crate::shards::BoxFuture;
 
     const MIGRATING: Lookup = Lookup::Redirect(Redirect::Moving);
@@ -228,26 +230,25 @@ mod tests {
         directory: Result<Option<u16>, ShardError>,
         error: ShardError,
         visited: Mutex<Vec<u32>>,
-        gateways: Arc<Subscribers>,
     }
 
     impl FakeShards {
         fn new(directory: Result<Option<u16>, ShardError>, scripts: [&[Lookup]; 3]) -> Self {
             let scripts = [100, 200, 300].map(ShardId).into_iter().zip(scripts.map(<[Lookup]>::to_vec)).collect();
             let (visited, gateways) = (Mutex::default(), Arc::default());
-            Self { scripts: Mutex::new(scripts), directory, error: UNAVAILABLE, visited, gateways }
+            Self { scripts: Mutex::new(scripts), directory, error: UNAVAILABLE, visited }
         }
 
         /// Submits a command, starting at the first region. Returns the final result and the shards visited.
         async fn route(&self) -> (Lookup, Vec<u32>) {
-            let envelope = Envelope {
+            let invocation = Invocation {
                 request: RequestId([0; 16]),
                 policy_version: 0,
                 principal: Principal::Cluster,
                 command: Command::Tick,
             };
             let submission =
-                Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: 1 };
+                Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: 1 };
             let ann = AccountId::new(b"ann").unwrap();
             let result = submit(self, (&ann, RegionIndex(0)), &submission, Duration::from_secs(1)).await;
             (Lookup::from_command(&result), std::mem::take(&mut *self.visited.lock()))
@@ -258,16 +259,15 @@ mod tests {
         Lookup::Redirect(Redirect::Moved(ForwardingRecord { home: RegionIndex(home), home_epoch: 2 }))
     }
 
-    impl Shards for FakeShards {
-        fn cluster(&self) -> Option<ClusterId> {
-            None
-        }
+    impl ShardData for FakeShards {
         fn map(&self) -> Arc<ShardMap> {
             Arc::new(ShardMap::initial(&["north".to_owned(), "east".to_owned(), "west".to_owned()], 1))
         }
+
         fn region(&self) -> RegionIndex {
             RegionIndex(0)
         }
+
         fn submit(&self, shard: ShardId, _: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
             self.visited.lock().push(shard.0);
             let mut scripts = self.scripts.lock();
@@ -282,6 +282,7 @@ mod tests {
             let committed = CommitResult { reply, log_index: 1, shard_time_ms: 1, nonce: Vec::new(), shard: None };
             Box::pin(std::future::ready(Ok(committed)))
         }
+
         fn query(&self, _: ShardId, query: Query, _: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
             let Query::Directory(account) = query else { panic!("{query:?}") };
             let read = self.directory.map(|home| {
@@ -301,12 +302,6 @@ mod tests {
                 }
             });
             Box::pin(std::future::ready(read))
-        }
-        fn changed(&self, _: ShardId, _: Aggregate, _: u64) -> BoxFuture<'static, ()> {
-            Box::pin(std::future::pending())
-        }
-        fn subscribers(&self) -> &Arc<Subscribers> {
-            &self.gateways
         }
     }
 

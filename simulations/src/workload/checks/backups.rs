@@ -9,10 +9,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, RegionIndex};
 use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_core::model::{Account, DirectoryState};
-use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_node::vault::KekVault;
 use kindred_replica::recovery::{self, RestoreTarget};

@@ -2,7 +2,7 @@
 //! removed shards are exempt.
 
 use kindred_core::id::ShardId;
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::ShardData as _;
 
 use crate::world::observer::Deletion;
 use crate::world::{Milestone, World};

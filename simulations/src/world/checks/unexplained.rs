@@ -8,7 +8,7 @@ use std::time::Duration;
 use kindred_core::id::ShardId;
 use kindred_replica::Replica;
 use kindred_replica::state::health::Health;
-use kindred_wire::shards::Shards as _;
+use kindred_wire::shards::ShardData as _;
 
 use crate::world::observer::read_replica_id;
 use crate::world::{ExitCause, World};

@@ -1,6 +1,6 @@
 //! A server that cannot serve says so: certificates, open files, logging and signals. One node is enough for these.
 
-#[path = "../../../../crates/wire/tests/support/mod.rs"]
+#[path = "../../../../crates/wire/tests/wire/support/mod.rs"]
 mod certificates;
 
 use std::io::Write as _;

@@ -21,7 +21,7 @@ use crate::support::{json_output, temp_dir, wait_for};
 
 /// Never edit that file.
 #[allow(deprecated, dead_code, clippy::all)]
-#[path = "../../../../crates/client/tests/compatibility/api-0.1.0.rs.in"]
+#[path = "../../../../crates/client/tests/client/compatibility/api-0.1.0.rs.in"]
 #[rustfmt::skip]
 mod released_program;
 

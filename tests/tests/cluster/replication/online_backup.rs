@@ -13,8 +13,8 @@ use kindred_client::{Client, Error, Gateway, LinkedDevice, Operator, RetryPolicy
 use kindred_core::cluster::settings::{self, Settings};
 use kindred_core::cluster::shard_map::{ShardMap, Stage};
 use kindred_core::cluster::slots::Slots;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
-use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_node::vault::KekVault;
 use kindred_replica::recovery::{self, RecoveryReport, RestoreTarget};

@@ -9,7 +9,7 @@ use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::limits::{COMPANION_LIMIT_DEFAULT, COMPANION_LIMIT_MAX};
 use kindred_core::model::TicketState;
-use kindred_core::state_machine::command::{Command, Envelope, Principal, Submission};
+use kindred_core::state_machine::command::{Command, Invocation, Principal, Submission};
 use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_store::codec::{decode_committed, encode_submission};
 use kindred_wire::convert;
@@ -186,9 +186,9 @@ fn submission(map: &ShardMap, item: SignedApproval) -> Option<(ShardId, Bytes)> 
     let principal = Principal::Session { session: proof.session?, key, auth_epoch: proof.auth_epoch };
     let (request, ticket) = (proof.request, approval.ticket);
     let command = Command::Approve { ticket, approval, envelope: envelope.to_vec(), number: None };
-    let envelope = Envelope { request, policy_version: 0, principal, command };
+    let invocation = Invocation { request, policy_version: 0, principal, command };
     let (proof, timeout_ms) = (Some(proof), PROPOSE_TIMEOUT_MS);
-    let submission = Submission { envelope, proof, possession: None, reference: None, propose_within_ms: timeout_ms };
+    let submission = Submission { invocation, proof, possession: None, reference: None, propose_within_ms: timeout_ms };
     Some((shard, encode_submission(&submission)))
 }
 

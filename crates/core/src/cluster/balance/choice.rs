@@ -102,7 +102,7 @@ impl<'a> Choice<'a> {
         })
     }
 
-    /// Such a leader admits no proofs, so unreachable voters are replaced without delay.
+    /// Such a leader verifies no proofs, so unreachable voters are replaced without delay.
     fn leader_lacks_keys(&self) -> bool {
         let status = self.cluster.statuses.get(&self.shard);
         status.is_some_and(|status| status.members.iter().any(|it| it.node == status.leader && it.lacks_keys))

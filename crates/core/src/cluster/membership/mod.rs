@@ -158,7 +158,7 @@ impl ShardView<'_> {
 
     /// Names of the nodes that should vote.
     pub fn desired_voters(&self) -> Vec<String> {
-        // A leader without the region's keys cannot admit proofs, so unreachable members are replaced without delay.
+        // A leader without the region's keys cannot verify proofs, so unreachable members are replaced without delay.
         let is_dead = |member: &Member| member.is_dead || (!self.has_keys && !member.is_reachable);
         let mut sites = BTreeMap::new();
         for member in self.members {

@@ -152,7 +152,7 @@ fn recovery_keeps_survivor_and_decommissioned_nodes() {
         RegistryStep::FinishDecommission { name: "n4".into(), id: 4 },
     ];
     let before = steps.iter().fold(with_nodes(4), |all, step| all.after(step).unwrap());
-    let after = crate::recovery::incarnation::registry(before, "n1");
+    let after = crate::disaster_recovery::incarnation::registry(before, "n1");
     assert_eq!(
         ["n1", "n2", "n4"].map(|name| after.state(name)),
         [Some(NodeState::Active), None, Some(NodeState::Gone)]

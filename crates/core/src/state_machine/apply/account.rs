@@ -7,13 +7,13 @@ use super::{Origin, StepResult, Tx};
 use crate::account::permissions::{self, Action, Permission};
 use crate::account::set_digest;
 use crate::crypto::canonical::sha256;
+use crate::disaster_recovery::incarnation;
 use crate::id::{AccountId, PublicKey, RequestId, SessionId};
 use crate::limits;
 use crate::model::{
     Account, Actor, EndReason, Rejection, Role, Session, SetChange, SharedSession, Tombstone, oversized_field,
 };
-use crate::recovery::incarnation;
-use crate::state_machine::command::{Command, Envelope, Principal};
+use crate::state_machine::command::{Command, Invocation, Principal};
 use crate::state_machine::events::Event;
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
@@ -37,11 +37,11 @@ impl Tx<'_> {
         Ok(record!(Tombstone, self.get(&Key::Tombstone(account.clone(), *session))?))
     }
 
-    pub(super) fn register(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::Register { account: id, claim, home, device_key, device } = &envelope.command else {
+    pub(super) fn register(&mut self, invocation: &Invocation) -> StepResult {
+        let Command::Register { account: id, claim, home, device_key, device } = &invocation.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        if envelope.principal != Principal::Key(*device_key) {
+        if invocation.principal != Principal::Key(*device_key) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         if *home != self.region {
@@ -72,18 +72,18 @@ impl Tx<'_> {
             account_recovery: None,
         };
         let before = account.clone();
-        let session = self.new_session(&mut account, envelope, Role::Primary, *device_key);
+        let session = self.new_session(&mut account, invocation, Role::Primary, *device_key);
         let session = Session { device: device.clone(), ..session };
         let id = session.id;
         account.sessions.push(session.clone().into());
         self.emit(Effect::ConfirmClaim { account: account.id.clone(), claim: *claim, home_epoch: account.home_epoch });
-        let account = self.commit_set(&before, account, vec![session], Vec::new(), envelope.request);
+        let account = self.commit_set(&before, account, vec![session], Vec::new(), invocation.request);
         Ok(Ok(Outcome::Registered { session: id, set_version: account.set_version }))
     }
 
-    pub(super) fn unlink(&mut self, envelope: &Envelope, id: &AccountId, target: &SessionId) -> StepResult {
+    pub(super) fn unlink(&mut self, invocation: &Invocation, id: &AccountId, target: &SessionId) -> StepResult {
         let Some(mut account) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
-        let actor = match &envelope.principal {
+        let actor = match &invocation.principal {
             Principal::Token(bearer) if bearer == target => account.sessions.iter().find(|s| s.id == *bearer).cloned(),
             principal => match self.actor(&account, principal)? {
                 Ok(actor) => actor,
@@ -96,15 +96,15 @@ impl Tx<'_> {
         let Some(position) = position else {
             return self.ended_reply(id, target);
         };
-        let (action, target) = (Action::of(&envelope.command), &account.sessions[position]);
+        let (action, target) = (Action::of(&invocation.command), &account.sessions[position]);
         let reason = match permissions::authorize(&account, action, actor.as_deref(), Some(target), self.now()) {
             Ok(Permission::Ends(reason)) => reason,
             Ok(_) => return Ok(Err(Rejection::CallerNotAllowed)),
             Err(rejection) => {
                 #[cfg(kindred_mutants)]
                 if crate::mutants::is("refused-unlink-leaves-tombstone") {
-                    let (reason, by) = (EndReason::UserUnlinkedFromSibling, actor_of(&envelope.principal));
-                    let tombstone = self.new_tombstone(&account, target.clone(), reason, by, envelope);
+                    let (reason, by) = (EndReason::UserUnlinkedFromSibling, actor_of(&invocation.principal));
+                    let tombstone = self.new_tombstone(&account, target.clone(), reason, by, invocation);
                     self.put(Key::Tombstone(id.clone(), target.id), Record::Tombstone(tombstone));
                 }
                 return Ok(Err(rejection));
@@ -112,8 +112,8 @@ impl Tx<'_> {
         };
         let before = account.clone();
         let session = account.sessions.remove(position);
-        let tombstone = self.new_tombstone(&account, session, reason, actor_of(&envelope.principal), envelope);
-        self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], envelope.request);
+        let tombstone = self.new_tombstone(&account, session, reason, actor_of(&invocation.principal), invocation);
+        self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], invocation.request);
         Ok(Ok(Outcome::Ended(Box::new(tombstone))))
     }
 
@@ -150,12 +150,12 @@ impl Tx<'_> {
     /// Ends every session of `set_version` except `keep` and those that the permission table skips.
     pub(super) fn unlink_others(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &AccountId,
         keep: &SessionId,
         set_version: u64,
     ) -> StepResult {
-        let (before, actor) = match self.authorize(envelope, id, None)? {
+        let (before, actor) = match self.authorize(invocation, id, None)? {
             Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -174,17 +174,17 @@ impl Tx<'_> {
         }
         account.auth_epoch += 1;
         account.sessions.clear();
-        let (by, mut tombstones) = (actor_of(&envelope.principal), Vec::new());
+        let (by, mut tombstones) = (actor_of(&invocation.principal), Vec::new());
         for session in &before.sessions {
             let action = Action::UnlinkOthers;
             match permissions::authorize(&before, action, actor.as_deref(), Some(session), self.now()) {
                 Ok(Permission::Ends(reason)) if session.id != *keep => {
-                    tombstones.push(self.new_tombstone(&account, session.clone(), reason, by.clone(), envelope));
+                    tombstones.push(self.new_tombstone(&account, session.clone(), reason, by.clone(), invocation));
                 }
                 _ => account.sessions.push(session.clone()),
             }
         }
-        let account = self.commit_set(&before, account, Vec::new(), tombstones.clone(), envelope.request);
+        let account = self.commit_set(&before, account, Vec::new(), tombstones.clone(), invocation.request);
         Ok(Ok(Outcome::EndedOthers { tombstones, set_version: account.set_version, auth_epoch: account.auth_epoch }))
     }
 
@@ -192,12 +192,12 @@ impl Tx<'_> {
     /// `None` for the whole account.
     pub(super) fn authorize(
         &self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &AccountId,
         target: Option<&SessionId>,
     ) -> Result<Result<(Account, Option<SharedSession>), Rejection>, ReadError> {
         let Some(account) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
-        let actor = match self.actor(&account, &envelope.principal)? {
+        let actor = match self.actor(&account, &invocation.principal)? {
             Ok(actor) => actor,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -205,7 +205,7 @@ impl Tx<'_> {
         if found == Some(None) {
             return Ok(Err(Rejection::SessionUnknown));
         }
-        let action = Action::of(&envelope.command);
+        let action = Action::of(&invocation.command);
         let permission = permissions::authorize(&account, action, actor.as_deref(), found.flatten(), self.now());
         Ok(permission.map(|_| (account, actor)))
     }

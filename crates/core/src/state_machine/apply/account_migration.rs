@@ -15,7 +15,7 @@ use crate::model::{
     Account, Actor, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, OutboundMove, Redirect,
     Rejection, Tombstone, is_blocked,
 };
-use crate::state_machine::command::Envelope;
+use crate::state_machine::command::Invocation;
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, IdempotencyRecord, Outcome};
 use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Timer, record};
@@ -36,13 +36,13 @@ impl Tx<'_> {
 
     /// Makes the account read-only and has the leader migrate it. Naming the current region aborts a migration that is
     /// not fenced yet.
-    pub(super) fn move_home(&mut self, envelope: &Envelope, id: &AccountId, to: RegionIndex) -> StepResult {
+    pub(super) fn move_home(&mut self, invocation: &Invocation, id: &AccountId, to: RegionIndex) -> StepResult {
         if self.account(id)?.is_none()
             && let Some(redirect) = redirect_for_absent(id, |key| self.get(key))?
         {
             return Ok(Err(Rejection::AccountElsewhere(redirect)));
         }
-        let (before, _) = match self.authorize(envelope, id, None)? {
+        let (before, _) = match self.authorize(invocation, id, None)? {
             Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -63,7 +63,7 @@ impl Tx<'_> {
         if !AccountPayload::fits(self.view, id)? {
             return Ok(Err(Rejection::InvalidRequest("size")));
         }
-        let operator = match actor_of(&envelope.principal) {
+        let operator = match actor_of(&invocation.principal) {
             Actor::Operator(name) => name,
             Actor::Session(_) => String::new(),
         };

@@ -9,7 +9,7 @@ use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, PublicKey, RecoveryId, SessionId};
 use crate::limits::{ACCOUNT_RECOVERY_READY_MS, ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN};
 use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, Rejection, Role, Session, oversized_field};
-use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Outcome, Reply};
 
 /// Stands for the owner in the audit trail, who has no session when a recovery starts.
@@ -18,28 +18,28 @@ const OWNER_ACTOR: &str = "account recovery";
 impl Tx<'_> {
     pub(super) fn account_recovery(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &AccountId,
         step: &AccountRecoveryStep,
     ) -> StepResult {
         let Some(account) = self.account(id)? else { return Ok(Err(Rejection::AccountNotFound)) };
-        if step.new_key().is_some_and(|key| envelope.principal != Principal::Key(*key)) {
+        if step.new_key().is_some_and(|key| invocation.principal != Principal::Key(*key)) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         match step {
             AccountRecoveryStep::Start { device_key, device, end_companions, wait_ms } => {
-                Ok(self.start_recovery(envelope, &account, (device_key, device), *end_companions, *wait_ms))
+                Ok(self.start_recovery(invocation, &account, (device_key, device), *end_companions, *wait_ms))
             }
             AccountRecoveryStep::Complete { device_key, ends } => {
-                Ok(self.complete_recovery(envelope, &account, device_key, ends))
+                Ok(self.complete_recovery(invocation, &account, device_key, ends))
             }
-            AccountRecoveryStep::Cancel { recovery } => self.object_to_recovery(envelope, &account, recovery),
+            AccountRecoveryStep::Cancel { recovery } => self.object_to_recovery(invocation, &account, recovery),
         }
     }
 
     fn start_recovery(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         before: &Account,
         (device_key, device): (&PublicKey, &Device),
         end_companions: bool,
@@ -74,7 +74,7 @@ impl Tx<'_> {
             expires_at_ms: ready_at_ms + ACCOUNT_RECOVERY_READY_MS,
             has_objection: false,
         };
-        let event = self.audit_event(before, envelope, (AuditKind::RecoveryStarted, wait_ms), None);
+        let event = self.audit_event(before, invocation, (AuditKind::RecoveryStarted, wait_ms), None);
         self.put_recovery(before, Some(&recovery), AuditEvent { actor: Actor::Operator(OWNER_ACTOR.into()), ..event });
         Ok(outcome(Some(&recovery)))
     }
@@ -82,7 +82,7 @@ impl Tx<'_> {
     /// Idempotent by device key, so its reply is not stored.
     fn complete_recovery(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         before: &Account,
         device_key: &PublicKey,
         ends: &[SessionId],
@@ -112,35 +112,35 @@ impl Tx<'_> {
 
         let mut account = Account { auth_epoch: before.auth_epoch + 1, ..before.clone() };
         account.sessions.retain(|session| !ends.contains(&session.id));
-        let primary = self.new_session(&mut account, envelope, Role::Primary, *device_key);
+        let primary = self.new_session(&mut account, invocation, Role::Primary, *device_key);
         let primary = Session { device: recovery.device.clone(), ..primary };
         account.sessions.push(primary.clone().into());
         // The new primary is the actor, so that a signed-out device can name the phone that took over.
         let (session, actor) = (primary.id, Actor::Session(primary.id));
         let tombstones: Vec<_> = ending
             .into_iter()
-            .map(|(ended, reason)| self.new_tombstone(before, ended.clone(), reason, actor.clone(), envelope))
+            .map(|(ended, reason)| self.new_tombstone(before, ended.clone(), reason, actor.clone(), invocation))
             .collect();
-        let account = self.commit_set(before, account, vec![primary], tombstones.clone(), envelope.request);
-        let event = self.audit_event(&account, envelope, (AuditKind::RecoveryCompleted, 0), Some(session));
+        let account = self.commit_set(before, account, vec![primary], tombstones.clone(), invocation.request);
+        let event = self.audit_event(&account, invocation, (AuditKind::RecoveryCompleted, 0), Some(session));
         let Account { set_version, auth_epoch, .. } = *self.put_recovery(&account, None, AuditEvent { actor, ..event });
         Ok(Outcome::Replaced { session, tombstones, set_version, auth_epoch })
     }
 
     /// An objection counts until the recovery completes, even after the waiting period.
-    fn object_to_recovery(&mut self, envelope: &Envelope, before: &Account, id: &RecoveryId) -> StepResult {
+    fn object_to_recovery(&mut self, invocation: &Invocation, before: &Account, id: &RecoveryId) -> StepResult {
         // A stale `auth_epoch` must not cost a device its objection. The recovery id already dates the request.
-        let mut envelope = envelope.clone();
-        if let Principal::Session { auth_epoch, .. } = &mut envelope.principal {
+        let mut invocation = invocation.clone();
+        if let Principal::Session { auth_epoch, .. } = &mut invocation.principal {
             *auth_epoch = before.auth_epoch;
         }
-        if let Err(rejection) = self.authorize(&envelope, &before.id, None)? {
+        if let Err(rejection) = self.authorize(&invocation, &before.id, None)? {
             return Ok(Err(rejection));
         }
         Ok(Ok(match before.account_recovery.as_deref().filter(|recovery| recovery.id == *id) {
             Some(pending) if pending.is_pending(self.now()) => {
                 let objected = AccountRecovery { has_objection: true, ..pending.clone() };
-                let event = self.audit_event(before, &envelope, (AuditKind::RecoveryObjected, 0), None);
+                let event = self.audit_event(before, &invocation, (AuditKind::RecoveryObjected, 0), None);
                 self.put_recovery(before, Some(&objected), event);
                 outcome(Some(&objected))
             }
@@ -148,10 +148,10 @@ impl Tx<'_> {
         }))
     }
 
-    /// Cancels the pending recovery, if there is one, as a side effect of the command in `envelope`.
-    pub(super) fn cancel_pending_recovery(&mut self, envelope: &Envelope, account: &Account) {
+    /// Cancels the pending recovery, if there is one, as a side effect of the command in `invocation`.
+    pub(super) fn cancel_pending_recovery(&mut self, invocation: &Invocation, account: &Account) {
         if account.pending_recovery(self.now()).is_some() {
-            let event = self.audit_event(account, envelope, (AuditKind::RecoveryCancelled, 0), None);
+            let event = self.audit_event(account, invocation, (AuditKind::RecoveryCancelled, 0), None);
             self.put_recovery(account, None, event);
         }
     }

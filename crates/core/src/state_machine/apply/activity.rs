@@ -4,11 +4,11 @@ use super::account::actor_of;
 use super::{StepResult, Tx};
 use crate::account::activity::{IdleAction, due_action};
 use crate::account::permissions::{self, Action, Permission};
+use crate::disaster_recovery::incarnation;
 use crate::id::{AccountId, SessionId};
 use crate::limits::{LABEL_BYTES_MAX, SEEN_GRAIN_MS, SEEN_MAX, SWEEP_MAX};
 use crate::model::{Activity, AuditKind, Connection, Rejection};
-use crate::recovery::incarnation;
-use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Outcome, SweepResult};
 use crate::state_machine::state::ReadError;
 
@@ -41,12 +41,12 @@ impl Tx<'_> {
     /// other (I21).
     pub(super) fn connect(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         (id, session_id): (&AccountId, &SessionId),
         gateway: &str,
         continues: u64,
     ) -> StepResult {
-        if envelope.principal != Principal::Token(*session_id) {
+        if invocation.principal != Principal::Token(*session_id) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         if gateway.is_empty() || gateway.len() > LABEL_BYTES_MAX {
@@ -75,9 +75,9 @@ impl Tx<'_> {
         let mut account = before.clone();
         #[cfg(kindred_mutants)]
         if number > 0 && crate::mutants::is("connection-ends-session") {
-            let (session, by) = (account.sessions.remove(position), actor_of(&envelope.principal));
-            let tombstone = self.new_tombstone(&account, session, crate::model::EndReason::SelfLogout, by, envelope);
-            self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], envelope.request);
+            let (session, by) = (account.sessions.remove(position), actor_of(&invocation.principal));
+            let tombstone = self.new_tombstone(&account, session, crate::model::EndReason::SelfLogout, by, invocation);
+            self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], invocation.request);
             return Ok(Ok(Outcome::Ended(Box::new(tombstone))));
         }
         let session = &mut account.sessions[position];
@@ -94,14 +94,14 @@ impl Tx<'_> {
     }
 
     /// Performs the idle action that is due for each listed session. No reply is stored: a repeat finds nothing due.
-    pub(super) fn sweep(&mut self, envelope: &Envelope, sessions: &[(AccountId, SessionId)]) -> StepResult {
-        let swept = sessions.iter().take(SWEEP_MAX).map(|(id, session_id)| self.sweep_one(envelope, id, session_id));
+    pub(super) fn sweep(&mut self, invocation: &Invocation, sessions: &[(AccountId, SessionId)]) -> StepResult {
+        let swept = sessions.iter().take(SWEEP_MAX).map(|(id, session_id)| self.sweep_one(invocation, id, session_id));
         Ok(Ok(Outcome::Swept(swept.collect::<Result<_, _>>()?)))
     }
 
     fn sweep_one(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &AccountId,
         session_id: &SessionId,
     ) -> Result<SweepResult, ReadError> {
@@ -122,7 +122,7 @@ impl Tx<'_> {
                 session.activity.warned_ms = self.shard.idle_ms;
                 session.record_version += 1;
                 let warning = (AuditKind::IdleWarned, session.activity.warnings.into());
-                account.push_audit_event(self.audit_event(&before, envelope, warning, Some(*session_id)));
+                account.push_audit_event(self.audit_event(&before, invocation, warning, Some(*session_id)));
                 self.commit_records(&before, account, Some(session_id));
                 Ok(SweepResult::Warned { ends_in_ms })
             }
@@ -134,8 +134,9 @@ impl Tx<'_> {
                     return Ok(SweepResult::Nothing);
                 };
                 let session = account.sessions.remove(position);
-                let tombstone = self.new_tombstone(&account, session, reason, actor_of(&envelope.principal), envelope);
-                self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], envelope.request);
+                let tombstone =
+                    self.new_tombstone(&account, session, reason, actor_of(&invocation.principal), invocation);
+                self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], invocation.request);
                 Ok(SweepResult::Ended(Box::new(tombstone)))
             }
         }

@@ -15,7 +15,7 @@ use crate::code::{AttachedCode, CodeIndex, CodeLookup, CodeState, Codes};
 use crate::id::{AccountId, TicketId};
 use crate::limits::{CODES_KEPT_MS, CODES_OVER_MAX, UNSCANNED_TICKET_KEPT_MS};
 use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
-use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
@@ -23,14 +23,14 @@ impl Tx<'_> {
     /// Applies an attempt to type a ticket's code. Trusts the leader's `is_correct`, which needs the ticket key.
     pub(super) fn scan_code(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &TicketId,
         scan: &Scan,
         is_correct: bool,
     ) -> StepResult {
         let principal =
             Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
-        if envelope.principal != principal {
+        if invocation.principal != principal {
             return Ok(Err(Rejection::ProofInvalid));
         }
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };

@@ -5,7 +5,7 @@ use crate::handoff::{Handoff, HandoffStep, Report, SESSION_ENDED, Side, State};
 use crate::id::{AccountId, SessionId};
 use crate::limits::{HANDOFF_REPORTS_MAX, TICK_INTERVAL_MS};
 use crate::model::{Account, Redirect, Rejection, Session};
-use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Aggregate, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::{events, invariants};
@@ -13,16 +13,16 @@ use crate::state_machine::{events, invariants};
 impl Tx<'_> {
     pub(super) fn handoff_step(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         (id, companion): (&AccountId, &SessionId),
         step: &HandoffStep,
     ) -> StepResult {
         #[cfg(kindred_mutants)]
         if crate::mutants::is("handoff-failure-ends-session") && matches!(step, HandoffStep::Fail { .. }) {
-            self.mutant_end_companion(envelope, id, companion)?;
+            self.mutant_end_companion(invocation, id, companion)?;
         }
         self.isolated(id, |tx| {
-            let (account, actor) = match tx.authorize(envelope, id, None)? {
+            let (account, actor) = match tx.authorize(invocation, id, None)? {
                 Ok((account, Some(actor))) => (account, actor.id),
                 Ok((_, None)) => return Ok(Err(Rejection::CallerNotAllowed)),
                 Err(rejection) => return Ok(Err(rejection)),
@@ -47,23 +47,23 @@ impl Tx<'_> {
     #[cfg(kindred_mutants)]
     fn mutant_end_companion(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &AccountId,
         companion: &SessionId,
     ) -> Result<(), ReadError> {
-        let Ok((before, Some(actor))) = self.authorize(envelope, id, None)? else { return Ok(()) };
+        let Ok((before, Some(actor))) = self.authorize(invocation, id, None)? else { return Ok(()) };
         let Some(position) = before.sessions.iter().position(|session| session.id == *companion) else { return Ok(()) };
         let (mut account, by) = (before.clone(), crate::model::Actor::Session(actor.id));
         let session = account.sessions.remove(position);
-        let tombstone = self.new_tombstone(&account, session, crate::model::EndReason::SelfLogout, by, envelope);
-        self.commit_set(&before, account, Vec::new(), vec![tombstone], envelope.request);
+        let tombstone = self.new_tombstone(&account, session, crate::model::EndReason::SelfLogout, by, invocation);
+        self.commit_set(&before, account, Vec::new(), vec![tombstone], invocation.request);
         Ok(())
     }
 
     /// Records heartbeats and progress. If any of the accounts is migrating or has left, nothing is recorded, and the
     /// frontend sends each report to its account's owner.
-    pub(super) fn report_handoffs(&mut self, envelope: &Envelope, reports: &[Report]) -> StepResult {
-        if envelope.principal != Principal::Cluster {
+    pub(super) fn report_handoffs(&mut self, invocation: &Invocation, reports: &[Report]) -> StepResult {
+        if invocation.principal != Principal::Cluster {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         if reports.len() > HANDOFF_REPORTS_MAX {

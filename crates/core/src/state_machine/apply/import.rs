@@ -3,22 +3,22 @@
 
 use super::{StepResult, Tx};
 use crate::account::bundle::Bundle;
+use crate::disaster_recovery::incarnation::initial;
 use crate::id::ClaimId;
 use crate::limits::{INCARNATION_NUMBERS, OUTCOME_TTL_MS, TOMBSTONE_TTL_MS};
 use crate::model::{Account, Activity, AuditEvent, AuditKind, Rejection, Stub, TicketOutcome};
-use crate::recovery::incarnation::initial;
-use crate::state_machine::command::{Command, Envelope, Principal};
+use crate::state_machine::command::{Command, Invocation, Principal};
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, Record, Timer};
 
 impl Tx<'_> {
     /// Imports an account from a bundle. A retry is recognized by its claim and changes nothing.
-    pub(super) fn install(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::Install { bundle, claim, home } = &envelope.command else {
+    pub(super) fn install(&mut self, invocation: &Invocation) -> StepResult {
+        let Command::Install { bundle, claim, home } = &invocation.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        if !matches!(envelope.principal, Principal::Operator(_)) {
+        if !matches!(invocation.principal, Principal::Operator(_)) {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         if *home != self.region {
@@ -35,14 +35,14 @@ impl Tx<'_> {
         if self.get(&Key::Deleted(bundle.account.id.clone()))?.is_some() {
             return Ok(Err(Rejection::AccountExists));
         }
-        let account = self.write_bundle(envelope, bundle, claim);
+        let account = self.write_bundle(invocation, bundle, claim);
         Ok(Ok(installed(&account, false)))
     }
 
     /// Writes the imported account's records, keeping ids, version and digest. After a recovery, counters move to the
     /// current incarnation, because the lost writes may include this same import. Both epochs rise, which voids every
     /// approval, proof and command from before the import (I16, I22).
-    fn write_bundle(&mut self, envelope: &Envelope, bundle: &Bundle, claim: &ClaimId) -> Account {
+    fn write_bundle(&mut self, invocation: &Invocation, bundle: &Bundle, claim: &ClaimId) -> Account {
         let Bundle { mut account, tombstones, stubs, key_hashes, linked, .. } = bundle.clone().rebased(self.now());
         // Idle clocks, gateway connections and tokens do not carry over from the other cluster, so reset them.
         for session in &mut account.sessions {
@@ -53,7 +53,7 @@ impl Tx<'_> {
         let record_version = initial(account.record_version, self.log_index);
         let imported = AuditEvent {
             version: record_version,
-            ..self.audit_event(&account, envelope, (AuditKind::Imported, 0), None)
+            ..self.audit_event(&account, invocation, (AuditKind::Imported, 0), None)
         };
         let account = Account {
             audit_trail: vec![imported],

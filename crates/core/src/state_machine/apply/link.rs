@@ -11,7 +11,7 @@ use crate::model::{
     Account, Actor, Approval, ApprovalKind, Device, EndReason, Receipt, Rejection, Role, Scan, Session, Ticket,
     TicketOutcome,
 };
-use crate::state_machine::command::{Command, Decision, Envelope};
+use crate::state_machine::command::{Command, Decision, Invocation};
 use crate::state_machine::outcome::{Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
@@ -28,8 +28,8 @@ struct Link<'a> {
 
 impl Tx<'_> {
     /// Links an approved ticket's device, or refuses to, and records the outcome. A repeat returns that outcome.
-    pub(super) fn link(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::Link { ticket, device_key, device, approval, approver_key, companions_max } = &envelope.command
+    pub(super) fn link(&mut self, invocation: &Invocation) -> StepResult {
+        let Command::Link { ticket, device_key, device, approval, approver_key, companions_max } = &invocation.command
         else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
@@ -39,7 +39,7 @@ impl Tx<'_> {
         if let Some(outcome) = decided {
             return Ok(Ok(Outcome::Decided(outcome)));
         }
-        let (origin, approver_key, companions_max) = (envelope.into(), approver_key.as_ref(), *companions_max);
+        let (origin, approver_key, companions_max) = (invocation.into(), approver_key.as_ref(), *companions_max);
         let link = Link { origin, ticket, device_key, device, approval, approver_key, companions_max };
         let outcome = match self.shared_account(&approval.account)? {
             Some(account) => self.link_undecided(&link, &account)?,

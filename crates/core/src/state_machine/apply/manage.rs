@@ -8,14 +8,14 @@ use crate::limits;
 use crate::model::{
     Account, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, SharedSession, Stub, Tombstone, oversized_field,
 };
-use crate::state_machine::command::{Command, Envelope};
+use crate::state_machine::command::{Command, Invocation};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, Record, Timer, key_hash};
 
 impl Tx<'_> {
     /// Sets the account's companion limit. Lowering it ends no session.
-    pub(super) fn set_limit(&mut self, envelope: &Envelope, id: &AccountId, limit: u32) -> StepResult {
-        let (before, _) = match self.authorize(envelope, id, None)? {
+    pub(super) fn set_limit(&mut self, invocation: &Invocation, id: &AccountId, limit: u32) -> StepResult {
+        let (before, _) = match self.authorize(invocation, id, None)? {
             Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -24,15 +24,15 @@ impl Tx<'_> {
         }
         let mut account = Account { companion_limit: limit, ..before.clone() };
         if limit != before.companion_limit {
-            account.push_audit_event(self.audit_event(&before, envelope, (AuditKind::Limit, limit.into()), None));
+            account.push_audit_event(self.audit_event(&before, invocation, (AuditKind::Limit, limit.into()), None));
         }
         self.commit_records(&before, account, None);
         Ok(Ok(Outcome::Done))
     }
 
     /// Locks or unlocks the account. A change voids earlier approvals and proofs, but ends no session.
-    pub(super) fn lock(&mut self, envelope: &Envelope, id: &AccountId, locked: bool) -> StepResult {
-        let (before, _) = match self.authorize(envelope, id, None)? {
+    pub(super) fn lock(&mut self, invocation: &Invocation, id: &AccountId, locked: bool) -> StepResult {
+        let (before, _) = match self.authorize(invocation, id, None)? {
             Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -41,16 +41,22 @@ impl Tx<'_> {
             auth_epoch += 1;
             let mut account = Account { auth_epoch, locked_at_ms: locked.then(|| self.now()), ..before.clone() };
             let kind = if locked { AuditKind::Locked } else { AuditKind::Unlocked };
-            account.push_audit_event(self.audit_event(&before, envelope, (kind, 0), None));
+            account.push_audit_event(self.audit_event(&before, invocation, (kind, 0), None));
             let account = self.commit_records(&before, account, None);
             // Suspended devices cannot see the notice, so no waiting period may run during a lock (I27).
-            self.cancel_pending_recovery(envelope, &account);
+            self.cancel_pending_recovery(invocation, &account);
         }
         Ok(Ok(Outcome::Locked { locked, auth_epoch, set_version: before.set_version }))
     }
 
-    pub(super) fn pin(&mut self, envelope: &Envelope, id: &AccountId, session: &SessionId, pinned: bool) -> StepResult {
-        self.change_session(envelope, id, session, |session, _| {
+    pub(super) fn pin(
+        &mut self,
+        invocation: &Invocation,
+        id: &AccountId,
+        session: &SessionId,
+        pinned: bool,
+    ) -> StepResult {
+        self.change_session(invocation, id, session, |session, _| {
             if session.pinned == pinned {
                 return Ok(None);
             }
@@ -62,12 +68,12 @@ impl Tx<'_> {
     /// Replaces a session's device key, which voids approvals signed with the old one.
     pub(super) fn rotate(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &AccountId,
         session: &SessionId,
         device_key: &PublicKey,
     ) -> StepResult {
-        self.change_session(envelope, id, session, |session, siblings| {
+        self.change_session(invocation, id, session, |session, siblings| {
             if let Some(same) = siblings.iter().find(|s| s.device_key == *device_key) {
                 return Err(Rejection::DeviceKeyAlreadyLinked { session: same.id });
             }
@@ -85,12 +91,12 @@ impl Tx<'_> {
     /// audit, or `None` if it changed nothing.
     fn change_session(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         id: &AccountId,
         target: &SessionId,
         change: impl FnOnce(&mut Session, &[SharedSession]) -> Result<Option<(AuditKind, u64)>, Rejection>,
     ) -> StepResult {
-        let (before, _) = match self.authorize(envelope, id, Some(target))? {
+        let (before, _) = match self.authorize(invocation, id, Some(target))? {
             Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -105,7 +111,7 @@ impl Tx<'_> {
         session.record_version += u64::from(changed.is_some());
         let (session, set_version) = (Box::new(session.to_session()), before.set_version);
         if let Some(changed) = changed {
-            account.push_audit_event(self.audit_event(&before, envelope, changed, Some(*target)));
+            account.push_audit_event(self.audit_event(&before, invocation, changed, Some(*target)));
             self.commit_records(&before, account, Some(target));
         }
         Ok(Ok(Outcome::Changed { session, set_version }))
@@ -115,7 +121,7 @@ impl Tx<'_> {
     pub(super) fn audit_event(
         &self,
         before: &Account,
-        envelope: &Envelope,
+        invocation: &Invocation,
         (kind, value): (AuditKind, u64),
         session: Option<SessionId>,
     ) -> AuditEvent {
@@ -124,21 +130,21 @@ impl Tx<'_> {
             kind,
             session,
             value,
-            actor: actor_of(&envelope.principal),
-            command: envelope.request,
+            actor: actor_of(&invocation.principal),
+            command: invocation.request,
             log_index: self.log_index,
             wall_ms: self.wall_ms,
-            policy_version: envelope.policy_version,
+            policy_version: invocation.policy_version,
         }
     }
 
     /// Installs a new primary. Ends the old one and, unless `keep_companions` is set, all companions.
-    pub(super) fn replace_primary(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::ReplacePrimary { account: id, device_key, device, keep_companions, ends } = &envelope.command
+    pub(super) fn replace_primary(&mut self, invocation: &Invocation) -> StepResult {
+        let Command::ReplacePrimary { account: id, device_key, device, keep_companions, ends } = &invocation.command
         else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        let (before, actor) = match self.authorize(envelope, id, None)? {
+        let (before, actor) = match self.authorize(invocation, id, None)? {
             Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
@@ -158,38 +164,38 @@ impl Tx<'_> {
         let mut account = before.clone();
         account.auth_epoch += 1;
         account.sessions.retain(|s| !should_end(&s.as_ref()));
-        let tombstones = match self.tombstones_for(envelope, &before, actor.as_deref(), should_end) {
+        let tombstones = match self.tombstones_for(invocation, &before, actor.as_deref(), should_end) {
             Ok(tombstones) => tombstones,
             Err(rejection) => return Ok(Err(rejection)),
         };
-        let session = self.new_session(&mut account, envelope, Role::Primary, *device_key);
+        let session = self.new_session(&mut account, invocation, Role::Primary, *device_key);
         let session = Session { device: device.clone(), ..session };
         account.sessions.push(session.clone().into());
         let new = session.id;
-        let account = self.commit_set(&before, account, vec![session], tombstones.clone(), envelope.request);
+        let account = self.commit_set(&before, account, vec![session], tombstones.clone(), invocation.request);
         // The new primary would otherwise be replaced after less than a full waiting period of its own.
-        self.cancel_pending_recovery(envelope, &account);
+        self.cancel_pending_recovery(invocation, &account);
         let (set_version, auth_epoch) = (account.set_version, account.auth_epoch);
         Ok(Ok(Outcome::Replaced { session: new, tombstones, set_version, auth_epoch }))
     }
 
     /// Ends all sessions of `set_version`, leaving stubs and a deletion record. Older tombstones are reduced later, by
     /// [`Timer::Erasure`].
-    pub(super) fn delete_account(&mut self, envelope: &Envelope, id: &AccountId, set_version: u64) -> StepResult {
-        let (before, actor) = match self.authorize(envelope, id, None)? {
+    pub(super) fn delete_account(&mut self, invocation: &Invocation, id: &AccountId, set_version: u64) -> StepResult {
+        let (before, actor) = match self.authorize(invocation, id, None)? {
             Ok(authorized) => authorized,
             Err(rejection) => return Ok(Err(rejection)),
         };
         if set_version != before.set_version {
             return Ok(Err(Rejection::SetVersionConflict { current: before.set_version }));
         }
-        let ended = match self.tombstones_for(envelope, &before, actor.as_deref(), |_| true) {
+        let ended = match self.tombstones_for(invocation, &before, actor.as_deref(), |_| true) {
             Ok(tombstones) => tombstones,
             Err(rejection) => return Ok(Err(rejection)),
         };
         let stubs: Vec<Stub> = ended.iter().map(Stub::from).collect();
         let empty = Account { sessions: Vec::new(), ..before.clone() };
-        let (account, _) = self.checked_change(&before, empty, Vec::new(), ended, envelope.request);
+        let (account, _) = self.checked_change(&before, empty, Vec::new(), ended, invocation.request);
         for (stub, session) in stubs.iter().zip(&before.sessions) {
             let hash = key_hash(id, &session.device_key);
             self.put(Key::Stub(id.clone(), stub.session), Record::Stub(*stub));
@@ -212,16 +218,16 @@ impl Tx<'_> {
     /// Builds a tombstone for each selected session, with the reason from the permission table.
     fn tombstones_for(
         &self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         before: &Account,
         actor: Option<&Session>,
         should_end: impl Fn(&&Session) -> bool,
     ) -> Result<Vec<Tombstone>, Rejection> {
-        let action = Action::of(&envelope.command);
+        let action = Action::of(&invocation.command);
         let tombstone_for =
             |session: &Session| match permissions::authorize(before, action, actor, Some(session), self.now())? {
                 Permission::Ends(reason) => {
-                    Ok(self.new_tombstone(before, session.clone(), reason, actor_of(&envelope.principal), envelope))
+                    Ok(self.new_tombstone(before, session.clone(), reason, actor_of(&invocation.principal), invocation))
                 }
                 Permission::Allow | Permission::Skip => Err(Rejection::CallerNotAllowed),
             };

@@ -7,12 +7,12 @@ mod account_recovery;
 mod activity;
 mod code;
 mod directory;
+mod disaster_recovery;
 mod erase;
 mod handoff;
 mod import;
 mod link;
 mod manage;
-mod recovery;
 mod region_keys;
 mod registry;
 mod replies;
@@ -30,7 +30,7 @@ use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, Digest, RegionIndex, RequestId, SessionId};
 use crate::limits;
 use crate::model::{Rejection, Stub, SuspensionNotice, Ticket, TicketState};
-use crate::state_machine::command::{Command, Entry, Envelope, Principal};
+use crate::state_machine::command::{Command, Entry, Invocation, Principal};
 use crate::state_machine::events::Event;
 use crate::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
 use crate::state_machine::state::{self, ApplyResult, Key, ReadError, Record, Shard, Timer, View, record};
@@ -73,9 +73,9 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
         is_compact: entry.is_compact,
     };
     let mut replies = Vec::with_capacity(entry.commands.len());
-    for (position, envelope) in (0u64..).zip(&entry.commands) {
+    for (position, invocation) in (0u64..).zip(&entry.commands) {
         tx.entropy = sha256(&[&entry.entropy, &log_index.to_be_bytes(), &position.to_be_bytes()]);
-        replies.push(tx.run_once(envelope)?);
+        replies.push(tx.run_once(invocation)?);
         tx.end_handoffs()?;
     }
     tx.write_revocations();
@@ -94,10 +94,10 @@ pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex
     })
 }
 
-/// Builds the Link command for an APPROVED ticket; `None` in any other state. Every caller gets the same envelope.
-pub fn link_command(ticket: &Ticket) -> Option<Envelope> {
+/// Builds the Link command for an APPROVED ticket; `None` in any other state. Every caller gets the same invocation.
+pub fn link_command(ticket: &Ticket) -> Option<Invocation> {
     let TicketState::Approved { approval, scan, .. } = &ticket.state else { return None };
-    Some(Envelope {
+    Some(Invocation {
         request: RequestId(ticket.id.0),
         policy_version: ticket.policy_version(),
         principal: Principal::Cluster,
@@ -146,9 +146,9 @@ struct Origin {
     policy_version: u64,
 }
 
-impl From<&Envelope> for Origin {
-    fn from(envelope: &Envelope) -> Self {
-        Self { request: envelope.request, policy_version: envelope.policy_version }
+impl From<&Invocation> for Origin {
+    fn from(invocation: &Invocation) -> Self {
+        Self { request: invocation.request, policy_version: invocation.policy_version }
     }
 }
 
@@ -203,65 +203,65 @@ impl Tx<'_> {
         self.effects = true;
     }
 
-    fn run(&mut self, envelope: &Envelope) -> StepResult {
-        if let Some(account) = envelope.command.home_account()
+    fn run(&mut self, invocation: &Invocation) -> StepResult {
+        if let Some(account) = invocation.command.home_account()
             && let Some(redirect) = self.redirect_for(account)?
         {
             return Ok(Err(Rejection::AccountElsewhere(redirect)));
         }
-        match &envelope.command {
+        match &invocation.command {
             Command::Claim { account, claim, home } => self.claim(account, claim, *home),
             Command::ConfirmClaim { account, claim, home_epoch } => self.confirm_claim(account, claim, *home_epoch),
-            Command::Register { .. } => self.register(envelope),
-            Command::SetLimit { account, limit } => self.set_limit(envelope, account, *limit),
+            Command::Register { .. } => self.register(invocation),
+            Command::SetLimit { account, limit } => self.set_limit(invocation, account, *limit),
             Command::Unlink { account, session } | Command::Revoke { account, session } => {
-                self.unlink(envelope, account, session)
+                self.unlink(invocation, account, session)
             }
             Command::UnlinkOthers { account, keep, set_version } => {
-                self.unlink_others(envelope, account, keep, *set_version)
+                self.unlink_others(invocation, account, keep, *set_version)
             }
-            Command::Lock { account, locked } => self.lock(envelope, account, *locked),
-            Command::Pin { account, session, pinned } => self.pin(envelope, account, session, *pinned),
+            Command::Lock { account, locked } => self.lock(invocation, account, *locked),
+            Command::Pin { account, session, pinned } => self.pin(invocation, account, session, *pinned),
             Command::RotateDeviceKey { account, session, device_key } => {
-                self.rotate(envelope, account, session, device_key)
+                self.rotate(invocation, account, session, device_key)
             }
-            Command::ReplacePrimary { .. } => self.replace_primary(envelope),
-            Command::AccountRecovery { account, step } => self.account_recovery(envelope, account, step),
-            Command::Delete { account, set_version } => self.delete_account(envelope, account, *set_version),
+            Command::ReplacePrimary { .. } => self.replace_primary(invocation),
+            Command::AccountRecovery { account, step } => self.account_recovery(invocation, account, step),
+            Command::Delete { account, set_version } => self.delete_account(invocation, account, *set_version),
             Command::MarkDeleted { account, claim } => self.mark_deleted(account, claim),
-            Command::Link { .. } => self.link(envelope),
+            Command::Link { .. } => self.link(invocation),
             Command::DecideTicket { account, ticket, decision } => self.decide(account, ticket, *decision),
-            Command::Open { ticket, .. } => self.open(envelope, self.shared_ticket(ticket)?),
-            Command::Scan { ticket, scan } => self.scan(envelope, ticket, scan),
-            Command::Approve { .. } => self.approve(envelope),
-            Command::Deny { ticket } => self.deny(envelope, ticket),
-            Command::Cancel { ticket } => self.cancel(envelope, ticket),
+            Command::Open { ticket, .. } => self.open(invocation, self.shared_ticket(ticket)?),
+            Command::Scan { ticket, scan } => self.scan(invocation, ticket, scan),
+            Command::Approve { .. } => self.approve(invocation),
+            Command::Deny { ticket } => self.deny(invocation, ticket),
+            Command::Cancel { ticket } => self.cancel(invocation, ticket),
             Command::Expire { tickets } => self.expire(tickets),
             Command::Settle { ticket, outcome } => self.settle(ticket, outcome),
             Command::Tick => self.tick(),
             Command::AckEffects { effects } => self.ack_effects(effects),
-            Command::ScanCode { ticket, scan, is_correct, .. } => self.scan_code(envelope, ticket, scan, *is_correct),
+            Command::ScanCode { ticket, scan, is_correct, .. } => self.scan_code(invocation, ticket, scan, *is_correct),
             Command::AttachCode { account, ticket, requester, lookup } => {
                 self.attach_code(account, ticket, requester, *lookup)
             }
             Command::HoldCode { account, ticket } => self.hold_code(account, ticket),
             Command::DetachCode { account, ticket } => self.detach_code(account, ticket),
-            Command::Install { .. } => self.install(envelope),
-            Command::RegionKeys(step) => self.update_region_keys(&envelope.principal, step),
-            Command::Registry(step) => self.registry(&envelope.principal, step),
-            Command::MoveHome { account, to } => self.move_home(envelope, account, *to),
+            Command::Install { .. } => self.install(invocation),
+            Command::RegionKeys(step) => self.update_region_keys(&invocation.principal, step),
+            Command::Registry(step) => self.registry(&invocation.principal, step),
+            Command::MoveHome { account, to } => self.move_home(invocation, account, *to),
             Command::Move(step) => self.apply_move_step(step),
             Command::Transfer(step) => self.transfer(step),
-            Command::Repair(repair) => self.repair(envelope, repair),
-            Command::Handoff { account, companion, step } => self.handoff_step(envelope, (account, companion), step),
-            Command::ReportHandoffs(reports) => self.report_handoffs(envelope, reports),
+            Command::Repair(repair) => self.repair(invocation, repair),
+            Command::Handoff { account, companion, step } => self.handoff_step(invocation, (account, companion), step),
+            Command::ReportHandoffs(reports) => self.report_handoffs(invocation, reports),
             Command::Touch { seen } => self.touch(seen),
-            Command::Sweep { sessions } => self.sweep(envelope, sessions),
+            Command::Sweep { sessions } => self.sweep(invocation, sessions),
             Command::Connect { account, session, gateway, continues } => {
-                self.connect(envelope, (account, session), gateway, *continues)
+                self.connect(invocation, (account, session), gateway, *continues)
             }
             Command::Suspend { account, session, key, unlink } => {
-                self.suspend(envelope, (account, session), (key, unlink))
+                self.suspend(invocation, (account, session), (key, unlink))
             }
             Command::Lift { account, session, request, has_ended } => {
                 self.lift((account, session), request, *has_ended)

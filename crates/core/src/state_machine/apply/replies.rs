@@ -9,7 +9,7 @@ use crate::crypto::request_hash;
 use crate::id::{Digest, KeyType, PublicKey, ShardId};
 use crate::limits::{RESULT_TTL_MS, TICKET_REPLIES_MAX};
 use crate::model::{InlineReply, Method, Rejection, Ticket, TicketReplies, TicketState};
-use crate::state_machine::command::{Command, Envelope};
+use crate::state_machine::command::{Command, Invocation};
 use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, Outcome, Reply};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
@@ -22,38 +22,38 @@ pub(crate) struct StoredReply {
 
 impl Tx<'_> {
     /// Runs the command and stores its reply, unless a reply is already stored under its request id.
-    pub(super) fn run_once(&mut self, envelope: &Envelope) -> Result<(Reply, u64), ReadError> {
-        if !self.shard.accepts_writes(|| envelope.command.slot()) {
+    pub(super) fn run_once(&mut self, invocation: &Invocation) -> Result<(Reply, u64), ReadError> {
+        if !self.shard.accepts_writes(|| invocation.command.slot()) {
             return Ok((Err(Rejection::WrongShard), self.log_index));
         }
-        let Some(key) = reply_key(envelope) else {
-            return Ok((self.run(envelope)?, self.log_index));
+        let Some(key) = reply_key(invocation) else {
+            return Ok((self.run(invocation)?, self.log_index));
         };
         #[cfg(kindred_mutants)]
         if crate::mutants::is("replies-not-kept")
-            || (crate::mutants::is("unlink-follows-device") && matches!(envelope.command, Command::Unlink { .. }))
+            || (crate::mutants::is("unlink-follows-device") && matches!(invocation.command, Command::Unlink { .. }))
         {
-            return Ok((self.run(envelope)?, self.log_index));
+            return Ok((self.run(invocation)?, self.log_index));
         }
         let ticket = ticket_of(&key, |key| self.get(key))?;
         let reply = if self.is_compact && ticket.is_none() && matches!(key, Key::TicketReply(..)) {
             // Replies are stored only about a ticket that exists, because one that is opened later would not find them.
-            let is_open = matches!(envelope.command, Command::Open { .. });
-            match if is_open { self.open(envelope, None)? } else { self.run(envelope)? } {
+            let is_open = matches!(invocation.command, Command::Open { .. });
+            match if is_open { self.open(invocation, None)? } else { self.run(invocation)? } {
                 Err(rejection) => return Ok((Err(rejection), self.log_index)),
                 opened => opened,
             }
-        } else if let Some(stored) = stored_reply(envelope, (&key, ticket), |key| self.get(key))? {
+        } else if let Some(stored) = stored_reply(invocation, (&key, ticket), |key| self.get(key))? {
             return Ok((stored.reply, stored.log_index));
         } else {
-            self.run(envelope)?
+            self.run(invocation)?
         };
-        Ok((self.store_reply(envelope, key, reply)?, self.log_index))
+        Ok((self.store_reply(invocation, key, reply)?, self.log_index))
     }
 
     /// Stores `reply` and returns it. A ticket in it is replaced by the one that is now stored.
-    fn store_reply(&mut self, envelope: &Envelope, key: Key, reply: Reply) -> Result<Reply, ReadError> {
-        let (request, command_hash, log_index) = (envelope.request, fingerprint(envelope), self.log_index);
+    fn store_reply(&mut self, invocation: &Invocation, key: Key, reply: Reply) -> Result<Reply, ReadError> {
+        let (request, command_hash, log_index) = (invocation.request, fingerprint(invocation), self.log_index);
         let has_room = |replies: &TicketReplies| replies.inline.len() < TICKET_REPLIES_MAX;
         let mut reply = match reply {
             Err(Rejection::AccountElsewhere(_)) => return Ok(reply),
@@ -104,11 +104,11 @@ impl Tx<'_> {
     }
 }
 
-/// The key for the reply to `envelope`, unless a ticket carries it; `None` if the reply is not stored.
-pub(crate) fn reply_key(envelope: &Envelope) -> Option<Key> {
-    match envelope.command.aggregate()? {
-        Aggregate::Account(account) => Some(Key::AccountReply(account, envelope.request)),
-        Aggregate::Ticket(ticket) => Some(Key::TicketReply(ticket, envelope.request)),
+/// The key for the reply to `invocation`, unless a ticket carries it; `None` if the reply is not stored.
+pub(crate) fn reply_key(invocation: &Invocation) -> Option<Key> {
+    match invocation.command.aggregate()? {
+        Aggregate::Account(account) => Some(Key::AccountReply(account, invocation.request)),
+        Aggregate::Ticket(ticket) => Some(Key::TicketReply(ticket, invocation.request)),
         Aggregate::Revoked | Aggregate::Moves => None,
     }
 }
@@ -122,29 +122,29 @@ pub(crate) fn ticket_of(
     Ok(record!(Ticket, get(&Key::Ticket(*id))?))
 }
 
-/// The reply to `envelope` if it is a retry: the stored one, or the current ticket for commands that return a ticket.
+/// The reply to `invocation` if it is a retry: the stored one, or the current ticket for commands that return a ticket.
 /// `key` and `ticket` come from [`reply_key`] and [`ticket_of`].
 pub(crate) fn stored_reply(
-    envelope: &Envelope,
+    invocation: &Invocation,
     (key, ticket): (&Key, Option<Arc<Ticket>>),
     get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
 ) -> Result<Option<StoredReply>, ReadError> {
     let replies = ticket.as_ref().and_then(|ticket| ticket.replies.as_ref());
-    let inline = replies.and_then(|replies| replies.inline.iter().find(|inline| inline.request == envelope.request));
+    let inline = replies.and_then(|replies| replies.inline.iter().find(|inline| inline.request == invocation.request));
     let (is_same, reply, log_index, shard) = match inline {
         Some(inline) => {
-            let is_same = inline.command_hash == first_half(&fingerprint(envelope));
+            let is_same = inline.command_hash == first_half(&fingerprint(invocation));
             (is_same, Ok(Outcome::Done), inline.log_index, inline.shard)
         }
         None if replies.is_some_and(|replies| !replies.has_overflow) => return Ok(None),
         None => {
             let Some(Record::Reply(stored)) = get(key)? else { return Ok(None) };
-            (stored.command_hash == fingerprint(envelope), stored.reply, stored.log_index, stored.shard)
+            (stored.command_hash == fingerprint(invocation), stored.reply, stored.log_index, stored.shard)
         }
     };
     let reply = match (reply, ticket) {
         _ if !is_same => Err(Rejection::RequestIdReused),
-        (Ok(Outcome::Done), Some(ticket)) => match (&ticket.state, &envelope.command) {
+        (Ok(Outcome::Done), Some(ticket)) => match (&ticket.state, &invocation.command) {
             (TicketState::Refused { reason, .. }, Command::Approve { .. }) => Err(reason.clone()),
             _ => Ok(Outcome::Ticket(ticket)),
         },
@@ -160,10 +160,10 @@ fn first_half(hash: &Digest) -> [u8; 16] {
 
 /// Hashes what the caller requested. Fields added by frontends, gateways and leaders (a fresh read, a version, a
 /// location, a key) are excluded, so that a retry through another node counts as the same request.
-fn fingerprint(envelope: &Envelope) -> Digest {
+fn fingerprint(invocation: &Invocation) -> Digest {
     let c = |name: &str| Canonical::new("kindred/command/v1").bytes(name.as_bytes());
-    let signer = envelope.principal.key().map_or(KeyType::Ed25519, PublicKey::key_type);
-    match &envelope.command {
+    let signer = invocation.principal.key().map_or(KeyType::Ed25519, PublicKey::key_type);
+    match &invocation.command {
         // The home region is excluded: it comes from the claim and may change before a retry.
         Command::Register { account, claim, device_key, device, .. } => c("register")
             .bytes(request_hash::register(account, device_key, device).as_bytes())

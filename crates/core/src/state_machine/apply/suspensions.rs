@@ -8,7 +8,7 @@ use crate::limits::{
     SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
 use crate::model::{Rejection, SuspensionNotice};
-use crate::state_machine::command::{Envelope, Principal};
+use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 
@@ -16,11 +16,11 @@ impl Tx<'_> {
     /// Suspends a session and stores the primary's unlink. A repeat returns the original start time.
     pub(super) fn suspend(
         &mut self,
-        envelope: &Envelope,
+        invocation: &Invocation,
         (account, session): (&AccountId, &SessionId),
         (key, unlink): (&PublicKey, &SignedUnlink),
     ) -> StepResult {
-        if envelope.principal
+        if invocation.principal
             != (Principal::Session { session: unlink.signer, key: *key, auth_epoch: unlink.auth_epoch })
         {
             return Ok(Err(Rejection::ProofInvalid));

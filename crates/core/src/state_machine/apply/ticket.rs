@@ -8,7 +8,7 @@ use crate::crypto::canonical::sha256;
 use crate::id::{RequestId, SessionId, TicketId};
 use crate::limits;
 use crate::model::{Account, Method, Rejection, Role, Scan, Ticket, TicketOutcome, TicketState, oversized_field};
-use crate::state_machine::command::{Command, Envelope, Principal};
+use crate::state_machine::command::{Command, Invocation, Principal};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
 use crate::state_machine::{events, invariants};
@@ -92,15 +92,15 @@ impl Tx<'_> {
     }
 
     /// Opens a ticket. `existing` is the stored ticket with the same id.
-    pub(super) fn open(&mut self, envelope: &Envelope, existing: Option<Arc<Ticket>>) -> StepResult {
-        let Command::Open { ticket: id, device_key, method, requester, key, terms, code_digest } = &envelope.command
+    pub(super) fn open(&mut self, invocation: &Invocation, existing: Option<Arc<Ticket>>) -> StepResult {
+        let Command::Open { ticket: id, device_key, method, requester, key, terms, code_digest } = &invocation.command
         else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
-        if envelope.principal != Principal::Key(*device_key) {
+        if invocation.principal != Principal::Key(*device_key) {
             return Ok(Err(Rejection::ProofInvalid));
         }
-        if *id != TicketId::compose(id.region(), id.slot(), device_key, &envelope.request) {
+        if *id != TicketId::compose(id.region(), id.slot(), device_key, &invocation.request) {
             return Ok(Err(Rejection::InvalidRequest("ticket")));
         }
         if let Some(field) = oversized_field(&requester.device) {
@@ -131,7 +131,7 @@ impl Tx<'_> {
             device_key: *device_key,
             method,
             contested: false,
-            opened_by: envelope.request,
+            opened_by: invocation.request,
             requester: requester.clone(),
             key: *key,
             terms: terms.clone(),
@@ -144,10 +144,10 @@ impl Tx<'_> {
         self.advance(ticket, TicketState::Open)
     }
 
-    pub(super) fn scan(&mut self, envelope: &Envelope, id: &TicketId, scan: &Scan) -> StepResult {
+    pub(super) fn scan(&mut self, invocation: &Invocation, id: &TicketId, scan: &Scan) -> StepResult {
         let principal =
             Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
-        if envelope.principal != principal {
+        if invocation.principal != principal {
             return Ok(Err(Rejection::ProofInvalid));
         }
         let Some(ticket) = self.ticket(id)?.filter(|ticket| ticket.method == Method::Qr) else {
@@ -174,8 +174,8 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn approve(&mut self, envelope: &Envelope) -> StepResult {
-        let Command::Approve { ticket: id, approval, envelope: bytes, number } = &envelope.command else {
+    pub(super) fn approve(&mut self, invocation: &Invocation) -> StepResult {
+        let Command::Approve { ticket: id, approval, envelope: bytes, number } = &invocation.command else {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
@@ -196,7 +196,7 @@ impl Tx<'_> {
         }
         let principal =
             Principal::Session { session: scan.approver, key: scan.approver_key, auth_epoch: scan.auth_epoch };
-        if envelope.principal != principal {
+        if invocation.principal != principal {
             return Ok(Err(Rejection::ProofInvalid));
         }
         if self.now() >= ticket.deadline_ms || self.now() > scan.scanned_at_ms.saturating_add(approval.lifetime_ms) {
@@ -228,17 +228,17 @@ impl Tx<'_> {
                 approval: approval.clone(),
                 envelope: envelope_bytes,
                 approved_at_ms: self.now(),
-                approved_by: envelope.request,
+                approved_by: invocation.request,
             },
         };
         self.advance(ticket, state)
     }
 
-    pub(super) fn deny(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
+    pub(super) fn deny(&mut self, invocation: &Invocation, id: &TicketId) -> StepResult {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
         match &ticket.state {
             TicketState::Scanned(scan) => {
-                let by_approver = matches!(&envelope.principal, Principal::Session { session, key, .. }
+                let by_approver = matches!(&invocation.principal, Principal::Session { session, key, .. }
                     if *session == scan.approver && *key == scan.approver_key);
                 if !by_approver {
                     return Ok(Err(Rejection::ProofInvalid));
@@ -252,9 +252,9 @@ impl Tx<'_> {
     }
 
     /// Cancels an OPEN or SCANNED ticket. An APPROVED one must be cancelled at the account's shard instead.
-    pub(super) fn cancel(&mut self, envelope: &Envelope, id: &TicketId) -> StepResult {
+    pub(super) fn cancel(&mut self, invocation: &Invocation, id: &TicketId) -> StepResult {
         let Some(ticket) = self.ticket(id)? else { return Ok(Err(Rejection::TicketNotFound)) };
-        if envelope.principal != Principal::Key(ticket.device_key) {
+        if invocation.principal != Principal::Key(ticket.device_key) {
             return Ok(Err(Rejection::ProofInvalid));
         }
         match &ticket.state {

@@ -4,11 +4,11 @@ use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoverySt
 use kindred_core::account::bundle::Bundle;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::Canonical;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::RecoveryId;
 use kindred_core::limits::*;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Actor, AuditKind, Role};
-use kindred_core::recovery::incarnation;
 use kindred_core::state_machine::state::AccountPayload;
 
 use crate::support::*;
@@ -162,7 +162,7 @@ fn retried_start_does_not_undo_an_objection() {
     let mut f = Fixture::new();
     let start = |wait_ms| {
         let command = Command::AccountRecovery { account: account(1), step: start_step(NEW, false, wait_ms) };
-        envelope(request(5), Principal::Key(key(NEW)), command)
+        invocation(request(5), Principal::Key(key(NEW)), command)
     };
     let recovery = recovery_of(f.shard.run(start(WAIT_MS))).unwrap();
     f.object(&f.primary.clone(), recovery.id).unwrap();
@@ -197,8 +197,8 @@ fn log_order_decides_between_objection_and_completion() {
         let cancel = command(AccountRecoveryStep::Cancel { recovery: recovery.id });
         let complete = command(AccountRecoveryStep::Complete { device_key: key(NEW), ends: vec![f.primary.id] });
         let mut commands = vec![
-            envelope(request(1), Principal::Key(key(NEW)), complete),
-            envelope(request(2), f.shard.principal(&f.id, &f.laptop), cancel),
+            invocation(request(1), Principal::Key(key(NEW)), complete),
+            invocation(request(2), f.shard.principal(&f.id, &f.laptop), cancel),
         ];
         let at = usize::from(!objection_is_first);
         commands.swap(1, at);

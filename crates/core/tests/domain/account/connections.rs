@@ -1,9 +1,9 @@
 //! Gateway connections: a session has one at a time, and replacing it ends no session (I21).
 
 use crate::support::*;
+use kindred_core::disaster_recovery::incarnation::with_incarnation;
 use kindred_core::limits::LABEL_BYTES_MAX;
 use kindred_core::model::Connection;
-use kindred_core::recovery::incarnation::with_incarnation;
 
 struct Fixture {
     shard: Shard,

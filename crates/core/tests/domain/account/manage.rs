@@ -365,7 +365,7 @@ fn large_account_is_erased_in_batches() {
     let stubs = |fixture: &Fixture| fixture.shard.count(|key| matches!(key, Key::Stub(..)));
     assert_eq!((tombstones(&fixture), stubs(&fixture)), (many, 3));
     // Two Ticks in one entry read the same view, so they erase only one batch.
-    fixture.shard.entry(0, [1, 2].map(|n| envelope(request(n), Principal::Cluster, Command::Tick)).into());
+    fixture.shard.entry(0, [1, 2].map(|n| invocation(request(n), Principal::Cluster, Command::Tick)).into());
     assert_eq!((tombstones(&fixture), stubs(&fixture)), (9, many + 3 - 9));
     fixture.shard.tick(1);
     assert_eq!((tombstones(&fixture), stubs(&fixture)), (0, many + 3));

@@ -6,10 +6,10 @@ use kindred_core::limits;
 #[test]
 fn register_is_idempotent() {
     let mut shard = Shard::default();
-    let command = envelope(request(1), Principal::Key(key(1)), register(&account(1), key(1)));
+    let command = invocation(request(1), Principal::Key(key(1)), register(&account(1), key(1)));
     let first = shard.run(command.clone());
     assert_eq!(shard.run(command), first);
-    let other = envelope(request(2), Principal::Key(key(2)), register(&account(1), key(2)));
+    let other = invocation(request(2), Principal::Key(key(2)), register(&account(1), key(2)));
     assert_eq!(shard.run(other), Err(Rejection::AccountExists));
     assert_eq!(shard.effects(), [Effect::ConfirmClaim { account: account(1), claim: claim(1), home_epoch: 1 }]);
 }

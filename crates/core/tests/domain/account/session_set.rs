@@ -231,7 +231,7 @@ fn links_in_one_entry_respect_the_limit() {
     let account = fixture.account();
     let link = |n: u8| {
         let ticket = ticket_id(n, u64::from(n));
-        envelope(
+        invocation(
             request(u64::from(n)),
             Principal::Cluster,
             link(ticket, n, approval(&account, &fixture.primary, &ticket, n)),
@@ -249,7 +249,7 @@ fn links_in_one_entry_both_persist() {
     let account = shard.account(&id);
     let link = |n: u8| {
         let ticket = ticket_id(n, u64::from(n));
-        envelope(request(u64::from(n)), Principal::Cluster, link(ticket, n, approval(&account, &primary, &ticket, n)))
+        invocation(request(u64::from(n)), Principal::Cluster, link(ticket, n, approval(&account, &primary, &ticket, n)))
     };
     let replies = shard.entry(0, vec![link(50), link(51)]);
     let (first, second) = (receipt(&replies[0].0), receipt(&replies[1].0));
@@ -318,7 +318,7 @@ fn unlink_others_voids_earlier_approval() {
     let command = fixture.link_command(&fixture.primary);
     let (by, others) = (fixture.principal("primary"), fixture.others_command(&fixture.primary));
     // Even within one entry.
-    let entry = vec![envelope(request(1), by, others), envelope(request(2), Principal::Cluster, command)];
+    let entry = vec![invocation(request(1), by, others), invocation(request(2), Principal::Cluster, command)];
     let replies = fixture.shard.entry(0, entry);
     assert_eq!(replies[1].0, refused(Rejection::EpochChanged { auth_epoch: 2 }));
     assert_eq!(fixture.live(), [fixture.primary.id]);
@@ -387,7 +387,7 @@ fn second_unlink_returns_the_first_tombstone() {
 fn old_unlink_does_not_end_a_relinked_device() {
     let mut fixture = Fixture::new();
     let (id, primary, first) = (fixture.id.clone(), fixture.primary.clone(), fixture.established[0].clone());
-    let unlink = envelope(request(1), fixture.principal("primary"), unlink(&id, first.id));
+    let unlink = invocation(request(1), fixture.principal("primary"), unlink(&id, first.id));
     fixture.shard.run(unlink.clone()).unwrap();
     let again = fixture.shard.linked(&id, &primary, 10);
     assert_eq!(again.device_key, first.device_key);
@@ -449,9 +449,9 @@ fn quarantine_ends_on_the_millisecond() {
 fn request_id_cannot_be_reused_with_other_arguments() {
     let mut fixture = Fixture::new();
     let by = fixture.principal("primary");
-    let end = |session| envelope(request(1), by.clone(), unlink(&fixture.id, session));
+    let end = |session| invocation(request(1), by.clone(), unlink(&fixture.id, session));
     let (first, other) = (end(fixture.established[0].id), end(fixture.established[1].id));
-    let limit = envelope(request(1), by.clone(), Command::SetLimit { account: fixture.id.clone(), limit: 9 });
+    let limit = invocation(request(1), by.clone(), Command::SetLimit { account: fixture.id.clone(), limit: 9 });
     let (reply, index) = fixture.shard.entry(0, vec![first.clone()]).remove(0);
     let replies = fixture.shard.entry(0, vec![first, other, limit]);
     assert_eq!(replies[0], (reply, index));
@@ -464,7 +464,7 @@ fn request_id_cannot_be_reused_with_other_arguments() {
 fn rejections_are_stored_and_replies_outlive_epochs() {
     let mut fixture = Fixture::new();
     let command = unlink(&fixture.id, fixture.established[0].id);
-    let early_unlink = envelope(request(1), fixture.principal("new"), command.clone());
+    let early_unlink = invocation(request(1), fixture.principal("new"), command.clone());
     let refused = fixture.shard.run(early_unlink.clone());
     assert!(matches!(refused, Err(Rejection::QuarantinedActor { .. })));
     // The stored rejection is returned until it expires.
@@ -472,7 +472,7 @@ fn rejections_are_stored_and_replies_outlive_epochs() {
     fixture.shard.tick(1);
     assert_eq!(fixture.shard.run(early_unlink), refused);
 
-    let done = envelope(request(2), fixture.principal("primary"), command);
+    let done = invocation(request(2), fixture.principal("primary"), command);
     let answer = fixture.shard.run(done.clone());
     fixture.shard.submit(fixture.principal("primary"), fixture.others_command(&fixture.primary)).unwrap();
     assert_eq!(fixture.shard.run(done), answer, "the stored reply outlives its epoch");
@@ -482,7 +482,7 @@ fn rejections_are_stored_and_replies_outlive_epochs() {
 fn duplicate_within_one_entry_runs_once() {
     let mut fixture = Fixture::new();
     let by = fixture.principal("primary");
-    let others = envelope(request(1), by, fixture.others_command(&fixture.primary));
+    let others = invocation(request(1), by, fixture.others_command(&fixture.primary));
     let replies = fixture.shard.entry(0, vec![others.clone(), others]);
     assert_eq!(replies[0], replies[1]);
     assert_eq!(fixture.account().auth_epoch, 2);
@@ -559,8 +559,8 @@ fn apply_reports_touched_aggregates_and_effects() {
             wall_ms: 0,
             entropy: [1; 32],
             assigns_status_indexes: true,
-            is_compact: crate::IS_COMPACT,
-            commands: vec![envelope(request(1), Principal::Cluster, command)],
+            is_compact: crate::is_compact(),
+            commands: vec![invocation(request(1), Principal::Cluster, command)],
         };
         let applied = apply(&shard.memory, &entry, shard.index + 1, REGION).unwrap();
         (applied.touched, applied.effects)

@@ -11,7 +11,7 @@ use kindred_core::limits::{
     SUSPENSION_LINGERS_MS, SUSPENSION_MS_MAX, SUSPENSION_NOTICE_INTERVAL_MS, SUSPENSION_NOTICE_TTL_MS, SUSPENSIONS_MAX,
 };
 use kindred_core::model::SuspensionNotice;
-use kindred_core::state_machine::admit::{AdmissionContext, admit};
+use kindred_core::state_machine::authenticate::{AuthenticationContext, authenticate};
 use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::CommitResult;
 
@@ -62,8 +62,8 @@ impl World {
         let command = suspend_command(&self.home_account(), target, &proof, self.home.now())
             .expect("the suspension is authorized");
         let submission = submission(Principal::Key(public_key(9)), command, proof);
-        let envelope = admitted(&self.remote, REMOTE, &submission).unwrap();
-        self.remote.run(envelope)
+        let invocation = authenticated(&self.remote, REMOTE, &submission).unwrap();
+        self.remote.run(invocation)
     }
 
     /// The Unlink that the other region's leader forwards to the home region.
@@ -103,19 +103,19 @@ impl World {
 }
 
 fn submission(principal: Principal, command: Command, proof: DeviceProof) -> Submission {
-    let envelope = envelope(proof.request, principal, command);
-    Submission { envelope, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 }
+    let invocation = invocation(proof.request, principal, command);
+    Submission { invocation, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 }
 }
 
-fn run_admission(shard: &Shard, id: ShardId, submission: &Submission) -> Result<Envelope, CommitResult> {
+fn run_authentication(shard: &Shard, id: ShardId, submission: &Submission) -> Result<Invocation, CommitResult> {
     let key = if id == HOME { TICKET_KEY } else { OTHER_KEY };
     let keys = TicketKeys::new(Some(key.id()), [key]);
-    let context = AdmissionContext { cluster: &CLUSTER, shard: id, keys: &keys, now_ms: shard.now() };
-    admit(&shard.memory, &context, submission).unwrap()
+    let context = AuthenticationContext { cluster: &CLUSTER, shard: id, keys: &keys, now_ms: shard.now() };
+    authenticate(&shard.memory, &context, submission).unwrap()
 }
 
-fn admitted(shard: &Shard, id: ShardId, submission: &Submission) -> Result<Envelope, Rejection> {
-    run_admission(shard, id, submission).map_err(|refused| refused.reply.unwrap_err())
+fn authenticated(shard: &Shard, id: ShardId, submission: &Submission) -> Result<Invocation, Rejection> {
+    run_authentication(shard, id, submission).map_err(|refused| refused.reply.unwrap_err())
 }
 
 #[test]
@@ -136,11 +136,11 @@ fn suspension_denies_one_session_until_home_ends_it() {
 
     // The home region accepts it although it cannot check the other region's nonce.
     let sent = world.forwarded_unlink(&all[0]);
-    let envelope = admitted(&world.home, HOME, &sent).unwrap();
-    let tombstone = ended(&world.home.run(envelope));
+    let invocation = authenticated(&world.home, HOME, &sent).unwrap();
+    let tombstone = ended(&world.home.run(invocation));
     assert_eq!((tombstone.session.id, tombstone.reason), (laptop, EndReason::UserUnlinkedFromPrimary));
     assert_eq!(tombstone.command, request(50), "uses the primary's request id");
-    let again = run_admission(&world.home, HOME, &sent).unwrap_err();
+    let again = run_authentication(&world.home, HOME, &sent).unwrap_err();
     assert_eq!(ended(&again.reply), tombstone, "a repeat gets the stored reply");
     world.lift(&laptop, 50, true);
     assert_eq!(world.suspended()[0].unlink, None, "stays suspended while the revocation propagates");
@@ -154,16 +154,16 @@ fn foreign_nonce_is_accepted_only_for_forwarded_unlink() {
     let laptop = world.laptop.id;
     world.suspend(50, &laptop).unwrap();
     let sent = world.forwarded_unlink(&world.suspended()[0]);
-    let admit_home = |submission: &Submission| admitted(&world.home, HOME, submission);
+    let authenticate_home = |submission: &Submission| authenticated(&world.home, HOME, submission);
     let mut by_device = sent.clone();
-    by_device.envelope.principal = Principal::Key(public_key(1));
-    assert!(matches!(admit_home(&by_device), Err(Rejection::NonceStale { .. })));
+    by_device.invocation.principal = Principal::Key(public_key(1));
+    assert!(matches!(authenticate_home(&by_device), Err(Rejection::NonceStale { .. })));
     let mut another = sent.clone();
-    another.envelope.command = unlink(&world.id, world.tablet.id);
-    assert_eq!(admit_home(&another), Err(Rejection::ProofInvalid), "it names another session");
+    another.invocation.command = unlink(&world.id, world.tablet.id);
+    assert_eq!(authenticate_home(&another), Err(Rejection::ProofInvalid), "it names another session");
     let mut forged = sent;
     forged.proof.as_mut().unwrap().signature.0[5] ^= 1;
-    assert_eq!(admit_home(&forged), Err(Rejection::ProofInvalid));
+    assert_eq!(authenticate_home(&forged), Err(Rejection::ProofInvalid));
 }
 
 #[test]
@@ -176,8 +176,8 @@ fn rejected_unlink_lifts_the_suspension() {
         let lock = Command::Lock { account: world.id.clone(), locked };
         world.home.by_operator(lock).unwrap();
     }
-    let envelope = admitted(&world.home, HOME, &sent).unwrap();
-    assert!(matches!(world.home.run(envelope), Err(Rejection::EpochChanged { .. })));
+    let invocation = authenticated(&world.home, HOME, &sent).unwrap();
+    assert!(matches!(world.home.run(invocation), Err(Rejection::EpochChanged { .. })));
     let before = world.remote.index;
     world.lift(&laptop, 49, false);
     assert_eq!(world.suspended().len(), 1, "Lift named a different request");
@@ -217,19 +217,26 @@ fn suspension_needs_a_valid_unlink_by_the_primary() {
     // The stored unlink must be what was signed, with the primary's known key.
     let command = suspend_command(&known, &laptop, &proof, now_ms).unwrap();
     let Command::Suspend { account, session, key, unlink } = command.clone() else { panic!("{command:?}") };
-    let admit_remote = |command: Command, proof: &DeviceProof| {
+    let authenticate_remote = |command: Command, proof: &DeviceProof| {
         let submission = submission(Principal::Cluster, command, proof.clone());
-        admitted(&world.remote, REMOTE, &submission)
+        authenticated(&world.remote, REMOTE, &submission)
     };
     let other = |key, session, unlink| Command::Suspend { account: account.clone(), session, key, unlink };
-    assert_eq!(admit_remote(other(public_key(2), session, unlink.clone()), &proof), Err(Rejection::ProofInvalid));
-    assert_eq!(admit_remote(other(key, world.tablet.id, unlink.clone()), &proof), Err(Rejection::ProofInvalid));
+    assert_eq!(
+        authenticate_remote(other(public_key(2), session, unlink.clone()), &proof),
+        Err(Rejection::ProofInvalid)
+    );
+    assert_eq!(authenticate_remote(other(key, world.tablet.id, unlink.clone()), &proof), Err(Rejection::ProofInvalid));
     let unsigned = SignedUnlink { auth_epoch: 9, ..unlink };
-    assert_eq!(admit_remote(other(key, session, unsigned), &proof), Err(Rejection::ProofInvalid));
-    assert!(admit_remote(command.clone(), &proof).is_ok());
+    assert_eq!(authenticate_remote(other(key, session, unsigned), &proof), Err(Rejection::ProofInvalid));
+    assert!(authenticate_remote(command.clone(), &proof).is_ok());
     let stale = DeviceProof { nonce: nonce(&TICKET_KEY, HOME, 0).to_vec(), ..proof.clone() };
     let unlink = SignedUnlink::new(&stale).unwrap();
-    assert_eq!(admit_remote(other(key, session, unlink), &stale), Err(Rejection::ProofInvalid), "the nonce is signed");
+    assert_eq!(
+        authenticate_remote(other(key, session, unlink), &stale),
+        Err(Rejection::ProofInvalid),
+        "the nonce is signed"
+    );
 
     // The home region does not store suspensions.
     let by_primary = session_principal(&known, &world.primary);

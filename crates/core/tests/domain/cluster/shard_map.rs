@@ -3,9 +3,9 @@
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::shard_map::Stage;
 use kindred_core::cluster::slots::Slots;
+use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::limits::SHARDS_PER_REGION_MAX;
 use kindred_core::migration::account::MoveStep;
-use kindred_core::recovery::repair::{LostSession, Repair};
 
 use crate::support::samples::Samples;
 use crate::support::*;

@@ -67,7 +67,7 @@ fn retried_begin_starts_one_attempt() {
     let timeouts = [Timeouts::default(), Timeouts::default(), Timeouts { stall_ms: 5_000, ..Timeouts::default() }];
     let replies = timeouts.map(|timeouts| {
         let command = world.command(begin_step(timeouts));
-        world.shard.run(envelope(request(1), by.clone(), command))
+        world.shard.run(invocation(request(1), by.clone(), command))
     });
     assert_eq!((replies, world.handoff().attempt), ([DONE, DONE, Err(Rejection::RequestIdReused)], 1));
 }

@@ -40,7 +40,7 @@ impl World {
         world
     }
 
-    fn entry(&mut self, at: usize, elapsed_ms: u64, envelope: Envelope) -> Reply {
+    fn entry(&mut self, at: usize, elapsed_ms: u64, invocation: Invocation) -> Reply {
         let (memory, index) = &mut self.shards[at];
         *index += 1;
         let mut entropy = [u8::try_from(at).unwrap(); 32];
@@ -50,8 +50,8 @@ impl World {
             wall_ms: *index,
             entropy,
             assigns_status_indexes: true,
-            is_compact: crate::IS_COMPACT,
-            commands: vec![envelope],
+            is_compact: crate::is_compact(),
+            commands: vec![invocation],
         };
         let applied = apply(memory, &entry, *index, region(at)).unwrap();
         assert_eq!(applied, apply(memory, &entry, *index, region(at)).unwrap(), "I14");
@@ -61,7 +61,7 @@ impl World {
 
     fn submit(&mut self, at: usize, by: Principal, command: Command) -> Reply {
         self.counter += 1;
-        self.entry(at, 1, envelope(request(self.counter), by, command))
+        self.entry(at, 1, invocation(request(self.counter), by, command))
     }
 
     fn by_cluster(&mut self, at: usize, command: Command) -> Reply {
@@ -305,7 +305,7 @@ fn stored_reply_survives_migration() {
     let (by, _) = world.unlink(OLD, first);
     let keep = world.primary(OLD).1.id;
     let others = Command::UnlinkOthers { account: world.ann.clone(), keep, set_version: 3 };
-    let original = envelope(RequestId([5; 16]), by, others);
+    let original = invocation(RequestId([5; 16]), by, others);
     let result = world.entry(OLD, 1, original.clone());
     assert!(matches!(&result, Ok(Outcome::EndedOthers { tombstones, .. }) if tombstones.len() == 2), "{result:?}");
     world.migrate(OLD, NEW);
@@ -395,7 +395,7 @@ fn register_retry_after_migration_gets_same_reply() {
     let register = Command::Register { account: ann, claim: claim(1), home, device_key: key(1), device };
     let primary = world.primary(OLD).1.id;
     world.migrate(OLD, NEW);
-    let again = world.entry(NEW, 1, envelope(original, Principal::Key(key(1)), register));
+    let again = world.entry(NEW, 1, invocation(original, Principal::Key(key(1)), register));
     assert!(matches!(again, Ok(Outcome::Registered { session, .. }) if session == primary), "{again:?}");
 }
 
@@ -479,7 +479,7 @@ fn migration_preserves_remaining_quarantine() {
     let companion = world.linked(OLD, 2);
     let sleep = |world: &mut World, at: usize, hours: u64| {
         for _ in 0..hours * HOUR_MS / 5_000 {
-            let _ = world.entry(at, 5_000, envelope(request(0), Principal::Cluster, Command::Tick));
+            let _ = world.entry(at, 5_000, invocation(request(0), Principal::Cluster, Command::Tick));
         }
     };
     sleep(&mut world, OLD, 20);

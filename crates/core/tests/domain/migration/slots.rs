@@ -84,7 +84,7 @@ impl World {
     fn unlink(&mut self, at: ShardId) -> Reply {
         let by = self.source.principal(&self.ann, &self.primary);
         let command = unlink(&self.ann, self.laptop.id);
-        if at == SOURCE { &mut self.source } else { &mut self.destination }.run(envelope(request(7), by, command))
+        if at == SOURCE { &mut self.source } else { &mut self.destination }.run(invocation(request(7), by, command))
     }
 
     /// Whether the source and the destination serve ann. A shard that does not must answer WrongShard.

@@ -19,7 +19,7 @@ struct Pairing {
     ticket: TicketId,
 }
 
-fn open(n: u8, opened_by: u64, account: &AccountId) -> Envelope {
+fn open(n: u8, opened_by: u64, account: &AccountId) -> Invocation {
     let method = Method::Code { account: account.clone(), wrong_tries: 3 };
     let requester = Requester { location: format!("place {n}"), ..Requester::default() };
     let command = Command::Open {
@@ -31,7 +31,7 @@ fn open(n: u8, opened_by: u64, account: &AccountId) -> Envelope {
         terms: None,
         code_digest: None,
     };
-    envelope(request(opened_by), Principal::Key(key(n)), command)
+    invocation(request(opened_by), Principal::Key(key(n)), command)
 }
 
 impl Pairing {
@@ -63,7 +63,7 @@ impl Pairing {
 
     fn attempt_as(&mut self, id: RequestId, guess: u8) -> Reply {
         let (principal, command) = self.scan_command(&self.ann.0, &self.ann.1, guess);
-        self.shard.run(envelope(id, principal, command))
+        self.shard.run(invocation(id, principal, command))
     }
 
     fn submit_approval(&mut self, number: Option<MatchNumber>) -> Reply {

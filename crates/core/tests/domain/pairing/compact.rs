@@ -3,12 +3,12 @@
 use std::cell::RefCell;
 
 use kindred_core::account::suspension::Suspension;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::Digest;
 use kindred_core::limits::{QR_TICKET_TTL_MS, RESULT_TTL_MS, TICKET_REPLIES_MAX};
 use kindred_core::linking::terms::{StepUp, TicketTerms};
 use kindred_core::model::{Deletion, RevocationBatch};
-use kindred_core::recovery::incarnation;
-use kindred_core::state_machine::admit::examine;
+use kindred_core::state_machine::authenticate::examine;
 use kindred_core::state_machine::command::{Decision, Submission};
 use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::query::answer;
@@ -59,9 +59,9 @@ impl View for Counting<'_> {
 /// The requests that link the device with `key(n)` to `account(of)` within one shard.
 struct Pairing {
     ticket: TicketId,
-    open: Envelope,
-    scan: Envelope,
-    approve: Envelope,
+    open: Invocation,
+    scan: Invocation,
+    approve: Invocation,
     /// The Link that the saga would send.
     link: Command,
 }
@@ -85,9 +85,9 @@ impl Pairing {
         let approval = approval(&account, primary, &ticket, n);
         Self {
             ticket,
-            open: envelope(request(0), Principal::Key(device_key), open),
-            scan: envelope(id(1), principal.clone(), Command::Scan { ticket, scan: scan(&account, primary) }),
-            approve: envelope(id(2), principal, approve(ticket, approval.clone())),
+            open: invocation(request(0), Principal::Key(device_key), open),
+            scan: invocation(id(1), principal.clone(), Command::Scan { ticket, scan: scan(&account, primary) }),
+            approve: invocation(id(2), principal, approve(ticket, approval.clone())),
             link: link(ticket, n, approval),
         }
     }
@@ -118,19 +118,20 @@ fn shard() -> Shard {
 }
 
 /// Admits and applies `commands` as one entry. Returns the keys written, and the keys that each of the two missed.
-fn measure(shard: &mut Shard, commands: Vec<Envelope>) -> (Vec<Key>, [Vec<Key>; 2]) {
+fn measure(shard: &mut Shard, commands: Vec<Invocation>) -> (Vec<Key>, [Vec<Key>; 2]) {
     let view = Counting { memory: &shard.memory, missed: RefCell::default() };
     answer(&view, &TICKET_KEYS, 0, &Query::Account(account(1))).unwrap();
-    for envelope in commands.iter().cloned() {
-        let submission = Submission { envelope, proof: None, possession: None, reference: None, propose_within_ms: 1 };
+    for invocation in commands.iter().cloned() {
+        let submission =
+            Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: 1 };
         assert!(examine(&view, &context(shard.now()), &submission).unwrap().is_ok());
     }
-    let missed_by_admit = view.missed.take();
+    let missed_by_authenticate = view.missed.take();
     let is_compact = shard.is_compact;
     let entry =
         Entry { elapsed_ms: 0, wall_ms: 0, entropy: [0; 32], assigns_status_indexes: true, is_compact, commands };
     let written = apply(&view, &entry, shard.index + 1, REGION).unwrap().changes.into_iter().map(|(key, _)| key);
-    let missed = [missed_by_admit, view.missed.take()];
+    let missed = [missed_by_authenticate, view.missed.take()];
     assert!(shard.entry(0, entry.commands).iter().all(|(reply, _)| reply.is_ok()));
     (written.collect(), missed)
 }
@@ -141,7 +142,7 @@ fn link_writes_three_keys_and_misses_none() {
     let mut shard = shard();
     (2..=10).for_each(|of| _ = shard.registered(of));
     let all: Vec<_> = (1..=10).map(|of| Pairing::new(&shard, of, 100 + of)).collect();
-    let mut step = |of: fn(&Pairing) -> &Envelope| {
+    let mut step = |of: fn(&Pairing) -> &Invocation| {
         let (written, missed) = measure(&mut shard, all.iter().map(of).cloned().collect());
         let shared = written.iter().filter(|key| matches!(key, Key::Shard | Key::Timer(_, Timer::Removals(_)))).count();
         (written.len() - shared, shared, missed)
@@ -172,19 +173,19 @@ fn retries_find_replies_in_the_ticket_and_beyond_it() {
     let mut shard = shard();
     let pairing = Pairing::scanned(&mut shard);
     let mut requests = vec![(pairing.open.clone(), shard.index - 1), (pairing.scan.clone(), shard.index)];
-    let rescans = (50..54).map(|id| Envelope { request: request(id), ..pairing.scan.clone() });
-    for envelope in rescans.chain([pairing.approve.clone()]) {
-        shard.run(envelope.clone()).unwrap();
-        requests.push((envelope, shard.index));
+    let rescans = (50..54).map(|id| Invocation { request: request(id), ..pairing.scan.clone() });
+    for invocation in rescans.chain([pairing.approve.clone()]) {
+        shard.run(invocation.clone()).unwrap();
+        requests.push((invocation, shard.index));
     }
     assert_eq!(shard.count(|key| matches!(key, Key::TicketReply(..))), requests.len() - TICKET_REPLIES_MAX);
     shard.sleep(RESULT_TTL_MS - 1);
     shard.tick(1);
     let linked = Ok(Outcome::Ticket(shard.ticket(&pairing.ticket).into()));
-    for (envelope, log_index) in requests {
-        let other = Envelope { command: Command::Deny { ticket: pairing.ticket }, ..envelope.clone() };
+    for (invocation, log_index) in requests {
+        let other = Invocation { command: Command::Deny { ticket: pairing.ticket }, ..invocation.clone() };
         let replies = [(linked.clone(), log_index), (Err(Rejection::RequestIdReused), log_index)];
-        assert_eq!(shard.entry(0, vec![envelope, other]), replies);
+        assert_eq!(shard.entry(0, vec![invocation, other]), replies);
     }
     shard.sleep(1);
     shard.tick(1);

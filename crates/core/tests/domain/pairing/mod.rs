@@ -1,6 +1,6 @@
 //! Tests of tickets and typed codes.
 
-mod code_admission;
+mod code_authentication;
 mod codes;
 mod compact;
 mod same_shard;

@@ -34,7 +34,7 @@ impl Fixture {
             terms: None,
             code_digest: None,
         };
-        self.shard.run(envelope(opened_by, Principal::Key(key(n)), open)).unwrap();
+        self.shard.run(invocation(opened_by, Principal::Key(key(n)), open)).unwrap();
         let scan = scan(&self.account(), &self.primary);
         self.shard.submit(self.principal(), Command::Scan { ticket, scan }).unwrap();
         ticket
@@ -48,11 +48,11 @@ impl Fixture {
         approval(&self.account(), &self.primary, ticket, n)
     }
 
-    fn prepare_approval(&mut self, n: u8, kind: ApprovalKind) -> (TicketId, Envelope) {
+    fn prepare_approval(&mut self, n: u8, kind: ApprovalKind) -> (TicketId, Invocation) {
         let ticket = self.scanned(n);
         self.counter += 1;
         let approval = Approval { kind, ..self.approval(&ticket, n) };
-        (ticket, envelope(request(8_000 + self.counter), self.principal(), approve(ticket, approval)))
+        (ticket, invocation(request(8_000 + self.counter), self.principal(), approve(ticket, approval)))
     }
 
     fn outbox(&self) -> usize {

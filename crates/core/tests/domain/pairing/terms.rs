@@ -10,8 +10,8 @@ use kindred_core::id::Digest;
 use kindred_core::limits::{CODES_OVER_MAX, OPEN_NONCE_TTL_MS, TICKET_KEPT_MS, UNSCANNED_TICKET_KEPT_MS};
 use kindred_core::linking::terms::{StepUp, TicketTerms};
 use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
-use kindred_core::state_machine::admit::admit;
 use kindred_core::state_machine::apply::link_command;
+use kindred_core::state_machine::authenticate::authenticate;
 use kindred_core::state_machine::command::Submission;
 
 use crate::support::signing::*;
@@ -65,7 +65,7 @@ impl Fixture {
         let code_digest = (method != Method::Qr && terms.is_some()).then(|| digest(&ticket));
         let region_key = Some(TICKET_KEY.id());
         let open = Command::Open { ticket, device_key: key(n), method, requester, key: region_key, terms, code_digest };
-        self.shard.run(envelope(request(1), Principal::Key(key(n)), open)).unwrap();
+        self.shard.run(invocation(request(1), Principal::Key(key(n)), open)).unwrap();
         self.deliver();
         ticket
     }
@@ -285,21 +285,22 @@ fn signed_open() -> (TicketId, Submission) {
     let (nonce, unsigned) = (nonce(&TICKET_KEY, SHARD, 0).to_vec(), Signature([0; 64]));
     let mut proof = DeviceProof { account: None, session: None, request, auth_epoch: 0, nonce, signature: unsigned };
     proof.signature = signature(2, &proof_bytes(&CLUSTER, method, &proof, &hash));
-    let envelope = envelope(request, Principal::Key(device_key), command);
-    (ticket, Submission { envelope, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 })
+    let invocation = invocation(request, Principal::Key(device_key), command);
+    (ticket, Submission { invocation, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 })
 }
 
 #[test]
 fn replayed_open_does_not_revive_a_removed_ticket() {
     let (mut shard, (ticket, open)) = (Shard::default(), signed_open());
-    let admit_at = |shard: &Shard, now_ms| admit(&shard.memory, &context(now_ms), &open).unwrap().map_err(Box::new);
-    let admitted = admit_at(&shard, OPEN_NONCE_TTL_MS).unwrap();
-    assert!(matches!(admitted.command, Command::Open { code_digest, .. } if code_digest == Some(digest(&ticket))));
-    shard.run(admitted).unwrap();
+    let authenticate_at =
+        |shard: &Shard, now_ms| authenticate(&shard.memory, &context(now_ms), &open).unwrap().map_err(Box::new);
+    let authenticated = authenticate_at(&shard, OPEN_NONCE_TTL_MS).unwrap();
+    assert!(matches!(authenticated.command, Command::Open { code_digest, .. } if code_digest == Some(digest(&ticket))));
+    shard.run(authenticated).unwrap();
     shard.submit(Principal::Key(public_key(2)), Command::Cancel { ticket }).unwrap();
 
     pass(&mut shard, UNSCANNED_TICKET_KEPT_MS - 1, &[]);
-    assert_eq!(reply_name(&admit_at(&shard, shard.now()).unwrap_err().reply), "cancelled");
+    assert_eq!(reply_name(&authenticate_at(&shard, shard.now()).unwrap_err().reply), "cancelled");
     pass(&mut shard, 1, &[]);
-    assert_eq!(reply_name(&admit_at(&shard, shard.now()).unwrap_err().reply), "NonceStale");
+    assert_eq!(reply_name(&authenticate_at(&shard, shard.now()).unwrap_err().reply), "NonceStale");
 }

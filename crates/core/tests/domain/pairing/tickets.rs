@@ -254,8 +254,10 @@ fn cancel_and_link_race_has_one_winner() {
             let decision = Decision::Cancelled;
             let decide = Command::DecideTicket { account: account.clone(), ticket: pairing.ticket, decision };
             let link = link(pairing.ticket, NEW, pairing.approval());
-            let mut commands =
-                vec![envelope(request(1), Principal::Cluster, link), envelope(request(2), Principal::Cluster, decide)];
+            let mut commands = vec![
+                invocation(request(1), Principal::Cluster, link),
+                invocation(request(2), Principal::Cluster, decide),
+            ];
             if cancel_first {
                 commands.reverse();
             }
@@ -286,7 +288,7 @@ fn cancel_and_link_race_has_one_winner() {
 fn retry_returns_the_current_ticket() {
     let mut pairing = Pairing::at("scanned");
     let by_ann = pairing.by_ann();
-    let approve = envelope(request(1), by_ann, approve(pairing.ticket, pairing.approval()));
+    let approve = invocation(request(1), by_ann, approve(pairing.ticket, pairing.approval()));
     let (first, decided_at) = pairing.shard.entry(0, vec![approve.clone()]).remove(0);
     assert_eq!(reply_name(&first), "approved");
     let outcome = pairing.linked();
@@ -397,7 +399,7 @@ fn removal_backlog_clears_in_one_round() {
     }
     assert!(ticks <= limits::TICKS_AT_ONCE_MAX, "{ticks}");
     // Tick itself expires a compact ticket.
-    let expected = if crate::IS_COMPACT { (0, "expired") } else { (1, "open") };
+    let expected = if crate::is_compact() { (0, "expired") } else { (1, "open") };
     assert_eq!((find(&pairing.shard, is_deadline), pairing.state()), expected);
 }
 
@@ -422,7 +424,7 @@ fn two_ticks_in_one_entry_do_not_remove_what_was_written_between_them() {
     let mut pairing = Pairing::at("open");
     pairing.step("late expire").unwrap();
     pairing.shard.sleep(limits::RESULT_TTL_MS);
-    let tick = || envelope(request(0), Principal::Cluster, Command::Tick);
+    let tick = || invocation(request(0), Principal::Cluster, Command::Tick);
     pairing.shard.entry(0, vec![tick(), open(NEW, OPENED_BY), tick()]);
     assert_eq!(pairing.state(), "open", "the reopened ticket survives");
     let reopened_at = pairing.shard.index;

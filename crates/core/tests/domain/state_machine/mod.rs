@@ -1,6 +1,6 @@
-//! Tests of admission, queries and invariants, and the comparison with a reference model.
+//! Tests of authentication, queries and invariants, and the comparison with a reference model.
 
-mod admission;
+mod authentication;
 mod invariants;
 mod queries;
 mod records;

@@ -9,12 +9,12 @@ use kindred_core::model::{
     TicketState,
 };
 use kindred_core::state_machine::apply::link_command;
-use kindred_core::state_machine::command::{Command, Decision, Envelope, Principal};
+use kindred_core::state_machine::command::{Command, Decision, Invocation, Principal};
 use kindred_core::state_machine::outcome::{Outcome, Reply};
 use kindred_core::state_machine::state::{Key, Record};
 
 use super::model::{self, Caller, Op, Tamper};
-use super::{ENVELOPE, REGION, Shard, account, claim, envelope, key, operator, request, ticket_id, unknown_session};
+use super::{ENVELOPE, REGION, Shard, account, claim, invocation, key, operator, request, ticket_id, unknown_session};
 
 /// A real shard, with the mapping between its ids and the model's numbers.
 #[derive(Clone, Default)]
@@ -41,7 +41,7 @@ fn opened_by(t: u8) -> u64 {
 }
 
 impl Bridge {
-    pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<String> {
+    pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Invocation>) -> Vec<String> {
         let replies = self.shard.entry(elapsed_ms, commands);
         for record in self.shard.memory.records.values() {
             let Record::Account(account) = record else { continue };
@@ -80,7 +80,7 @@ impl Bridge {
     }
 
     /// Builds the command for `op` from the state before its entry; `None` if that is impossible.
-    pub fn command(&self, number: u64, op: &Op) -> Option<Envelope> {
+    pub fn command(&self, number: u64, op: &Op) -> Option<Invocation> {
         let (principal, command) = match *op {
             Op::Claim { a, claim: c } => {
                 (Principal::Cluster, Command::Claim { account: account(a), claim: claim(c), home: REGION })
@@ -135,10 +135,10 @@ impl Bridge {
             Op::Tick => (Principal::Cluster, Command::Tick),
             _ => return self.ticket_command(number, op),
         };
-        Some(envelope(request(number), principal, command))
+        Some(invocation(request(number), principal, command))
     }
 
-    fn ticket_command(&self, number: u64, op: &Op) -> Option<Envelope> {
+    fn ticket_command(&self, number: u64, op: &Op) -> Option<Invocation> {
         let number = if let Op::Open { t, .. } = *op { opened_by(t) } else { number };
         let of_device = |t: u8, forged: bool| Principal::Key(key(if forged { 250 } else { model::ticket_key(t) }));
         let (principal, command) = match *op {
@@ -193,17 +193,17 @@ impl Bridge {
             }
             _ => return None,
         };
-        Some(envelope(request(number), principal, command))
+        Some(invocation(request(number), principal, command))
     }
 
     /// The saga's Link, checked to equal the one that production code builds.
-    fn link(&self, t: u8, approval: &model::Approval) -> Envelope {
+    fn link(&self, t: u8, approval: &model::Approval) -> Invocation {
         let mut command = super::link(ticket(t), model::ticket_key(t), self.approval(t, approval));
         if let Command::Link { approver_key, .. } = &mut command {
             *approver_key = Some(key(approval.key));
         }
         let link =
-            Envelope { policy_version: 0, ..envelope(super::RequestId(ticket(t).0), Principal::Cluster, command) };
+            Invocation { policy_version: 0, ..invocation(super::RequestId(ticket(t).0), Principal::Cluster, command) };
         if let Some(Record::Ticket(ticket)) = self.shard.memory.records.get(&Key::Ticket(ticket(t)))
             && let TicketState::Approved { approval: existing, .. } = &ticket.state
             && *existing == self.approval(t, approval)

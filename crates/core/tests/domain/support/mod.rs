@@ -21,7 +21,7 @@ pub use kindred_core::model::{
     Ticket, TicketOutcome, TicketState, Tombstone,
 };
 pub use kindred_core::state_machine::apply::apply;
-pub use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal};
+pub use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
 pub use kindred_core::state_machine::memory::Memory;
 pub use kindred_core::state_machine::outcome::{Effect, Outcome, Reply};
 pub use kindred_core::state_machine::query::{Answer, Query};
@@ -51,7 +51,7 @@ pub struct Shard {
 impl Default for Shard {
     fn default() -> Self {
         let (memory, checker) = Default::default();
-        Self { memory, index: 0, is_compact: crate::IS_COMPACT, counter: 0, skip_checks: false, checker }
+        Self { memory, index: 0, is_compact: crate::is_compact(), counter: 0, skip_checks: false, checker }
     }
 }
 
@@ -64,11 +64,11 @@ impl Shard {
     }
 
     /// Applies one entry, checks that doing so is deterministic (I14), and checks the invariants.
-    pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<(Reply, u64)> {
+    pub fn entry(&mut self, elapsed_ms: u64, commands: Vec<Invocation>) -> Vec<(Reply, u64)> {
         self.index += 1;
         let mut entropy = [0; 32];
         entropy[..8].copy_from_slice(&self.index.to_be_bytes());
-        let limits = commands.iter().filter_map(|envelope| match envelope.command {
+        let limits = commands.iter().filter_map(|invocation| match invocation.command {
             Command::SetLimit { limit, .. } => Some(limit),
             _ => None,
         });
@@ -98,14 +98,14 @@ impl Shard {
         self.skip_checks = true;
     }
 
-    pub fn run(&mut self, envelope: Envelope) -> Reply {
-        self.entry(0, vec![envelope]).remove(0).0
+    pub fn run(&mut self, invocation: Invocation) -> Reply {
+        self.entry(0, vec![invocation]).remove(0).0
     }
 
     /// One command under a fresh request id.
     pub fn submit(&mut self, principal: Principal, command: Command) -> Reply {
         self.counter += 1;
-        self.run(envelope(request(1 << 40 | self.counter), principal, command))
+        self.run(invocation(request(1 << 40 | self.counter), principal, command))
     }
 
     pub fn by_cluster(&mut self, command: Command) -> Reply {
@@ -263,8 +263,8 @@ pub fn ticket_id(n: u8, opened_by: u64) -> TicketId {
     TicketId::compose(OTHER_REGION, Slot::of(key(n).as_bytes()), &key(n), &request(opened_by))
 }
 
-pub fn envelope(request: RequestId, principal: Principal, command: Command) -> Envelope {
-    Envelope { request, policy_version: 3, principal, command }
+pub fn invocation(request: RequestId, principal: Principal, command: Command) -> Invocation {
+    Invocation { request, policy_version: 3, principal, command }
 }
 
 pub fn operator() -> Principal {
@@ -279,7 +279,7 @@ pub fn register(account: &AccountId, device_key: PublicKey) -> Command {
     Command::Register { account: account.clone(), claim: claim(1), home: REGION, device_key, device: Device::default() }
 }
 
-pub fn open(n: u8, opened_by: u64) -> Envelope {
+pub fn open(n: u8, opened_by: u64) -> Invocation {
     let command = Command::Open {
         ticket: ticket_id(n, opened_by),
         device_key: key(n),
@@ -289,7 +289,7 @@ pub fn open(n: u8, opened_by: u64) -> Envelope {
         terms: None,
         code_digest: None,
     };
-    envelope(request(opened_by), Principal::Key(key(n)), command)
+    invocation(request(opened_by), Principal::Key(key(n)), command)
 }
 
 pub fn scan(account: &Account, session: &Session) -> Scan {
@@ -309,7 +309,7 @@ pub fn session_principal(account: &Account, session: &Session) -> Principal {
     Principal::Session { session: session.id, key: session.device_key, auth_epoch: account.auth_epoch }
 }
 
-/// A valid approval for the device with `key(n)`. The signature is a placeholder, because only `admit` verifies it.
+/// A valid approval for the device with `key(n)`. The signature is a placeholder, because only `authenticate` verifies it.
 pub fn approval(account: &Account, approver: &Session, ticket: &TicketId, n: u8) -> Approval {
     Approval {
         kind: ApprovalKind::Link,

@@ -200,13 +200,13 @@ impl Model {
 
     fn stored_reply(&self, op: &Op, scope: &str, request: u64) -> Option<&(String, String, u64)> {
         let separate = self.replies.get(&(scope.to_owned(), request));
-        let Some(t) = op.ticket().filter(|_| crate::IS_COMPACT) else { return separate };
+        let Some(t) = op.ticket().filter(|_| crate::is_compact()) else { return separate };
         let ticket = self.tickets.get(&t)?;
         ticket.replies.get(&request).or(separate.filter(|_| ticket.has_other_replies))
     }
 
     fn store_reply(&mut self, op: &Op, (scope, request): (String, u64), stored: (String, String, u64)) {
-        if let Some(t) = op.ticket().filter(|_| crate::IS_COMPACT) {
+        if let Some(t) = op.ticket().filter(|_| crate::is_compact()) {
             let Some(ticket) = self.tickets.get_mut(&t) else { return };
             if !stored.1.starts_with("no ") && ticket.replies.len() < 4 {
                 ticket.replies.insert(request, stored);
@@ -466,7 +466,7 @@ impl Model {
             Op::Tick => {
                 self.tickets.retain(|_, t| !matches!(t.phase, Phase::Closed(_)) || now < t.closed_at + 24 * HOUR_MS);
                 self.replies.retain(|_, (_, _, at)| now < *at + 24 * HOUR_MS);
-                let compact: Vec<_> = self.tickets.keys().copied().filter(|_| crate::IS_COMPACT).collect();
+                let compact: Vec<_> = self.tickets.keys().copied().filter(|_| crate::is_compact()).collect();
                 compact.into_iter().for_each(|t| _ = self.accept_ticket_op(&Op::Expire { t }));
                 "done".into()
             }

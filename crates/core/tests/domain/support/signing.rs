@@ -1,14 +1,14 @@
-//! Real keys and signatures, for the tests of admission.
+//! Real keys and signatures, for the tests of authentication.
 
 use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_core::id::{ClusterId, PublicKey, ShardId, Signature};
-use kindred_core::state_machine::admit::AdmissionContext;
+use kindred_core::state_machine::authenticate::AuthenticationContext;
 
 pub const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
 pub const SHARD: ShardId = ShardId(100);
 
-pub fn context(now_ms: u64) -> AdmissionContext<'static> {
-    AdmissionContext { cluster: &CLUSTER, shard: SHARD, keys: &super::TICKET_KEYS, now_ms }
+pub fn context(now_ms: u64) -> AuthenticationContext<'static> {
+    AuthenticationContext { cluster: &CLUSTER, shard: SHARD, keys: &super::TICKET_KEYS, now_ms }
 }
 
 pub fn public_key(n: u8) -> PublicKey {

@@ -6,15 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kindred_client::{Approve, Client, Device, LinkedDevice};
-use kindred_core::cluster::membership::ShardStatus;
-use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::handoff::{Manifest, Timeouts};
-use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId, TicketId};
+use kindred_core::id::{AccountId, RegionIndex, ShardId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Requester};
-use kindred_core::state_machine::command::Submission;
-use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
-use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_frontend::middleware::authz::rule_for;
 use kindred_frontend::middleware::router::Router;
@@ -23,8 +18,7 @@ use kindred_wire::caller::{Caller, Role};
 use kindred_wire::convert::approvals::decode_answer;
 use kindred_wire::pb::error::v1::{Reason, Refusal};
 use kindred_wire::pb::{FILE_DESCRIPTOR_SET, account as account_pb, admin, edge, pairing, session};
-use kindred_wire::routing::subscribers::Subscribers;
-use kindred_wire::shards::{BoxFuture, Consistency, ReadResult, ShardError, Shards};
+use kindred_wire::shards::{ShardError, Shards};
 use kindred_wire::status::metadata;
 use prost::Message;
 use prost_types::field_descriptor_proto::{Label, Type};
@@ -101,7 +95,7 @@ impl Fixture {
         let served =
             |shards| Router::new(&routes(shards, Arc::new(FailpointLog::default()), &cluster.env), &cluster.env);
         let routes = served(shards.clone() as Arc<dyn Shards>);
-        let unresponsive = served(Arc::new(UnresponsiveShards(shards)));
+        let unresponsive = served(Arc::new(shards.unresponsive()));
         let reference = cluster.groups.reference(&scanned.1.ticket);
         Self {
             cluster,
@@ -380,36 +374,4 @@ pub fn repeated_fields(method: &str) -> Vec<Vec<u32>> {
         }
     }
     lists
-}
-
-struct UnresponsiveShards(Arc<MemoryShards>);
-
-impl Shards for UnresponsiveShards {
-    fn cluster(&self) -> Option<ClusterId> {
-        self.0.cluster()
-    }
-    fn map(&self) -> Arc<ShardMap> {
-        self.0.map()
-    }
-    fn region(&self) -> RegionIndex {
-        self.0.region()
-    }
-    fn submit(&self, _: ShardId, _: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
-        Box::pin(std::future::pending())
-    }
-    fn query(&self, _: ShardId, _: Query, _: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
-        Box::pin(std::future::pending())
-    }
-    fn changed(&self, _: ShardId, _: Aggregate, _: u64) -> BoxFuture<'static, ()> {
-        Box::pin(std::future::pending())
-    }
-    fn subscribers(&self) -> &Arc<Subscribers> {
-        self.0.subscribers()
-    }
-    fn backup(&self) -> BoxFuture<'_, Result<kindred_wire::shards::BackupMessages, Status>> {
-        Box::pin(std::future::pending())
-    }
-    fn shard_status(&self, _: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
-        Box::pin(std::future::pending())
-    }
 }

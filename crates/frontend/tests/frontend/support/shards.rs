@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{self, ShardStatus};
 use kindred_core::cluster::registry::{Node, Registry, RegistryStep, Site};
 use kindred_core::cluster::settings::{ISSUER, Settings};
@@ -12,23 +13,29 @@ use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::TicketKey;
 use kindred_core::crypto::region_keys::{KeyStep, Purpose, RegionKeys};
+use kindred_core::crypto::signatures::{SignedMessage, verify};
 use kindred_core::crypto::ticket_keys::TicketKeys;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId, TicketId};
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps};
 use kindred_core::model::Stub;
-use kindred_core::recovery::incarnation;
-use kindred_core::state_machine::admit::{AdmissionContext, admit};
 use kindred_core::state_machine::apply::apply;
-use kindred_core::state_machine::command::{Command, Entry, Envelope, Principal, Submission};
+use kindred_core::state_machine::authenticate::{AuthenticationContext, authenticate};
+use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal, Submission};
 use kindred_core::state_machine::memory::Memory;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult, Effect, OutboxItem};
 use kindred_core::state_machine::query::answer;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, View};
 use kindred_wire::pb::admin::v1::{BackupHeader, TakeBackupReply, take_backup_reply};
+use kindred_wire::pb::admin::v1::{BootstrapState, InitReply};
 use kindred_wire::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use kindred_wire::routing::subscribers::Subscribers;
-use kindred_wire::shards::{BackupMessages, BoxFuture, Consistency, ReadResult, ShardError, Shards};
+use kindred_wire::routing::subscribers::{AckQuery, AckReport};
+use kindred_wire::shards::{
+    BackupMessages, BoxFuture, ClusterView, Consistency, LocalReplicas, LocalView, NodeControl, PeerExchange,
+    ReadResult, ShardData, ShardError,
+};
 use kindred_wire::token::signing::{Secret, Vault};
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -100,7 +107,7 @@ impl Groups {
             for purpose in Purpose::ALL.repeat(3) {
                 let (id, encrypted) = vault.generate(purpose, &named.name).unwrap();
                 let step = KeyStep::Publish { purpose, region, id, encrypted };
-                self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::RegionKeys(step))]);
+                self.propose(self.map.directory[0], 0, vec![cluster_invocation(Command::RegionKeys(step))]);
             }
         }
     }
@@ -111,18 +118,18 @@ impl Groups {
             let site = Site { region: RegionIndex(id % 3), zone: String::new() };
             let node = Node { id: id.into(), address: format!("{name}:1"), site };
             let step = RegistryStep::Announce { name: name.into(), node };
-            self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
+            self.propose(self.map.directory[0], 0, vec![cluster_invocation(Command::Registry(step))]);
         }
         let settings = Settings::of_map(&self.map).with(ISSUER, "");
         let step = RegistryStep::Finalize { version: ClusterVersion::LATEST, settings };
-        self.propose(self.map.directory[0], 0, vec![cluster_envelope(Command::Registry(step))]);
+        self.propose(self.map.directory[0], 0, vec![cluster_invocation(Command::Registry(step))]);
     }
 
     /// Commits an operator's change to a rollout or an incident.
     pub fn change_linking(&self, step: kindred_core::linking::LinkingStep) {
-        let envelope = cluster_envelope(Command::Registry(RegistryStep::Linking(step)));
-        let envelope = Envelope { principal: Principal::Operator("root".into()), ..envelope };
-        self.propose(self.map.directory[0], 0, vec![envelope]).remove(0).reply.unwrap();
+        let invocation = cluster_invocation(Command::Registry(RegistryStep::Linking(step)));
+        let invocation = Invocation { principal: Principal::Operator("root".into()), ..invocation };
+        self.propose(self.map.directory[0], 0, vec![invocation]).remove(0).reply.unwrap();
     }
 
     /// Puts the nodes and the registry at the first cluster version, as during an upgrade.
@@ -272,7 +279,7 @@ impl Groups {
     }
 
     pub fn propose_as_leader(&self, shard: ShardId, command: Command) -> CommitResult {
-        self.propose(shard, 0, vec![cluster_envelope(command)]).remove(0)
+        self.propose(shard, 0, vec![cluster_invocation(command)]).remove(0)
     }
 
     /// Reduces a tombstone to a stub, as happens after 90 days.
@@ -299,7 +306,7 @@ impl Groups {
             while left_ms > 0 {
                 let step_ms = left_ms.min(5_000);
                 left_ms -= step_ms;
-                self.propose(shard, step_ms, vec![cluster_envelope(Command::Tick)]);
+                self.propose(shard, step_ms, vec![cluster_invocation(Command::Tick)]);
             }
             let due: Vec<_> = {
                 let groups = self.groups.lock();
@@ -313,11 +320,11 @@ impl Groups {
                     })
                     .collect()
             };
-            self.propose(shard, 0, vec![cluster_envelope(Command::Expire { tickets: due })]);
+            self.propose(shard, 0, vec![cluster_invocation(Command::Expire { tickets: due })]);
         }
     }
 
-    fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Envelope>) -> Vec<CommitResult> {
+    fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Invocation>) -> Vec<CommitResult> {
         let region = self.region_of(shard);
         let is_compact = *self.cluster_version.lock() >= ClusterVersion::COMPACT_TICKETS;
         let mut groups = self.groups.lock();
@@ -386,7 +393,7 @@ impl Groups {
                     StepTarget::Directory => self.map.directory(account).unwrap(),
                     StepTarget::Home(home) => self.map.account(home, account).unwrap(),
                 };
-                self.propose(at, 0, vec![cluster_envelope(Command::Move(step))]).remove(0).reply.unwrap();
+                self.propose(at, 0, vec![cluster_invocation(Command::Move(step))]).remove(0).reply.unwrap();
             }
         }
     }
@@ -403,7 +410,7 @@ impl Groups {
                     Effect::MoveHome { account, home_epoch } => {
                         if self.run_migration(shard, &account, home_epoch) {
                             let ack = Command::AckEffects { effects: vec![item.id] };
-                            self.propose(shard, 0, vec![cluster_envelope(ack)]);
+                            self.propose(shard, 0, vec![cluster_invocation(ack)]);
                         }
                         continue;
                     }
@@ -430,15 +437,15 @@ impl Groups {
                         (self.home_shard(&account), Command::DetachCode { account, ticket })
                     }
                 };
-                self.propose(target, 0, vec![cluster_envelope(command)]);
-                self.propose(shard, 0, vec![cluster_envelope(Command::AckEffects { effects: vec![item.id] })]);
+                self.propose(target, 0, vec![cluster_invocation(command)]);
+                self.propose(shard, 0, vec![cluster_invocation(Command::AckEffects { effects: vec![item.id] })]);
             }
         }
     }
 }
 
-fn cluster_envelope(command: Command) -> Envelope {
-    Envelope { request: RequestId([0; 16]), policy_version: 0, principal: Principal::Cluster, command }
+fn cluster_invocation(command: Command) -> Invocation {
+    Invocation { request: RequestId([0; 16]), policy_version: 0, principal: Principal::Cluster, command }
 }
 
 /// A vault with deterministic, unencrypted keys.
@@ -466,67 +473,38 @@ pub struct MemoryShards {
     gateways: Arc<Subscribers>,
     /// One of the [`NODES`], or `None` for a frontend that takes no part in pairing health.
     node: Option<&'static str>,
+    /// No call to a shard ever completes.
+    is_unresponsive: bool,
 }
 
 impl MemoryShards {
     pub fn at(groups: Arc<Groups>, region: RegionIndex) -> Self {
-        Self { groups, region, gateways: Arc::default(), node: None }
+        Self { groups, region, gateways: Arc::default(), node: None, is_unresponsive: false }
     }
 
     pub fn named(self, node: &'static str) -> Self {
         Self { node: Some(node), ..self }
     }
+
+    pub fn unresponsive(&self) -> Self {
+        Self { groups: self.groups.clone(), gateways: self.gateways.clone(), is_unresponsive: true, ..*self }
+    }
 }
 
-impl Shards for MemoryShards {
-    fn cluster(&self) -> Option<ClusterId> {
-        Some(CLUSTER)
-    }
+impl ShardData for MemoryShards {
     fn map(&self) -> Arc<ShardMap> {
         self.groups.map.clone()
     }
+
     fn region(&self) -> RegionIndex {
         self.region
     }
-    fn cluster_version(&self) -> ClusterVersion {
-        *self.groups.cluster_version.lock()
-    }
-    fn registry(&self) -> Arc<Registry> {
-        match self.groups.groups.lock()[&self.groups.map.directory[0]].memory.records.get(&Key::Registry) {
-            Some(Record::Registry(registry)) => Arc::new(registry.clone()),
-            _ => Arc::default(),
-        }
-    }
-    /// Only a header: these shards have no stored form. Real replicas are backed up in the node crate's tests.
-    fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>> {
-        let header = BackupHeader { cluster: CLUSTER.as_bytes().to_vec().into(), ..BackupHeader::default() };
-        let message = TakeBackupReply { part: Some(take_backup_reply::Part::Header(header)) };
-        Box::pin(std::future::ready(Ok(Box::pin(futures::stream::iter([Ok(message)])) as BackupMessages)))
-    }
-    fn is_leader(&self, _: ShardId) -> bool {
-        true
-    }
-
-    fn node_name(&self) -> String {
-        self.node.unwrap_or_default().to_owned()
-    }
-    fn leader(&self, shard: ShardId) -> Option<String> {
-        self.groups.groups.lock()[&shard].leaderless_for_ms.is_none().then(|| NODES[0].to_owned())
-    }
-    fn set_observer(&self, observer: Arc<dyn HealthObserver>) {
-        self.groups.observers.lock().extend(self.node.map(|node| (node, observer)));
-    }
-    fn health_peers(&self) -> BTreeMap<String, bool> {
-        let peers = NODES.into_iter().filter(|peer| self.node.is_some_and(|node| node != *peer));
-        peers.map(|peer| (peer.to_owned(), self.groups.observers.lock().contains_key(peer))).collect()
-    }
-    fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
-        let observer = self.groups.observers.lock().get(peer.as_str()).cloned();
-        Box::pin(async move { Some(observer?.answer(request)) })
-    }
 
     fn submit(&self, shard: ShardId, submission: Submission) -> BoxFuture<'_, Result<CommitResult, ShardError>> {
-        self.groups.note_leader_call("submit", &submission.envelope.command);
+        if self.is_unresponsive {
+            return Box::pin(std::future::pending());
+        }
+        self.groups.note_leader_call("submit", &submission.invocation.command);
         Box::pin(async move {
             if self.groups.groups.lock()[&shard].leaderless_for_ms.is_some() {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });
@@ -541,15 +519,15 @@ impl Shards for MemoryShards {
                 return Err(error);
             }
             let keys = self.groups.ticket_keys(shard);
-            let gate = |now_ms| AdmissionContext { cluster: &CLUSTER, shard, keys: &keys, now_ms };
-            let admitted = {
+            let gate = |now_ms| AuthenticationContext { cluster: &CLUSTER, shard, keys: &keys, now_ms };
+            let authenticated = {
                 let groups = self.groups.groups.lock();
                 let group = &groups[&shard];
-                admit(&group.memory, &gate(group.time_ms), &submission).unwrap()
+                authenticate(&group.memory, &gate(group.time_ms), &submission).unwrap()
             };
-            let committed = match admitted {
-                Ok(envelope) => {
-                    let committed = self.groups.propose(shard, 1, vec![envelope]).remove(0);
+            let committed = match authenticated {
+                Ok(invocation) => {
+                    let committed = self.groups.propose(shard, 1, vec![invocation]).remove(0);
                     let nonce = gate(committed.shard_time_ms).next_nonce(&submission);
                     CommitResult { nonce, ..committed }
                 }
@@ -564,6 +542,9 @@ impl Shards for MemoryShards {
     }
 
     fn query(&self, shard: ShardId, query: Query, level: Consistency) -> BoxFuture<'_, Result<ReadResult, ShardError>> {
+        if self.is_unresponsive {
+            return Box::pin(std::future::pending());
+        }
         if level == Consistency::Linearizable {
             self.groups.note_leader_call("read", &query);
         }
@@ -595,13 +576,11 @@ impl Shards for MemoryShards {
             Ok(ReadResult { shard, answer, age_ms, shard_time_ms: group.time_ms, applied_index: group.index })
         })
     }
+}
 
-    fn has_replica(&self, shard: ShardId) -> bool {
-        shard == self.groups.map.directory[0] || self.node.is_none_or(|node| self.groups.has_replicas(node))
-    }
-
+impl LocalReplicas for MemoryShards {
     fn query_applied(&self, shard: ShardId, query: &Query) -> Option<ReadResult> {
-        if !self.has_replica(shard) {
+        if self.is_unresponsive || !self.has_replica(shard) {
             return None;
         }
         let keys = self.groups.ticket_keys(shard);
@@ -612,20 +591,22 @@ impl Shards for MemoryShards {
         Some(ReadResult { shard, answer, age_ms: 0, shard_time_ms: group.time_ms, applied_index })
     }
 
-    fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys> {
-        let shard = self.groups.map.slot(region, kindred_core::id::Slot::of(b""));
-        Arc::new(shard.map(|shard| self.groups.ticket_keys(shard)).unwrap_or_default())
+    fn has_replica(&self, shard: ShardId) -> bool {
+        shard == self.groups.map.directory[0] || self.node.is_none_or(|node| self.groups.has_replicas(node))
+    }
+
+    fn is_leader(&self, _: ShardId) -> bool {
+        true
     }
 
     fn changed(&self, _: ShardId, _: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()> {
+        if self.is_unresponsive {
+            return Box::pin(std::future::pending());
+        }
         let mut changed = self.groups.changed.subscribe();
         Box::pin(async move {
             let _ = tokio::time::timeout(Duration::from_millis(timeout_ms), changed.changed()).await;
         })
-    }
-
-    fn subscribers(&self) -> &Arc<Subscribers> {
-        &self.gateways
     }
 
     fn shards_with_suspensions(&self) -> Vec<ShardId> {
@@ -634,7 +615,56 @@ impl Shards for MemoryShards {
         groups.iter().filter(|(_, group)| holds(group)).map(|(shard, _)| *shard).collect()
     }
 
+    fn ticket_keys(&self, region: RegionIndex) -> Arc<TicketKeys> {
+        let shard = self.groups.map.slot(region, kindred_core::id::Slot::of(b""));
+        Arc::new(shard.map(|shard| self.groups.ticket_keys(shard)).unwrap_or_default())
+    }
+
+    fn verify_proof(&self, proof: SignedMessage) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(verify(&proof.key, &proof.message, &proof.signature)))
+    }
+}
+
+impl ClusterView for MemoryShards {
+    fn cluster(&self) -> Option<ClusterId> {
+        Some(CLUSTER)
+    }
+
+    fn instance(&self) -> Instance {
+        Instance::default()
+    }
+
+    fn cluster_version(&self) -> ClusterVersion {
+        *self.groups.cluster_version.lock()
+    }
+
+    fn registry(&self) -> Arc<Registry> {
+        match self.groups.groups.lock()[&self.groups.map.directory[0]].memory.records.get(&Key::Registry) {
+            Some(Record::Registry(registry)) => Arc::new(registry.clone()),
+            _ => Arc::default(),
+        }
+    }
+
+    fn registry_lag(&self) -> std::time::Duration {
+        std::time::Duration::ZERO
+    }
+
+    fn node_name(&self) -> String {
+        self.node.unwrap_or_default().to_owned()
+    }
+
+    fn leader(&self, shard: ShardId) -> Option<String> {
+        self.groups.groups.lock()[&shard].leaderless_for_ms.is_none().then(|| NODES[0].to_owned())
+    }
+
+    fn shard_bytes(&self, _shard: ShardId) -> Option<u64> {
+        None
+    }
+
     fn shard_status(&self, _: ShardId) -> BoxFuture<'_, Option<ShardStatus>> {
+        if self.is_unresponsive {
+            return Box::pin(std::future::pending());
+        }
         let member = |(id, name): (u16, &str)| membership::Member {
             replica: id.into(),
             node: name.into(),
@@ -657,7 +687,57 @@ impl Shards for MemoryShards {
         Box::pin(std::future::ready(Some(status)))
     }
 
+    fn local_view(&self) -> LocalView {
+        LocalView::default()
+    }
+}
+
+impl PeerExchange for MemoryShards {
+    fn subscribers(&self) -> &Arc<Subscribers> {
+        &self.gateways
+    }
+
+    fn peers(&self) -> Vec<String> {
+        Vec::new()
+    }
+
+    fn peer_acks(&self, _peer: String, _query: AckQuery) -> BoxFuture<'_, Option<AckReport>> {
+        Box::pin(std::future::ready(None))
+    }
+
+    fn set_observer(&self, observer: Arc<dyn HealthObserver>) {
+        self.groups.observers.lock().extend(self.node.map(|node| (node, observer)));
+    }
+
+    fn health_peers(&self) -> BTreeMap<String, bool> {
+        let peers = NODES.into_iter().filter(|peer| self.node.is_some_and(|node| node != *peer));
+        peers.map(|peer| (peer.to_owned(), self.groups.observers.lock().contains_key(peer))).collect()
+    }
+
+    fn peer_health(&self, peer: String, request: HealthRequest) -> BoxFuture<'_, Option<HealthReply>> {
+        let observer = self.groups.observers.lock().get(peer.as_str()).cloned();
+        Box::pin(async move { Some(observer?.answer(request)) })
+    }
+}
+
+impl NodeControl for MemoryShards {
+    fn request_bootstrap(&self) {}
+
+    fn bootstrap_status(&self) -> InitReply {
+        InitReply { state: BootstrapState::Formed.into(), node: self.node_name(), ..InitReply::default() }
+    }
+
     fn transfer_leader(&self, _: ShardId, to: String) -> BoxFuture<'_, bool> {
         Box::pin(std::future::ready(to == NODES[1]))
+    }
+
+    /// Only a header: these shards have no stored form. Real replicas are backed up in the node crate's tests.
+    fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>> {
+        if self.is_unresponsive {
+            return Box::pin(std::future::pending());
+        }
+        let header = BackupHeader { cluster: CLUSTER.as_bytes().to_vec().into(), ..BackupHeader::default() };
+        let message = TakeBackupReply { part: Some(take_backup_reply::Part::Header(header)) };
+        Box::pin(std::future::ready(Ok(Box::pin(futures::stream::iter([Ok(message)])) as BackupMessages)))
     }
 }

@@ -1,8 +1,8 @@
 //! Post-recovery repair commands, and the query that finds the accounts of sessions.
 
+use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
-use kindred_core::recovery::repair::{LostSession, Repair};
 use kindred_core::state_machine::query::Answer;
 
 use crate::codec::Malformed;

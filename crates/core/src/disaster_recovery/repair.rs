@@ -1,0 +1,46 @@
+//! Repairs state that a recovery lost ([`crate::disaster_recovery::incarnation`]). Gateways replay revocations, and devices
+//! present tokens of lost sessions.
+//!
+//! ```text
+//!   gateway replays revocations ─► Record: block readmission ─► session is live ─► Revoke, with a tombstone
+//!                                                            └► otherwise ───────► Publish to all gateways
+//!   device shows token and proof ─► Readmit ─► known to have ended ─► signed out
+//!                                           └► otherwise ──────────► restored under its old id
+//! ```
+//!
+//! **Invariant:** a readmitted session has a token of this cluster and has proved the key in it. A session named by a
+//! tombstone, a stub or a gateway is never readmitted (I24). No live session is published as revoked.
+
+use crate::id::{AccountId, PublicKey, SessionId};
+use crate::model::Stub;
+
+/// One repair step. All are idempotent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Repair {
+    /// Records revocations that a gateway had received; at most [`crate::limits::REMINDERS_MAX`].
+    Record(Vec<Stub>),
+    /// Ends those of `sessions` that are still live although [`Self::Record`] stored their revocation.
+    Revoke {
+        /// The reporting gateway's name, from its certificate.
+        gateway: String,
+        /// The sessions to end; at most [`crate::limits::REMINDERS_MAX`].
+        sessions: Vec<(AccountId, SessionId)>,
+    },
+    /// Publishes recorded revocations to gateways, once none of the sessions is live; at most
+    /// [`crate::limits::REMINDERS_MAX`].
+    Publish(Vec<SessionId>),
+    /// Restores a lost session. The frontend has verified its token and proof.
+    Readmit(Box<LostSession>),
+}
+
+/// A session as described by its token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LostSession {
+    pub account: AccountId,
+    pub session: SessionId,
+    pub device_key: PublicKey,
+    pub key_generation: u64,
+    pub platform: String,
+    /// The account's set_version when the token was signed.
+    pub set_version: u64,
+}

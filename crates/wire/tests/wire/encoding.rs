@@ -1,0 +1,349 @@
+//! Checks the documented signing test vectors against the code. A change to any vector breaks every deployed device.
+
+use std::fmt::{Display, Write as _};
+
+use ed25519_dalek::{Signer as _, SigningKey};
+use kindred_core::account::set_digest;
+use kindred_core::code::MatchNumber;
+use kindred_core::crypto::canonical::{DeviceProof, TicketKey, approval_bytes, proof_bytes, sha256};
+use kindred_core::crypto::device_key::SecretKey;
+use kindred_core::crypto::nonce::nonce;
+use kindred_core::crypto::request_hash;
+use kindred_core::crypto::signatures::verify;
+use kindred_core::id::{
+    AccountId, ClusterId, Digest, KeyType, PublicKey, RegionIndex, RequestId, SessionId, ShardId, Signature, Slot,
+    TicketId, hex, unhex,
+};
+use kindred_core::model::{Approval, ApprovalKind, Device, Requester};
+use kindred_core::reconcile::{ClientView, Set};
+use kindred_wire::convert;
+use kindred_wire::token::signing::{KeySet, Signer, kid, thumbprint};
+use kindred_wire::token::{Audience, Claims, sign, verify as verify_token};
+
+const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
+const REQUEST: RequestId = RequestId([0x22; 16]);
+const SESSION: SessionId = SessionId([0x33; 16]);
+
+fn account() -> AccountId {
+    AccountId::new(b"ann").unwrap()
+}
+
+fn phone() -> SigningKey {
+    SigningKey::from_bytes(&[0x01; 32])
+}
+
+fn companion() -> PublicKey {
+    PublicKey::ed25519(SigningKey::from_bytes(&[0x02; 32]).verifying_key().to_bytes())
+}
+
+fn ticket() -> TicketId {
+    TicketId::compose(RegionIndex(1), Slot::of(companion().as_bytes()), &companion(), &REQUEST)
+}
+
+fn device() -> Device {
+    Device { platform: "web".into(), app_version: "1.2.3".into(), display_name: b"Ann's laptop".to_vec() }
+}
+
+fn approval(kind: ApprovalKind) -> Approval {
+    let mut approval = Approval {
+        kind,
+        account: account(),
+        auth_epoch: 1,
+        ticket: ticket(),
+        device_key_hash: sha256(&[companion().as_bytes()]),
+        approver: SESSION,
+        envelope_hash: sha256(&[b"hello"]),
+        lifetime_ms: 160_000,
+        signature: Signature([0; 64]),
+    };
+    approval.signature = Signature(phone().sign(&approval_bytes(&CLUSTER, &approval)).to_bytes());
+    approval
+}
+
+fn proof(method: &str, arguments: &Digest) -> DeviceProof {
+    proof_by(&phone(), Some(SESSION), 1, &[], method, arguments)
+}
+
+fn vectors() -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
+    let key = TicketKey([0x44; 32]);
+    let reference = key.reference(&ticket(), 3);
+    let requester = Requester { device: device(), location: "Lyon".into() };
+    let phone_key = PublicKey::ed25519(phone().verifying_key().to_bytes());
+    let link = approval(ApprovalKind::Link);
+    let replacing = approval(ApprovalKind::LinkReplacing(SessionId([0x55; 16])));
+    let unlink = request_hash::unlink(&account(), &SessionId([0x55; 16]));
+    let proof = proof(request_hash::METHOD_UNLINK, &unlink);
+
+    line("phone public key", phone_key.as_bytes());
+    line("companion public key", companion().as_bytes());
+    line("slot", &Slot::of(companion().as_bytes()).0.to_be_bytes());
+    line("ticket id", ticket().as_bytes());
+    line("ref, window 3", &reference);
+    line("watch secret", key.watch_secret(&ticket()).as_bytes());
+    line("arguments Register", request_hash::register(&account(), &phone_key, &device()).as_bytes());
+    line("arguments SetLimit 5", request_hash::set_limit(&account(), 5).as_bytes());
+    line("arguments OpenTicket", request_hash::open(&companion(), &requester).as_bytes());
+    line("arguments WatchTicket", request_hash::watch(&ticket()).as_bytes());
+    line("arguments ScanTicket", request_hash::scan(&reference).as_bytes());
+    line("arguments ApproveTicket", request_hash::approve(&link).as_bytes());
+    line("arguments DenyTicket", request_hash::deny(&ticket()).as_bytes());
+    line("arguments CancelTicket", request_hash::cancel(&ticket()).as_bytes());
+    line("arguments Unlink", unlink.as_bytes());
+    line("arguments UnlinkOthers", request_hash::unlink_others(&account(), &SESSION).as_bytes());
+    line("approval bytes", &approval_bytes(&CLUSTER, &link));
+    line("approval signature", link.signature.as_bytes());
+    line("approval bytes, replacing", &approval_bytes(&CLUSTER, &replacing));
+    line("approval signature, replacing", replacing.signature.as_bytes());
+    line("proof bytes, Unlink", &proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &proof, &unlink));
+    line("proof signature, Unlink", proof.signature.as_bytes());
+    text + &nonce_and_manage_vectors()
+}
+
+fn nonce_and_manage_vectors() -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
+    let (ann, new, victim) = (account(), companion(), SessionId([0x55; 16]));
+    let nonce = nonce(&TicketKey([0x44; 32]), ShardId(100), 60_000);
+    let (unlink, rotate) = (request_hash::unlink(&ann, &victim), request_hash::rotate(&ann, &SESSION, &new));
+    let renewed = proof_by(&phone(), Some(SESSION), 1, &nonce, request_hash::METHOD_UNLINK, &unlink);
+    let seed = SigningKey::from_bytes(&[0x02; 32]);
+    let possession = proof_by(&seed, None, 0, &nonce, request_hash::METHOD_ROTATE, &rotate);
+
+    line("nonce, shard 100, 60 s", &nonce);
+    line("arguments ReplacePrimary, keep", request_hash::replace_primary(&ann, &new, &device(), true).as_bytes());
+    line("arguments ReplacePrimary, end", request_hash::replace_primary(&ann, &new, &device(), false).as_bytes());
+    line("arguments Delete", request_hash::delete(&ann).as_bytes());
+    line("arguments Pin", request_hash::pin(&ann, &victim, true).as_bytes());
+    line("arguments Pin, let go", request_hash::pin(&ann, &victim, false).as_bytes());
+    line("arguments RotateDeviceKey", rotate.as_bytes());
+    line("proof bytes, Unlink, nonce", &proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &renewed, &unlink));
+    line("proof signature, Unlink, nonce", renewed.signature.as_bytes());
+    line("possession bytes, Rotate", &proof_bytes(&CLUSTER, request_hash::METHOD_ROTATE, &possession, &rotate));
+    line("possession signature, Rotate", possession.signature.as_bytes());
+    text
+}
+
+fn proof_by(
+    key: &SigningKey,
+    session: Option<SessionId>,
+    auth_epoch: u64,
+    nonce: &[u8],
+    method: &str,
+    arguments: &Digest,
+) -> DeviceProof {
+    let (account, signature) = (Some(account()), Signature([0; 64]));
+    let mut proof = DeviceProof { account, session, request: REQUEST, auth_epoch, nonce: nonce.to_vec(), signature };
+    proof.signature = Signature(key.sign(&proof_bytes(&CLUSTER, method, &proof, arguments)).to_bytes());
+    proof
+}
+
+/// Vectors for pairing by code, with the same devices and ticket.
+fn code_vectors() -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, value: &str| writeln!(text, "{name:<32} {value}").unwrap();
+    let requester = Requester { device: device(), location: "Lyon".into() };
+    let code = TicketKey([0x44; 32]).code(&ticket());
+    let number = MatchNumber::of(&companion(), &ticket());
+    let link = approval(ApprovalKind::Link);
+    line("code", &code.formatted());
+    line("number to match", &number.to_string());
+    line("arguments OpenTicket, code", &request_hash::open_code(&companion(), &requester, &account()).to_string());
+    line("arguments ScanTicket, code", &request_hash::scan_code(&code).to_string());
+    line("arguments ApproveTicket, number", &request_hash::approve_with(&link, Some(number)).to_string());
+    text
+}
+
+/// Vectors for the digest chain: register, link, replacing link and unlink.
+fn chain_vectors() -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
+    let phone_key = PublicKey::ed25519(phone().verifying_key().to_bytes());
+    let (primary, linked) = (SESSION, SessionId([0x55; 16]));
+    let start = set_digest::empty(&account());
+    let first = set_digest::next_from_parts(&start, 1, [(primary, 1, phone_key)], []);
+    let second = set_digest::next_from_parts(&first, 2, [(linked, 2, companion())], []);
+    let replaced = SessionId([0x66; 16]);
+    let third = set_digest::next_from_parts(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]);
+    let fourth = set_digest::next_from_parts(&third, 4, [], [(replaced, 3, 1)]);
+    line("digest, set_version 0", start.as_bytes());
+    line("digest, set_version 1", first.as_bytes());
+    line("bytes of change 2", &set_digest::preimage(&first, 2, [(linked, 2, companion())], []).finish());
+    line("digest, set_version 2", second.as_bytes());
+    line("bytes of change 3", &set_digest::preimage(&second, 3, [(replaced, 3, phone_key)], [(linked, 2, 5)]).finish());
+    line("digest, set_version 3", third.as_bytes());
+    line("bytes of change 4", &set_digest::preimage(&third, 4, [], [(replaced, 3, 1)]).finish());
+    line("digest, set_version 4", fourth.as_bytes());
+
+    let view = |set| ClientView { set_version: 2, set };
+    let by_digest = request_hash::reconcile(&account(), &view(Set::Digest(second)));
+    let by_list = request_hash::reconcile(&account(), &view(Set::Sessions(vec![(primary, 1), (linked, 2)])));
+    let proof = proof(request_hash::METHOD_RECONCILE, &by_list);
+    line("arguments Reconcile, digest", by_digest.as_bytes());
+    line("arguments Reconcile, list", by_list.as_bytes());
+    line("proof bytes, Reconcile, list", &proof_bytes(&CLUSTER, request_hash::METHOD_RECONCILE, &proof, &by_list));
+    line("proof signature, Reconcile, list", proof.signature.as_bytes());
+    text
+}
+
+/// Vectors for a complete token of the primary's session.
+fn token_vectors() -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, value: &str| writeln!(text, "{name:<32} {value}").unwrap();
+    let (signer, phone_key) = (Signer::new(&[0x03; 32]), PublicKey::ed25519(phone().verifying_key().to_bytes()));
+    let claims = Claims {
+        audience: Audience::Edge,
+        client: "web".into(),
+        id: [0x77; 16],
+        account: account(),
+        session: SESSION,
+        region: "eu".into(),
+        set_version: 2,
+        key_generation: 1,
+        issued_s: 1_700_000_000,
+        expires_s: 1_700_086_400,
+        renew_s: 1_700_000_600,
+        holder: thumbprint(&phone_key),
+        status: None,
+    };
+    let issuer = "https://id.example";
+    let token = sign(&claims, issuer, &signer);
+    assert_eq!(verify_token(&token, &KeySet::new(issuer.into(), 1, [("eu".into(), signer.id())])), Ok(claims));
+    let renew = request_hash::renew(&account(), &SESSION, Audience::Edge.name());
+    line("arguments RenewToken", &renew.to_string());
+    line("thumbprint of the phone's key", &thumbprint(&phone_key).to_string());
+    line("kid", &kid("eu", &signer.id()));
+    line("token", &token);
+    text
+}
+
+/// The vectors for P-256 keys. The DER and high-s signatures are checked by verifying them.
+fn p256_vectors() -> String {
+    let mut text = String::new();
+    let mut line = |name: &str, value: &dyn Display| writeln!(text, "P-256 {name:<26} {value}").unwrap();
+    let [phone, companion] = [0x01, 0x02].map(|seed| SecretKey::new(KeyType::P256, &[seed; 32]));
+    let (phone_key, key) = (phone.public_key(), companion.public_key());
+    let ticket = TicketId::compose(RegionIndex(1), Slot::of(key.as_bytes()), &key, &REQUEST);
+    let number = MatchNumber::of(&key, &ticket);
+    let requester = Requester { device: device(), location: "Lyon".into() };
+    let link = Approval { ticket, device_key_hash: sha256(&[key.as_bytes()]), ..approval(ApprovalKind::Link) };
+    line("phone public key", &phone_key);
+    line("phone, uncompressed", &hex(&phone_key.uncompressed().unwrap()));
+    line("companion public key", &key);
+    line("thumbprint, phone", &thumbprint(&phone_key));
+    line("ticket id", &ticket);
+    line("number to match", &number);
+    line("arguments Register", &request_hash::register(&account(), &phone_key, &device()));
+    line("arguments OpenTicket", &request_hash::open(&key, &requester));
+    line("arguments RotateDeviceKey", &request_hash::rotate(&account(), &SESSION, &key));
+    line("approval bytes", &hex(&approval_bytes(&CLUSTER, &link)));
+    line("approval signature", &phone.sign(&approval_bytes(&CLUSTER, &link)));
+    line("arguments ApproveTicket", &request_hash::approve_by(KeyType::P256, &link, None));
+    line("arguments Approve, number", &request_hash::approve_by(KeyType::P256, &link, Some(number)));
+    line("proof signature", &phone.sign(&documented("proof bytes, Unlink, nonce")));
+    text
+}
+
+const DOCUMENT: &str = include_str!("../../../../docs/reference/encoding.md");
+
+/// The bytes of the vector with this label.
+fn documented(label: &str) -> Vec<u8> {
+    let mut lines = DOCUMENT.lines().filter_map(|line| line.rsplit_once(' '));
+    unhex(lines.find(|(name, _)| name.trim_end() == label).unwrap().1).unwrap()
+}
+
+#[test]
+fn every_documented_form_of_a_p256_proof_verifies() {
+    let unsigned = convert::proof(&proof(request_hash::METHOD_UNLINK, &Digest([0; 32])), &companion());
+    for key in ["P-256 phone public key", "P-256 phone, uncompressed"] {
+        for form in ["", ", DER", ", high s"] {
+            let mut sent = unsigned.clone();
+            sent.device_key = documented(key).into();
+            sent.signature = documented(&format!("P-256 proof signature{form}")).into();
+            let (proof, key) = convert::decode_proof(Some(sent)).unwrap();
+            assert_eq!(key.as_bytes(), documented("P-256 phone public key"));
+            assert!(verify(&key, &documented("proof bytes, Unlink, nonce"), &proof.signature), "{form}");
+            assert!(!verify(&key, &documented("proof bytes, Unlink"), &proof.signature), "{form}");
+        }
+    }
+}
+
+#[test]
+fn documented_vectors_match_code() {
+    for vectors in [vectors(), code_vectors(), chain_vectors(), token_vectors(), p256_vectors()] {
+        assert!(DOCUMENT.contains(&vectors), "docs/reference/encoding.md must contain exactly:\n{vectors}");
+    }
+    for method in [
+        request_hash::METHOD_REGISTER,
+        request_hash::METHOD_SET_LIMIT,
+        request_hash::METHOD_OPEN,
+        request_hash::METHOD_WATCH,
+        request_hash::METHOD_SCAN,
+        request_hash::METHOD_APPROVE,
+        request_hash::METHOD_DENY,
+        request_hash::METHOD_CANCEL,
+        request_hash::METHOD_UNLINK,
+        request_hash::METHOD_UNLINK_OTHERS,
+        request_hash::METHOD_RECONCILE,
+        request_hash::METHOD_RENEW,
+        request_hash::METHOD_REPLACE_PRIMARY,
+        request_hash::METHOD_DELETE,
+        request_hash::METHOD_PIN,
+        request_hash::METHOD_ROTATE,
+    ] {
+        assert!(DOCUMENT.contains(method), "{method} is not documented");
+    }
+}
+
+#[test]
+fn signed_messages_round_trip_and_verify() {
+    let key = PublicKey::ed25519(phone().verifying_key().to_bytes());
+    let hash = request_hash::unlink(&account(), &SESSION);
+    let proof = proof(request_hash::METHOD_UNLINK, &hash);
+    let (again, by) = convert::decode_proof(Some(convert::proof(&proof, &key))).unwrap();
+    assert_eq!((&again, by), (&proof, key));
+    assert!(verify(&key, &proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &again, &hash), &again.signature));
+    assert!(!verify(&key, &proof_bytes(&CLUSTER, request_hash::METHOD_DENY, &again, &hash), &again.signature));
+    assert!(!verify(
+        &key,
+        &proof_bytes(&ClusterId([0; 16]), request_hash::METHOD_UNLINK, &again, &hash),
+        &again.signature
+    ));
+    for kind in [ApprovalKind::Link, ApprovalKind::LinkReplacing(SESSION)] {
+        let approval = approval(kind);
+        assert_eq!(convert::decode_approval(Some(convert::approval(&approval))).unwrap(), approval);
+    }
+}
+
+#[test]
+fn decoding_checks_limits_and_names_field() {
+    let key = PublicKey::ed25519([9; 32]);
+    let good = convert::proof(&proof(request_hash::METHOD_DENY, &Digest([0; 32])), &key);
+    type Corruption = fn(&mut kindred_wire::pb::session::v1::DeviceProof);
+    let corruptions: [(&str, Corruption); 6] = [
+        ("proof.account", |p| p.account = vec![0; 65].into()),
+        ("proof.session", |p| p.session = vec![0; 15].into()),
+        ("proof.request_id", |p| p.request_id = vec![].into()),
+        ("proof.nonce", |p| p.nonce = vec![0; 65].into()),
+        ("proof.signature", |p| p.signature = vec![0; 63].into()),
+        ("proof.device_key", |p| p.device_key = vec![0; 33].into()),
+    ];
+    for (field, corrupt) in corruptions {
+        let mut bad = good.clone();
+        corrupt(&mut bad);
+        assert_eq!(convert::decode_proof(Some(bad)).unwrap_err(), convert::Invalid(field));
+    }
+    let long = kindred_wire::pb::session::v1::Device { display_name: vec![0; 129].into(), ..Default::default() };
+    assert_eq!(convert::decode_device(Some(long)).unwrap_err().0, "device.display_name");
+    assert!(convert::decode_approval(None).is_err() && convert::decode_receipt(None).is_err());
+    for number in ["1", "12345", "abcd", "+123"] {
+        assert_eq!(convert::decode_match_number(number), Err(convert::Invalid("number")), "{number}");
+    }
+    for (method, account, field) in
+        [(0, &b"ann"[..], "account"), (1, b"ann", "account"), (2, b"", "account"), (3, b"", "method")]
+    {
+        assert_eq!(convert::decode_method(method, account), Err(convert::Invalid(field)), "{method}");
+    }
+    assert!(convert::decode_code("BCDF-GHJ").is_err());
+}

@@ -1,0 +1,8 @@
+//! Tests of the encodings and the transport.
+#![allow(clippy::unwrap_used, clippy::expect_used)]
+
+mod coalesce;
+mod encoding;
+mod fuzz;
+mod support;
+mod tls;
