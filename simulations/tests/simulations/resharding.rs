@@ -17,7 +17,7 @@ use kindred_store::engine::{Column, Durability, Engine as _, Read as _, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::simulated::SimEngine;
 use kindred_wire::pb::admin::v1::NodeState;
-use kindred_wire::shards::ShardData as _;
+use kindred_wire::shards::{ClusterView as _, ShardData as _};
 
 const FIRST: ShardId = ShardId(100);
 const SECOND: ShardId = ShardId(101);

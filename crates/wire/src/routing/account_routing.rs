@@ -235,8 +235,7 @@ mod tests {
     impl FakeShards {
         fn new(directory: Result<Option<u16>, ShardError>, scripts: [&[Lookup]; 3]) -> Self {
             let scripts = [100, 200, 300].map(ShardId).into_iter().zip(scripts.map(<[Lookup]>::to_vec)).collect();
-            let (visited, gateways) = (Mutex::default(), Arc::default());
-            Self { scripts: Mutex::new(scripts), directory, error: UNAVAILABLE, visited }
+            Self { scripts: Mutex::new(scripts), directory, error: UNAVAILABLE, visited: Mutex::default() }
         }
 
         /// Submits a command, starting at the first region. Returns the final result and the shards visited.
