@@ -38,10 +38,7 @@ LINTED_PYTHON := $(wildcard tests/deploy tests/kubernetes)
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json
 # Release 0.1.0, with which every later commit stays compatible.
 FIRST_RELEASE := f484e6e
-# The build that the performance targets compare with.
-BENCH_BASELINE := 14fa4dde
-COMPARISON := docs/reference/benchmark-comparison
-SCALE_RESULTS := docs/reference/benchmark-scale
+BENCH_RESULTS := bench-results
 RUNS ?= 20
 KILLS ?= 1000
 LOSSES ?= 20
@@ -54,7 +51,7 @@ SCENARIO ?= default
 
 .PHONY: help setup env demo kindred programs build release dist package test test-crate test-deploy test-web \
 	check check-dependencies check-python check-web web kubernetes-test \
-	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare bench-page \
+	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare \
 	bench-scale scale-test
 
 help: ## list the targets
@@ -196,17 +193,15 @@ fuzz-guided: ## run cargo fuzz for FUZZ_SECONDS (60) on each of FUZZ_TARGETS (al
 bench: release ## measure throughput and latency of links, validations, pairings and watches (BENCH=flags)
 	@"$(RELEASE_DIR)/kindred" bench $(BENCH)
 
-bench-compare: release ## compare with etcd, PostgreSQL and Redis; writes the page (COMPARE=flags, BASELINE=binary)
+bench-compare: release ## compare with etcd, PostgreSQL, Redis and any BASELINE=binary; results go to bench-results/ (COMPARE=flags)
 	@scripts/bench-peers
-	@baseline="$(BASELINE)"; baseline=$${baseline:-$$(scripts/build-previous --release $(BENCH_BASELINE))}; \
-		"$(RELEASE_DIR)/kindred" bench compare --baseline "$$baseline" \
-		--save $(COMPARISON).json --report $(COMPARISON).md $(COMPARE)
+	@mkdir -p $(BENCH_RESULTS)
+	@"$(RELEASE_DIR)/kindred" bench compare $(if $(BASELINE),--baseline "$(BASELINE)") \
+		--save $(BENCH_RESULTS)/comparison.json --report $(BENCH_RESULTS)/comparison.md $(COMPARE)
 
-bench-page: programs ## generate the comparison page and its plot from the saved results, without measuring
-	@"$(KINDRED)" bench compare --from $(COMPARISON).json --report $(COMPARISON).md
-
-bench-scale: release ## measure costs on 3, 6 and 9 nodes and at ten times the accounts; writes the page (SCALE=flags)
-	@"$(RELEASE_DIR)/kindred" bench scale --save $(SCALE_RESULTS).json --report $(SCALE_RESULTS).md $(SCALE)
+bench-scale: release ## measure costs on 3, 6 and 9 nodes and at ten times the accounts; results go to bench-results/ (SCALE=flags)
+	@mkdir -p $(BENCH_RESULTS)
+	@"$(RELEASE_DIR)/kindred" bench scale --save $(BENCH_RESULTS)/scale.json --report $(BENCH_RESULTS)/scale.md $(SCALE)
 
 mutants-core: ## run cargo-mutants on the core crate (CORE="--shard 0/8")
 	@scripts/mutants-core $(CORE)
