@@ -61,6 +61,10 @@ pub(super) struct Args {
     pub(super) seed: u64,
     #[command(flatten)]
     pub(super) local: ClusterArgs,
+    /// Run the nodes with their default settings, as deployed: admission control is on, and each has a worker thread per
+    /// core. A call that admission control refuses counts as an error.
+    #[arg(long, conflicts_with_all = ["plaintext", "threads", "shards"])]
+    pub(super) node_defaults: bool,
     /// Number of home regions. With 1, and one shard per region, all links go to one Raft group.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=3))]
     pub(super) homes: u32,
@@ -74,10 +78,10 @@ pub(super) struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum BenchCommand {
-    /// Run the same workload against Kindred, etcd, PostgreSQL and Redis, and print the ratios.
+    /// Run the same workload against Kindred, etcd, PostgreSQL and Redis, and print their figures side by side.
     ///
-    /// Exit codes: 0 all measurements are valid, even if targets are missed · 1 a measurement was rejected or a system
-    /// failed · 2 usage error, or a required program is not installed.
+    /// Exit codes: 0 all measurements are valid · 1 a measurement was rejected or a system failed · 2 usage error, or a
+    /// required program is not installed.
     Compare(compare::Args),
     /// Measure the cost of local token checks in a gateway. Starts no cluster.
     Edge(edge::Args),
@@ -89,7 +93,7 @@ pub(super) enum BenchCommand {
     Idle(idle::Args),
     /// Overload a cluster with new pairings from clients that retry at once, with admission control on and off.
     ///
-    /// Takes about 15 minutes. Exits with 0 even if targets are missed.
+    /// Takes about 15 minutes.
     Overload(overload::Args),
     /// Save, verify and restore a backup, compare every account, and print a sizing table.
     ///
@@ -97,8 +101,7 @@ pub(super) enum BenchCommand {
     Backup(backup::Args),
     /// Measure disk, memory and CPU costs as nodes and accounts grow, and derive the nodes that large services need.
     ///
-    /// Takes about 10 minutes. Exit codes: 0 all measurements are valid, even if targets are missed · 1 a call or a
-    /// cluster failed · 2 usage error.
+    /// Takes about 10 minutes. Exit codes: 0 all measurements are valid · 1 a call or a cluster failed · 2 usage error.
     Scale(scale::Args),
 }
 
@@ -181,6 +184,14 @@ mod tests {
         assert_eq!(parse(&["--mix", "80,0,20"]).unwrap().mix, Mix { validate: 80, link: 0, list: 20 });
         for wrong in ["90,5", "90,5,6", "90,x,5", "4294967295,1,100", ""] {
             assert!(parse(&["--mix", wrong]).is_err(), "{wrong}");
+        }
+    }
+
+    #[test]
+    fn node_defaults_exclude_flags_that_change_a_setting() {
+        assert!(parse(&["--node-defaults"]).unwrap().node_defaults);
+        for flag in ["--plaintext", "--threads=2", "--shards=2"] {
+            assert!(parse(&["--node-defaults", flag]).is_err(), "{flag}");
         }
     }
 

@@ -18,7 +18,7 @@ const SETTLE_TIME: Duration = Duration::from_secs(10);
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
-    /// Shards in each of the three regions, comma separated. Each value gets its own cluster. The directory shard adds
+    /// Shards in each of the three regions, comma separated. Each value gets its own cluster. The metadata shard adds
     /// one Raft group.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 21, 85],
           value_parser = clap::value_parser!(u32).range(1..=100))]

@@ -24,13 +24,15 @@ mod report;
 mod scale;
 mod workloads;
 
+use kindred_cli::config::Admission;
 use kindred_cli::output::{self, Exit, Output};
 use kindred_cli::process::interrupted;
+use kindred_core::env::Env;
 use kindred_wire::pb::session::v1::Level;
 
 use self::args::{Args, BenchCommand, Operation};
 use self::harness::fixtures::TicketOrigin;
-use self::harness::{Harness, Measurement, count_new_terms, print_status};
+use self::harness::{ClusterArgs, Harness, Measurement, count_new_terms, print_status};
 use self::loadgen::driver::Pace;
 use self::report::{ClusterHealth, Point};
 use self::workloads::validate::KeyDistribution;
@@ -62,7 +64,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn bench(args: &Args) -> anyhow::Result<()> {
     let env = kindred_client::env::real();
-    let mut harness = Harness::start(&env, &args.local, "kindred", args.homes, args.shards).await?;
+    let mut harness = start_cluster(args, &env).await?;
     let (before, terms) = (harness.wait_caught_up().await?, harness.terms().await);
     let mut points = Vec::new();
     for operation in &args.operations {
@@ -88,6 +90,15 @@ async fn bench(args: &Args) -> anyhow::Result<()> {
         0_u64 => Ok(()),
         failed => Err(Exit::failed(format!("{failed} calls failed; see the errors above"))),
     }
+}
+
+async fn start_cluster<'a>(args: &Args, env: &'a Env) -> anyhow::Result<Harness<'a>> {
+    if !args.node_defaults {
+        return Harness::start(env, &args.local, "kindred", args.homes, args.shards).await;
+    }
+    // 0 means one thread per core.
+    let local = ClusterArgs { threads: Some(0), ..args.local.clone() };
+    Harness::start_with(env, (&local, "kindred"), (args.homes, args.shards), Admission::default()).await
 }
 
 async fn run_operation(

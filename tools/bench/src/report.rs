@@ -123,6 +123,9 @@ pub(super) fn print(args: &Args, points: &[Point], health: ClusterHealth) {
         health.entries,
         health.new_terms,
     );
+    if !args.node_defaults {
+        println!("admission control was off; --node-defaults measures the settings of a deployment");
+    }
     for point in points {
         for (error, count) in &point.measurement.stats.errors {
             println!("{} at {}: {count} × {error}", point.operation, point.pace());
@@ -136,6 +139,7 @@ pub(super) fn to_json(args: &Args, points: &[Point], health: ClusterHealth) -> V
         "connections_per_node": args.local.connections,
         "shards_per_region": args.shards,
         "homes": args.homes,
+        "node_defaults": args.node_defaults,
         "zipf": args.zipf,
         "mix_percent": { "validate": args.mix.validate, "link": args.mix.link, "list": args.mix.list },
         "watchers": args.watchers,

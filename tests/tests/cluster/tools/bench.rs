@@ -55,6 +55,19 @@ fn bench_runs_every_operation_on_all_replicas() {
 }
 
 #[test]
+fn node_defaults_run_with_admission_control_and_tls() {
+    let dir = tempfile::tempdir().unwrap();
+    let arguments = "--node-defaults --operations pairing --links 100 --in-flight 4 --output json --data";
+    let output = bench(&arguments.split(' ').chain(dir.path().to_str()).collect::<Vec<_>>(), None);
+    let (report, stderr) = parse(&output);
+    assert!(report["node_defaults"] == true && report["operations"][0]["answered"].as_u64() > Some(0), "{stderr}");
+    let path = dir.path().join("kindred/amsterdam-0/kindred.toml");
+    let config = std::fs::read_to_string(path).unwrap();
+    assert!(config.contains("worker_threads = 0") && config.contains("mode = \"mutual\""), "{config}");
+    assert!(!config.contains("[admission]"), "the section is written only if it differs from the default: {config}");
+}
+
+#[test]
 fn outage_bench_reports_no_wrong_verdict() {
     let example = kindred_tests::binary().unwrap().with_file_name("examples/gateway");
     let output = bench(
@@ -132,6 +145,7 @@ fn compare_runs_every_section_and_regenerates_its_page() {
     let read = |name: &str| std::fs::read_to_string(path(name)).unwrap();
     assert_eq!(read("again.md").replace("again.svg", "page.svg"), read("page.md"));
     assert!(read("page.md").contains("quick run") && read("again.svg").starts_with("<svg"));
+    assert!(!read("page.md").contains("PASS") && !read("page.md").contains("MISS"), "verdicts are only in the JSON");
     assert_eq!(bench(&["compare", "--from", &page], None).status.code(), Some(2), "a page is not a result");
 }
 

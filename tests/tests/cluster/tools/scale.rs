@@ -26,7 +26,7 @@ async fn growing_and_shrinking_answers_every_validation() {
 }
 
 #[tokio::test]
-async fn scale_bench_measures_every_target_and_writes_its_page() {
+async fn scale_bench_measures_every_ratio_and_writes_its_page() {
     let dir = temp_dir();
     let [saved, page, again] = ["saved.json", "page.md", "again.md"].map(|name| dir.path().join(name));
     let [saved_path, page_path, again_path] = [&saved, &page, &again].map(|path| path.to_str().unwrap());

@@ -1,5 +1,4 @@
-//! `kindred bench backup`: saves, verifies and restores a backup with the real commands, and compares every account
-//! (docs/reference/sizing.md).
+//! `kindred bench backup`: saves, verifies and restores a backup with the real commands, and compares every account.
 //!
 //! ```text
 //!   load half ─► measure ─► load the rest ─► measure ─► delete all data directories but the restored one ─► compare

@@ -1,12 +1,49 @@
 //! `kindred bench compare`: runs the same workload against Kindred, an earlier build of it, etcd, PostgreSQL and Redis.
 //! The systems alternate within one run, so background load affects all of them. Each has three processes on loopback
-//! and syncs a write before acknowledging it. The method is in docs/reference/benchmarks.md.
+//! and syncs a write before acknowledging it.
 //!
 //! ```text
 //!   plan ─► start the systems ─► for each section: thread trial, equal stores, rounds ─► report ─► table, page, plot
 //! ```
+//!
+//! # Fairness
+//!
+//! - **Writes.** A link is `ApproveTicket` with two signatures and a 256-byte envelope. In the other systems, one
+//!   transaction replaces a 700-byte account record if its version matches, and adds a 640-byte record. Every system
+//!   makes the same number of writes: four to each new account, shuffled so that one account's writes are far apart.
+//! - **Reads** pick uniformly from the whole store. Kindred runs linearizable `Validate`. Streamed validations cycle
+//!   through 32,768 picks, 512 to a message, and are shown beside the other systems' unbatched reads.
+//! - **Store size.** Kindred first makes `--store` pairings, four per account. Before each section, the other systems
+//!   are loaded with as many accounts and link records as Kindred has then.
+//! - **Threads.** A trial at 64 in flight runs each value twice and chooses the fastest, separately for writes and
+//!   reads: `worker_threads` for Kindred, `GOMAXPROCS` for etcd, `io-threads` for Redis, and for PostgreSQL the number
+//!   of calls that are pipelined on one connection. Streamed validation keeps the value chosen for unary reads,
+//!   although the leader's threads limit it, so compare two builds with `--only stream --no-trial`.
+//! - **Durability.** Kindred and etcd sync on a majority. PostgreSQL syncs on the primary and one of two standbys.
+//!   Redis syncs on the master (`appendfsync always`) and waits for one replica to receive the write. The last two have
+//!   no consensus, so their guarantees are weaker.
+//! - **Setup.** Only the `tls` section uses TLS. Kindred has one shard for all accounts, and no admission control. etcd
+//!   is called through its leader, and restarted after each bulk load, which would otherwise slow it. PostgreSQL has
+//!   256 MB of shared buffers.
+//! - **Failover** is the longest time without a completed write after SIGKILL of the leader, with 64 writers. Kindred
+//!   and etcd get the same retry loop.
+//! - **Rounds.** The order of the systems is reversed in every second round. The first tenth of a measurement is
+//!   warm-up, and registering accounts and preparing tickets are not measured. A measurement with an error, a dead
+//!   process or an inactive replica is repeated once and listed; a second failure rejects the figure.
+//! - **CPU time.** A measurement starts when all systems together use less than a quarter of a core, or after 10 s. It
+//!   counts all three servers and their child processes until they are that idle again, so it includes the compaction
+//!   that it caused. Work that a timer starts later, such as autovacuum, checkpoints and ticket expiry, counts only if
+//!   it falls into the system's own turn. No run lasts long enough to pay for the removal of tickets after 24 hours.
+//! - **Disk** is the length of all files in the running nodes' data directories, including logs, after an import of
+//!   accounts with two sessions and a tombstone.
+//!
+//! # Profiling
+//!
+//! Run `kindred bench compare --only links --systems kindred --store 0 --no-trial --round 20000` with a release build.
+//! When a round starts, attach `perf record --call-graph dwarf` to the process ids that it prints.
 
 mod failover;
+mod measures;
 mod output;
 mod peers;
 mod plan;

@@ -163,9 +163,7 @@ impl Report {
     pub(super) fn notes(&self) -> Vec<String> {
         let mut notes = Vec::new();
         if self.quick {
-            notes.push(
-                "This is a quick run with small stores and short rounds. The targets apply to a full run.".into(),
-            );
+            notes.push("This is a quick run with small stores and short rounds.".into());
         }
         if !self.complete {
             notes.push("The run had not ended when these results were saved.".to_owned());
@@ -178,7 +176,7 @@ impl Report {
     pub(super) fn to_json(&self) -> Value {
         let mut value = json!(self);
         value["notes"] = json!(self.notes());
-        value["targets"] = targets::evaluate(self).iter().filter_map(targets::Outcome::to_json).collect();
+        value["targets"] = targets::to_json(self).into();
         value
     }
 

@@ -1,76 +1,12 @@
-//! The rows of the comparison: what each measures, its target, and whether a run meets it.
+//! The `targets` list of the JSON output, which scripts may read: ratios, and whether each is within a fixed bound.
+//! Its names and bounds must not change. The table and the page do not show it.
 
 use kindred_cli::output::thousands;
 use serde_json::{Value, json};
 
-use super::plan::{COALESCED_IN_FLIGHT, IN_FLIGHT};
-pub(super) use crate::page::number;
-
+use super::measures::Measure;
 use super::report::Report;
-use super::results::{Point, Summary, System, Workload, ratio};
-
-/// A figure that can be read from a report for each system.
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Measure {
-    Rate(Workload),
-    LinkP99,
-    PairingCpu,
-    /// CPU per pairing on the large store ÷ on the small one, over all rounds so that compactions count.
-    Growth,
-    /// CPU per link with many sessions ÷ with few.
-    Sessions,
-    WriteGap,
-    /// In KB of 1,000 bytes.
-    Disk,
-}
-
-pub(super) struct Figure {
-    pub(super) value: f64,
-    /// The value with its unit.
-    pub(super) text: String,
-    /// The CPU time per operation of the servers + the load generator, or another detail. May be empty.
-    pub(super) detail: String,
-}
-
-impl Measure {
-    /// Fails if the system was not measured or its measurement was rejected.
-    pub(super) fn figure(self, report: &Report, system: System) -> Result<Figure, String> {
-        let summary = |workload: Workload| {
-            let in_flight = if workload == Workload::LinkStream { COALESCED_IN_FLIGHT } else { IN_FLIGHT };
-            report.results.summary(Point { workload: workload.on(system), in_flight, system })
-        };
-        let cpu = |summary: Summary| format!("{} + {} µs", number(summary.server_us), number(summary.generator_us));
-        let with_unit = |value, unit: &str, detail| Figure { value, text: number(value) + unit, detail };
-        let quotient = |(over, under): (f64, f64), generator_us: f64| {
-            let value = ratio(over, under).ok_or("no CPU time was measured")?;
-            let text = format!("{} ÷ {} µs", number(over), number(under));
-            Ok(Figure { value, text, detail: format!("+ {} µs", number(generator_us)) })
-        };
-        match self {
-            Self::Rate(workload) => summary(workload).map(|s| with_unit(s.per_second, "/s", cpu(s))),
-            Self::LinkP99 => summary(Workload::Link).map(|s| with_unit(s.p99_ms, " ms", cpu(s))),
-            Self::PairingCpu => summary(Workload::Pairing).map(|s| {
-                with_unit(s.server_us, " µs", format!("+ {} µs, {}/s", number(s.generator_us), number(s.per_second)))
-            }),
-            Self::Growth => {
-                let (large, small) = (summary(Workload::PairingLargeStore)?, summary(Workload::PairingSmallStore)?);
-                quotient((large.server_us_mean, small.server_us_mean), large.generator_us)
-            }
-            Self::Sessions => {
-                let (many, few) = (summary(Workload::LinkManySessions)?, summary(Workload::LinkFewSessions)?);
-                quotient((many.server_us, few.server_us), many.generator_us)
-            }
-            Self::WriteGap => {
-                let (median, longest) = report.gaps_ms.summary(system)?;
-                Ok(with_unit(median, " ms", format!("at most {} ms", number(longest))))
-            }
-            Self::Disk => {
-                let bytes = report.disk_bytes_per_account.get(&system).ok_or(super::results::NOT_MEASURED)?;
-                Ok(with_unit(bytes / 1000.0, " KB", String::new()))
-            }
-        }
-    }
-}
+use super::results::{System, Workload, ratio};
 
 #[derive(Clone, Copy, Debug)]
 enum Bound {
@@ -93,7 +29,7 @@ fn rows(report: &Report) -> Vec<Row> {
     use Bound::{AtLeast, AtMost, NotBehind};
     use Measure::{Disk, Growth, LinkP99, PairingCpu, Rate, Sessions, WriteGap};
     use System::{Baseline, Etcd, Postgres};
-    use Workload::{Link, LinkStream, LinkTls, PairingTls, Read, ReadStream};
+    use Workload::{Link, LinkStream, Read, ReadStream};
     let row = |name: &str, measure, divisor, required: &'static [Bound], aim: &'static [Bound]| Row {
         name: name.to_owned(),
         measure,
@@ -115,59 +51,21 @@ fn rows(report: &Report) -> Vec<Row> {
         row("CPU per link, account with 64 sessions ÷ with 4", Sessions, None, &[AtMost(1.8)], &[AtMost(1.3)]),
         row("write gap after SIGKILL of the leader ÷ etcd's", WriteGap, etcd, &[AtMost(0.5)], &[AtMost(0.25)]),
         row("disk per imported account and node, KB", Disk, None, &[AtMost(1.0)], &[AtMost(0.7)]),
-        row("link with mutual TLS and P-256 ÷ the baseline's", Rate(LinkTls), baseline, &[], &[]),
-        row("whole pairing with mutual TLS and P-256 ÷ the baseline's", Rate(PairingTls), baseline, &[], &[]),
     ]
 }
 
-/// A bound as text, and whether Kindred meets it or why that is unknown.
-pub(super) struct Verdict {
-    pub(super) bound: String,
-    pub(super) is_met: Result<bool, String>,
-}
-
-impl Verdict {
-    pub(super) fn label(&self) -> &str {
-        match &self.is_met {
-            Ok(true) => "PASS",
-            Ok(false) => "MISS",
-            Err(reason) => reason,
-        }
-    }
-}
-
-pub(super) struct Outcome {
-    pub(super) name: String,
-    pub(super) measure: Measure,
-    /// The row's ratio for Kindred, and the same ratio for the baseline.
-    pub(super) ratio: Option<f64>,
-    pub(super) baseline_ratio: Option<f64>,
-    pub(super) required: Option<Verdict>,
-    pub(super) aim: Option<Verdict>,
-}
-
-impl Outcome {
-    /// `None` for a row without a target.
-    pub(super) fn to_json(&self) -> Option<Value> {
-        let (required, aim) = (self.required.as_ref()?, self.aim.as_ref());
-        Some(json!({
-            "what": self.name, "ratio": self.ratio, "baseline_ratio": self.baseline_ratio,
-            "target": required.bound, "verdict": required.label(),
-            "aim": aim.map(|aim| &aim.bound), "aim_verdict": aim.map(Verdict::label),
-        }))
-    }
-}
-
-pub(super) fn evaluate(report: &Report) -> Vec<Outcome> {
-    let outcome = |row: Row| Outcome {
-        ratio: row.ratio(report, System::Kindred).ok(),
-        baseline_ratio: row.ratio(report, System::Baseline).ok(),
-        required: row.verdict(report, row.required),
-        aim: row.verdict(report, row.aim),
-        measure: row.measure,
-        name: row.name,
+pub(super) fn to_json(report: &Report) -> Vec<Value> {
+    let entry = |row: Row| {
+        let (target, verdict) = row.verdict(report, row.required).unzip();
+        let (aim, aim_verdict) = row.verdict(report, row.aim).unzip();
+        json!({
+            "what": row.name,
+            "ratio": row.ratio(report, System::Kindred).ok(),
+            "baseline_ratio": row.ratio(report, System::Baseline).ok(),
+            "target": target, "verdict": verdict, "aim": aim, "aim_verdict": aim_verdict,
+        })
     };
-    rows(report).into_iter().map(outcome).collect()
+    rows(report).into_iter().map(entry).collect()
 }
 
 impl Row {
@@ -182,7 +80,8 @@ impl Row {
         ratio(value, divisor).ok_or_else(|| "the divisor is zero".to_owned())
     }
 
-    fn verdict(&self, report: &Report, bounds: &[Bound]) -> Option<Verdict> {
+    /// The bounds as text, and whether Kindred meets them or why that is unknown. `None` without bounds.
+    fn verdict(&self, report: &Report, bounds: &[Bound]) -> Option<(String, String)> {
         let text = |bound: &Bound| match bound {
             Bound::AtLeast(least) => format!("≥ {least:.2}"),
             Bound::AtMost(most) => format!("≤ {most:.2}"),
@@ -195,16 +94,21 @@ impl Row {
                 Bound::NotBehind(other) => self.value(report, System::Kindred)? >= self.value(report, other)?,
             })
         };
-        let is_met = bounds.iter().map(meets).find(|met| *met != Ok(true)).unwrap_or(Ok(true));
-        (!bounds.is_empty()).then(|| Verdict { bound: bounds.iter().map(text).collect::<Vec<_>>().join(", "), is_met })
+        let verdict = match bounds.iter().map(meets).find(|met| *met != Ok(true)) {
+            None => "PASS".to_owned(),
+            Some(Ok(_)) => "MISS".to_owned(),
+            Some(Err(reason)) => reason,
+        };
+        (!bounds.is_empty()).then(|| (bounds.iter().map(text).collect::<Vec<_>>().join(", "), verdict))
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::compare::results::Sample;
+    use crate::compare::plan::IN_FLIGHT;
     use crate::compare::results::tests::sample;
+    use crate::compare::results::{Point, Sample};
 
     fn add(report: &mut Report, workload: Workload, system: System, sample: Sample) {
         report.results.add(Point { workload, in_flight: IN_FLIGHT, system }, sample);
@@ -212,9 +116,9 @@ mod tests {
 
     /// The ratio, and the labels of the required bound and the aim.
     fn check(report: &Report, row: usize) -> (Option<f64>, String) {
-        let outcome = evaluate(report).swap_remove(row);
-        let labels: Vec<_> = outcome.required.iter().chain(&outcome.aim).map(Verdict::label).collect();
-        (outcome.ratio, labels.join(", "))
+        let entry = to_json(report).swap_remove(row);
+        let labels: Vec<_> = ["verdict", "aim_verdict"].iter().filter_map(|key| entry[key].as_str()).collect();
+        (entry["ratio"].as_f64(), labels.join(", "))
     }
 
     #[test]
@@ -254,8 +158,9 @@ mod tests {
     #[test]
     fn rejected_or_missing_measurements_give_no_verdict() {
         let mut report = Report::default();
-        let required: Vec<_> = evaluate(&report).into_iter().filter_map(|outcome| outcome.required).collect();
-        assert!(required.len() == 10 && required.iter().all(|verdict| verdict.is_met.is_err()));
+        let entries = to_json(&report);
+        assert_eq!(entries.len(), 10);
+        assert!(entries.iter().all(|entry| entry["verdict"] == "Kindred: not measured"), "{entries:?}");
         add(&mut report, Workload::Read, System::Kindred, sample(90_000.0, 1.0));
         let dead = Sample { rejected: Some("e2 has exited".to_owned()), ..sample(1.0, 1.0) };
         add(&mut report, Workload::Read, System::Etcd, dead);

@@ -24,7 +24,7 @@ use self::users::{Behaviour, Tally, Users};
 use crate::harness::{ClusterArgs, Harness, count_new_terms, print_status};
 use crate::loadgen::cpu::CpuTimer;
 
-/// The calm load, as a share of capacity. It equals the share that the cluster should still link during the storm.
+/// The calm load, as a share of capacity.
 const CALM_SHARE: f64 = 0.8;
 /// The load of the fairness phases without the faulty version's repeats, as a share of capacity.
 const FAIRNESS_SHARE: f64 = 0.5;

@@ -97,8 +97,8 @@ fn percent(part: u64, whole: u64) -> f64 {
 }
 
 impl Run {
-    /// Each row's label, target and value.
-    fn rows(&self) -> [(&'static str, &'static str, String); 11] {
+    /// Each row's label and value.
+    fn rows(&self) -> [(&'static str, String); 11] {
         let Self { idle, calm, storm, after, fairness, .. } = self;
         let capacity = self.capacity_before.midpoint(self.capacity_after);
         let p99 = |phase: &Phase| {
@@ -107,25 +107,20 @@ impl Run {
         let (links, offered) = (storm.links_per_second, storm.offered_per_second);
         let (alone, disturbed) = (fairness.success_percent_calm, fairness.success_percent_with_faulty_version);
         [
-            (
-                "capacity before and after, per s",
-                "",
-                format!("{:.0}, {:.0}", self.capacity_before, self.capacity_after),
-            ),
-            ("storm: new users per s", "", format!("{offered:.0}, {:.1} × capacity", offered / capacity)),
-            ("storm: attempts per s", "", format!("{:.0}", storm.attempts_per_second)),
-            ("storm: links per s", "80% of capacity", format!("{links:.0}, {:.0}%", 100.0 * links / capacity)),
-            ("storm: finished in 30 s", "95%", format!("{:.1}%", percent(storm.finished_within_30_s, storm.admitted))),
+            ("capacity before and after, per s", format!("{:.0}, {:.0}", self.capacity_before, self.capacity_after)),
+            ("storm: new users per s", format!("{offered:.0}, {:.1} × capacity", offered / capacity)),
+            ("storm: attempts per s", format!("{:.0}", storm.attempts_per_second)),
+            ("storm: links per s", format!("{links:.0}, {:.0}%", 100.0 * links / capacity)),
+            ("storm: finished in 30 s", format!("{:.1}%", percent(storm.finished_within_30_s, storm.admitted))),
             (
                 "idle and calm: validation p99",
-                "",
                 format!("{:.1}, {:.1} ms", idle.validation_p99_ms, calm.validation_p99_ms),
             ),
-            ("storm: validation p99", "2 × calm", p99(storm)),
-            ("storm: failed validations", "", storm.validation_errors.to_string()),
-            ("after recovery: validation p99", "as calm", p99(after)),
-            ("elections", "0", self.elections.to_string()),
-            ("success beside a faulty version", "under 1% lower", format!("{disturbed:.1}%, from {alone:.1}%")),
+            ("storm: validation p99", p99(storm)),
+            ("storm: failed validations", storm.validation_errors.to_string()),
+            ("after recovery: validation p99", p99(after)),
+            ("elections", self.elections.to_string()),
+            ("success beside a faulty version", format!("{disturbed:.1}%, from {alone:.1}%")),
         ]
     }
 }
@@ -135,10 +130,10 @@ pub(super) fn print(args: &Args, cpus: &CpuSplit, runs: &[Run]) -> anyhow::Resul
         return output::json(&json!({ "cluster_processors": cpus.cluster_processors(), "runs": runs }));
     }
     let name = |run: &Run| if run.admission == Mode::On { "admission on" } else { "admission off" };
-    let mut grid = table(&["", "target"].into_iter().chain(runs.iter().map(name)).collect::<Vec<_>>());
+    let mut grid = table(&[""].into_iter().chain(runs.iter().map(name)).collect::<Vec<_>>());
     let columns: Vec<_> = runs.iter().map(Run::rows).collect();
-    for (row, (label, target, _)) in columns.first().into_iter().flatten().enumerate() {
-        grid.add_row([*label, *target].into_iter().chain(columns.iter().map(|column| column[row].2.as_str())));
+    for (row, (label, _)) in columns.first().into_iter().flatten().enumerate() {
+        grid.add_row([*label].into_iter().chain(columns.iter().map(|column| column[row].1.as_str())));
     }
     println!("{grid}");
     println!("three nodes on one processor; capacity is the mean of the two measurements");

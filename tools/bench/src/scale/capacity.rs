@@ -1,5 +1,18 @@
-//! Derives the nodes that a number of accounts needs from the measured costs. docs/design/capacity.md explains the
-//! model.
+//! Derives the nodes that a number of accounts needs from the measured costs.
+//!
+//! The slopes are the growth of all nodes' disk and memory between the two numbers of accounts. The CPU cost of a call
+//! is its cost on the largest cluster, times the factor by which the larger store raised it. A cluster needs the
+//! largest of:
+//!
+//! ```text
+//! nodes for disk   = accounts × disk slope × history factor ÷ usable disk per node
+//! nodes for memory = accounts × memory slope ÷ usable memory per node
+//! nodes for CPU    = (pairings/s × CPU each + validations/s × CPU each) ÷ usable cores per node
+//! ```
+//!
+//! This extrapolates by a factor of 100 to 2,000. It overstates memory, because most of that slope is caches that fill
+//! a fixed budget. It assumes that cores add up, although a node has one log writer. It leaves out token renewals,
+//! watches, revocation feeds and learners, and the limits of backup and restore in docs/design/limitations.md.
 
 use kindred_core::limits::{SHARDS_PER_REGION_MAX, VOTERS_DEFAULT};
 use serde::Serialize;

@@ -1,10 +1,17 @@
-//! `kindred bench scale`: measures how the costs of a one-region cluster change with its nodes and its accounts
-//! (docs/design/capacity.md).
+//! `kindred bench scale`: measures how the costs of a one-region cluster change with its nodes and its accounts.
+//! One machine cannot show throughput growing, because all nodes share its cores, so capacity is derived from costs.
 //!
 //! ```text
 //!   for each size, largest first: start ─► balance ─► import ─► load ─► costs
 //!   on the smallest:                                  restarts ─► import the rest ─► load ─► costs ─► restarts
 //! ```
+//!
+//! Calls go to the nodes in turn, wherever their shard is. A ticket's shard follows from a random key, so with nine
+//! shards eight links in nine are sagas of four commands, and cost more than in `compare`. Validations pick sessions
+//! uniformly, which is the worst case for caches. The stores fit in the page cache, so reads from the disk do not show.
+//!
+//! Each figure is one measurement, and stages run minutes apart. On a shared machine, ratios of CPU and restart time
+//! therefore differ up to twofold between runs; those of disk and memory repeat within a tenth.
 
 mod capacity;
 mod load;

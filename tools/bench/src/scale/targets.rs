@@ -1,4 +1,5 @@
-//! The ratios that the scale benchmark must reach.
+//! Ratios of costs between stages. They are the `targets` list of the JSON output, which scripts may read, so each
+//! keeps its fixed bound and verdict. The table and the page show only the ratio.
 
 use kindred_cli::output::thousands;
 use serde::Serialize;
@@ -10,6 +11,7 @@ const PER_NODE_MARGIN: f64 = 1.35;
 const LINK_CPU_MAX: f64 = 1.4;
 const IMBALANCE_MAX: f64 = 1.3;
 const GROWTH_MAX: f64 = 1.5;
+const REJECTED: &str = "rejected";
 
 type Measure = fn(&Stage) -> f64;
 
@@ -32,15 +34,15 @@ pub(super) struct Target {
     pub(super) what: String,
     /// Not a number, and null in JSON, if it was not measured.
     pub(super) ratio: f64,
-    pub(super) at_most: f64,
+    at_most: f64,
     /// `PASS`, `MISS`, or why there is no result.
-    pub(super) verdict: &'static str,
+    verdict: &'static str,
 }
 
 impl Target {
     fn new(what: String, ratio: f64, at_most: f64, stages: &[&Stage]) -> Self {
         let verdict = if !stages.iter().all(|stage| stage.is_valid()) {
-            "rejected"
+            REJECTED
         } else if !ratio.is_finite() {
             "not measured"
         } else if ratio <= at_most {
@@ -49,6 +51,10 @@ impl Target {
             "MISS"
         };
         Self { what, ratio, at_most, verdict }
+    }
+
+    pub(super) fn is_rejected(&self) -> bool {
+        self.verdict == REJECTED
     }
 }
 

@@ -2,6 +2,7 @@
 
 mod markdown;
 mod plot;
+mod summary;
 
 use std::path::Path;
 
@@ -9,8 +10,8 @@ use anyhow::Context as _;
 use kindred_cli::output::{fields, lines, table};
 
 use super::report::Report;
-use super::targets::{Verdict, evaluate, number};
 use crate::harness::print_status;
+use crate::page::number;
 
 pub(super) fn print(report: &Report) {
     let header =
@@ -31,11 +32,10 @@ pub(super) fn print(report: &Report) {
         grid.add_row(row);
     }
     println!("{}", lines(&grid));
-    let mut grid = table(&["", ">baseline", ">Kindred", "required", "aim"]);
-    for outcome in evaluate(report) {
-        let (baseline, kindred) = (ratio_cell(outcome.baseline_ratio), ratio_cell(outcome.ratio));
-        grid.add_row([outcome.name, baseline, kindred, verdict_cell(outcome.required), verdict_cell(outcome.aim)]);
-    }
+    let (mut header, rows) = summary::table(report, |figure| figure.text);
+    header.iter_mut().skip(1).for_each(|name| name.insert(0, '>'));
+    let mut grid = table(&header.iter().map(String::as_str).collect::<Vec<_>>());
+    grid.add_rows(rows);
     println!("{}", lines(&grid));
     let facts: Vec<_> = report.facts.iter().map(|(name, value)| (name.as_str(), value.clone())).collect();
     for line in fields(&facts).lines().map(str::to_owned).chain(remarks(report)).chain(report.notes()) {
@@ -55,25 +55,13 @@ pub(super) fn write_page(report: &Report, page: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn ratio_cell(ratio: Option<f64>) -> String {
-    ratio.map(number).unwrap_or_default()
-}
-
-/// The bound, followed by PASS or MISS if the run decides it.
-fn verdict_cell(verdict: Option<Verdict>) -> String {
-    match verdict {
-        Some(verdict) if verdict.is_met.is_ok() => format!("{}: {}", verdict.bound, verdict.label()),
-        other => other.map(|verdict| verdict.bound).unwrap_or_default(),
-    }
-}
-
 /// The thread settings, and what disturbed the measurements.
 fn remarks(report: &Report) -> Vec<String> {
     let others = report.results.0.values().flatten().map(|sample| sample.other_cores).collect();
     let others = super::results::median(others).unwrap_or_default();
     let disturbances = [
         format!("Idle systems used a median of {others:.2} cores during a measurement."),
-        format!("Elections in Kindred and the baseline during measurements without faults: {}.", report.elections),
+        format!("Elections in Kindred during measurements without faults: {}.", report.elections),
     ];
     report.trials.iter().map(ToString::to_string).chain(disturbances).collect()
 }

@@ -4,10 +4,11 @@ use plotters::coord::Shift;
 use plotters::prelude::*;
 use plotters::style::text_anchor::{HPos, Pos, VPos};
 
+use crate::compare::measures::Measure;
 use crate::compare::report::Report;
 use crate::compare::results::{System, Workload};
 use crate::compare::runner::FILL_IN_FLIGHT;
-use crate::compare::targets::{Measure, number};
+use crate::page::number;
 
 const WIDTH: u32 = 900;
 const PANEL_HEIGHT: u32 = 150;
