@@ -10,7 +10,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/kindred/target
 
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-SETUP := $(if $(filter test test-deploy test-web check check-python check-web web region-loss upgrade-test kubernetes-test,$(MAKECMDGOALS)),tests)
+SETUP := $(if $(filter test test-deploy test-web check check-python check-web web region-loss upgrade-test kubernetes-test dist image-test,$(MAKECMDGOALS)),tests)
 ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
 $(error scripts/setup failed)
 endif
@@ -33,8 +33,8 @@ KINDRED := $(DEBUG_DIR)/kindred
 SIM := $(DEBUG_DIR)/sim
 LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixtures \
 	scripts/dist scripts/package scripts/release scripts/rocksdb scripts/tool scripts/fuzz deploy/runbook/recover \
-	scripts/local-kubernetes scripts/version
-LINTED_PYTHON := $(wildcard tests/deploy tests/kubernetes)
+	scripts/local-kubernetes scripts/version scripts/image
+LINTED_PYTHON := $(wildcard tests/deploy tests/image tests/kubernetes)
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json
 # Release 0.1.0, with which every later commit stays compatible.
 FIRST_RELEASE := f484e6e
@@ -49,7 +49,7 @@ SEEDS ?= 1..10000
 NETWORK ?= messages
 SCENARIO ?= default
 
-.PHONY: help setup env demo kindred programs build release dist package test test-crate test-deploy test-web \
+.PHONY: help setup env demo kindred programs build release dist image-tools image-test package test test-crate test-deploy test-web \
 	check check-dependencies check-python check-web web kubernetes-test \
 	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare \
 	bench-scale scale-test
@@ -82,8 +82,17 @@ build: ## build all programs, including the simulator, and all tests
 release: ## build all programs optimized and self-contained
 	@scripts/release
 
-dist: release ## write an archive of the release programs to dist/
+# image-tools comes first, so that a machine that cannot build images fails before the long compilation.
+dist: image-tools sdk/node_modules/.package-lock.json release ## write the archive, image, chart, SDK package and checksums to dist/; needs root
 	@scripts/dist "$(RELEASE_DIR)"
+
+image-tools:
+	@scripts/image setup
+
+image-test: export KINDRED_PROGRAMS := $(abspath $(PROGRAMS))
+image-test: image-tools ## build and run the images; needs root (PROGRAMS=directory skips compiling, IMAGE_TEST=pytest flags)
+	@"$$(scripts/tool python)" -m pytest --verbose --capture=no -p no:cacheprovider \
+		-o tmp_path_retention_policy=failed tests/image $(IMAGE_TEST)
 
 package: ## package kindred-client and its dependencies, and build its examples from the packages
 	@scripts/package
@@ -113,6 +122,7 @@ check: tidy check-dependencies check-python check-web ## run all formatters and 
 	@shellcheck $(LINTED_SCRIPTS)
 	@scripts/check-protos
 	@scripts/version check
+	@"$$(scripts/tool actionlint)" .github/workflows/*.yml
 
 check-dependencies: ## check the licenses, bans and sources of all crates against deny.toml
 	@"$$(scripts/tool cargo-deny)" --locked check licenses bans sources
@@ -120,7 +130,7 @@ check-dependencies: ## check the licenses, bans and sources of all crates agains
 check-python: ## run ruff and mypy
 	@"$$(scripts/tool ruff)" format --no-cache --check --quiet --config tests/ruff.toml $(LINTED_PYTHON)
 	@"$$(scripts/tool ruff)" check --no-cache --quiet --config tests/ruff.toml $(LINTED_PYTHON)
-	@"$$(scripts/tool mypy)" --strict --cache-dir /dev/null tests/kubernetes
+	@"$$(scripts/tool mypy)" --strict --cache-dir /dev/null tests/kubernetes tests/image
 
 check-web: $(NPM_PACKAGES) ## run ESLint and tsc, and check that the generated code and the app's bundle are current
 	@npm --prefix sdk run check
