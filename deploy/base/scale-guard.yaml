@@ -1,5 +1,5 @@
 # Refuses to remove pods that may not have been decommissioned. These two objects are cluster-scoped, and cover every
-# Kindred StatefulSet. See docs/design/kubernetes.md.
+# Kindred StatefulSet. See docs/how-to/kubernetes.md#use-kustomize.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -36,7 +36,7 @@ spec:
       message: >-
         removing Kindred pods that are not decommissioned can cost a shard its quorum. Use `helm upgrade --set
         replicas=N`, or run `kindred ctl node scale` and then change replicas and the annotation kindred/scale-approval
-        in one request. See docs/how-to/kubernetes-operations.md
+        in one request. See docs/how-to/kubernetes.md#scale
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

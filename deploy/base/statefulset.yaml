@@ -73,7 +73,7 @@ spec:
               containerPort: 7402
             - name: web
               containerPort: 7403
-          # No probe that restarts the container depends on a quorum or on other pods: see docs/reference/probes.md.
+          # No probe that restarts the container depends on a quorum or on other pods, which may stay away.
           startupProbe:
             httpGet:
               path: /livez

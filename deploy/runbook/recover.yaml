@@ -1,6 +1,6 @@
 # Runs `kindred recover` on the volume of the pod SURVIVOR, which must be stopped.
 # The script `recover` beside this file fills in the placeholders, and adds the other surviving volumes.
-# See docs/how-to/kubernetes-recovery.md.
+# See docs/how-to/kubernetes.md#recover-from-a-surviving-pod.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -2,6 +2,7 @@
 
 import json
 import re
+from itertools import takewhile
 from pathlib import Path
 
 import pytest
@@ -11,7 +12,6 @@ from manifests import (
     EVERYTHING,
     PROFILES,
     RESTORE,
-    ROOT,
     TLS_SOURCES,
     CommandError,
     Object,
@@ -199,14 +199,20 @@ def test_bad_values_are_refused_with_their_cause(values: Object, cause: str) -> 
         render(values)
 
 
-def test_every_value_is_in_the_reference() -> None:
-    page = (ROOT / "docs/reference/helm-chart.md").read_text()
+def test_every_value_has_a_comment() -> None:
+    """A value is described by the comment above it or its parent, or by an earlier sibling's comment that names it."""
+    text = (CHART / "values.yaml").read_text()
+    lines = text.splitlines()
 
-    def missing(prefix: str, values: Object) -> list[str]:
-        found = []
-        for key, value in values.items():
-            if f"`{prefix}{key}`" not in page:
-                found += missing(f"{prefix}{key}.", value) if value and isinstance(value, dict) else [prefix + key]
+    def missing(prefix: str, values: yaml.MappingNode) -> list[str]:
+        found, earlier = [], ""
+        for key, value in values.value:
+            above = reversed(lines[: key.start_mark.line])
+            comment = " ".join(takewhile(lambda line: line.lstrip().startswith("#"), above))
+            if not comment and key.value not in re.findall(r"\w+", earlier):
+                is_section = isinstance(value, yaml.MappingNode) and value.value and not value.flow_style
+                found += missing(f"{prefix}{key.value}.", value) if is_section else [prefix + key.value]
+            earlier = comment or earlier
         return found
 
-    assert missing("", yaml.safe_load((CHART / "values.yaml").read_text())) == []
+    assert missing("", yaml.compose(text)) == []

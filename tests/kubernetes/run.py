@@ -1,4 +1,15 @@
-"""Starts a local Kubernetes cluster and runs the scenarios in it. See docs/testing/kubernetes.md."""
+"""Starts a local Kubernetes cluster and runs the scenarios in it.
+
+The results have each scenario's commands with their output, its histories and, after a failure, the pods' logs.
+For a shell in a kept cluster: scripts/local-kubernetes run ~/.cache/kindred/kubernetes bash
+
+variables:
+  KINDRED_BIN            by default, the binary that `make` builds
+  KINDRED_CHAOS_BIN      by default, kindred-chaos beside it
+  KINDRED_PREVIOUS_BIN   by default, release 0.1.0 from scripts/build-previous
+  NGINX_BIN              by default, the installed NGINX or the one that scripts/setup fetches
+  LOAD_ACCOUNTS          concurrently active accounts; by default 4
+"""
 
 import argparse
 import os

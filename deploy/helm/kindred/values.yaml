@@ -1,43 +1,62 @@
-# docs/reference/helm-chart.md describes every value, and profiles/ has starting points.
+# docs/how-to/kubernetes.md installs the chart, and profiles/ has starting points. An unknown value is an error.
+#
+# NAME below is the release's name, with `-kindred` appended unless it contains that word, or kindred-REGION if
+# `regions` is set. It has at most 40 characters. Helm's own release Secrets also contain the generated keys.
 
 image:
-  # No image is published. Build deploy/Dockerfile and push it to your registry.
+  # No image is published. Build deploy/Dockerfile and push it to your registry. An empty tag means the chart's
+  # appVersion.
   repository: kindred
   tag: ""
+  # As in a container.
   pullPolicy: IfNotPresent
+  # Names of Secrets for the registry.
   pullSecrets: []
 
+# Nodes of this release. With fewer than three, a cluster is degraded and `helm test` fails. It has at most 256.
 replicas: 3
+# This release's region: lowercase letters, digits and hyphens. It cannot change.
 region: main
 # Every region of a cluster that has several; see profiles/several-regions.yaml. The order can never change.
+# Each entry has a `name`, and optionally `replicas` and `domain`.
 regions: []
+# The initial number, which cannot change. More than three nodes need more shards, now or by splitting.
 shardsPerRegion: 1
+# Only for importing the export of another cluster. By default the cluster generates its id.
 clusterId: ""
+# For the Service's names in the nodes' certificate.
 clusterDomain: cluster.local
 
-# More sections of kindred.toml, as in `tokens: {issuer: "https://id.example.com"}`.
+# More sections of kindred.toml, as in `tokens: {issuer: "https://id.example.com"}`: tokens, account_recovery,
+# limits, admission, raft, placement and telemetry. A change restarts the pods.
 config:
   telemetry:
     log_format: json
 
 nodes:
+  # See docs/how-to/deploy.md#sizing.
   resources:
     requests: {cpu: "1", memory: 1Gi}
     limits: {memory: 2Gi}
+  # Kubernetes refuses a change. To grow a volume, edit its claim. An empty className means the default class.
   storage:
     size: 20Gi
     className: ""
   # required, preferred or none: whether pods keep to separate machines.
   antiAffinity: required
+  # nodeSelector, tolerations, priorityClassName and podAnnotations are as in a pod.
   nodeSelector: {}
   tolerations: []
   priorityClassName: ""
   podAnnotations: {}
+  # Variables by name. Before Kubernetes 1.35, a node has a zone only from KINDRED_NODE__ZONE.
+  # KINDRED_CLUSTER__SPLIT_ABOVE sets the size at which shards split.
   env: {}
 
-# Seconds for which a stopping node or gateway keeps serving, while its endpoint is being removed.
+# Seconds for which a stopping node or gateway keeps serving, while its endpoint is being removed. At most 45.
 preStopSeconds: 5
 
+# The type and annotations of the Service NAME, which has gRPC on 7400 and public keys on 7403.
 service:
   type: ClusterIP
   annotations: {}
@@ -47,73 +66,96 @@ bootstrap:
   enabled: true
 
 scaleGuard:
-  # Refuse `kubectl scale` to fewer replicas. Creates two cluster-scoped objects.
+  # Refuse `kubectl scale` to fewer replicas. Creates two cluster-scoped objects. Turn it off if you may not create
+  # those, which makes `kubectl scale` unsafe.
   enabled: true
 
 keys:
   # A Secret whose entry `keys` is the key file. By default the chart generates one, and never replaces it.
+  # For your own, run `kindred keys new --regions main`. With several regions, each release may have its own file.
   existingSecret: ""
 
 tls:
-  # helm, certManager, csiDriverSpiffe or secrets
+  # Who issues the certificates:
+  #   helm             a CA that the chart generates, or yours in the Secret NAME-ca-1; an upgrade renews them
+  #   certManager      a cert-manager issuer that fills in ca.crt, such as a CA or Vault issuer
+  #   csiDriverSpiffe  cert-manager's csi-driver-spiffe; each pod has its own key, and its service account has the role
+  #   secrets          you, as one Secret per role with tls.crt, tls.key and ca.crt
+  # Except with csiDriverSpiffe and secrets.perPod, all nodes share one key. Any certificate with a role's name has that
+  # role, so use an issuer from which other teams cannot request those names. To change the source of a running cluster,
+  # see docs/how-to/deploy.md#replace-certificates.
   source: helm
   # Certificates are named node.DOMAIN, gateway.DOMAIN and operator.DOMAIN. The default is NAME.NAMESPACE.svc.
   identityDomain: ""
-  # Each list that is not empty replaces the identities that have the role.
+  # Each list that is not empty replaces the identities that have the role: node, gateway or operator.
   roles: {node: [], gateway: [], operator: []}
-  # A ConfigMap whose entry ca.crt replaces the trust bundle that comes with the certificates.
+  # A ConfigMap whose entry ca.crt replaces the trust bundle that comes with the certificates, as from trust-manager.
   trustConfigMap: ""
   helm:
+    # Lifetime of the certificates.
     days: 365
     # Any change reissues the certificates.
     generation: 1
-    # CAs are numbered. One issues the certificates, and all in the list are trusted.
+    # CAs are numbered, for rotation. This one issues the certificates.
     issuingCA: 1
+    # Up to four CAs are trusted.
     trustedCAs: [1]
+  # issuerRef and duration are as in a Certificate.
   certManager:
     issuerRef: {name: "", kind: Issuer, group: cert-manager.io}
     duration: 2160h
   csiDriverSpiffe:
+    # The driver's trust domain.
     trustDomain: cluster.local
   secrets:
+    # Names of the Secrets for node, gateway and operator.
     node: ""
     gateway: ""
     operator: ""
-    # The node Secret has ca.pem, and POD.pem and POD.key for each pod, as for the kustomize base.
+    # The node Secret has ca.pem, and POD.pem and POD.key for each pod, as for the kustomize base. Each pod mounts only
+    # its own, and needs a restart after a renewal.
     perPod: false
 
 client:
+  # The operator's pod NAME-client, for `kubectl exec`. It also serves the console.
   enabled: true
 
-# The operator's pod, the jobs and `helm test`.
 tools:
+  # resources, nodeSelector and tolerations of the operator's pod, the jobs and `helm test`.
   resources:
     requests: {cpu: 10m, memory: 64Mi}
     limits: {memory: 512Mi}
   nodeSelector: {}
   tolerations: []
-  # How long the scaling hook and `helm test` wait.
+  # How long the scaling hook and `helm test` wait for shards to move. Keep Helm's --timeout above it.
   timeout: 4m
 
 gateway:
+  # The public gateway for browsers and phones, as the Deployment and Service NAME-gateway.
   enabled: false
+  # Number of its pods.
   replicas: 2
-  # Set either jwt or openRegistration.
+  # The issuer, audience and https URL of the JWKS of your identity provider. Set either this or openRegistration.
   jwt: {issuer: "", audience: "", jwks: ""}
+  # Run without an identity provider, so that anyone can take any unused account id.
   openRegistration: false
+  # publicUrl, allowOrigins, trustedProxies and requireDpop set the flags of `kindred gateway` with those names.
   publicUrl: ""
   allowOrigins: []
   trustedProxies: []
   requireDpop: false
-  # A kubernetes.io/tls Secret with which the gateway serves HTTPS itself.
+  # A kubernetes.io/tls Secret with which the gateway serves HTTPS itself, as behind a LoadBalancer Service.
   publicTlsSecret: ""
   # A Secret whose entry `key` is the DPoP nonce key. By default the chart generates one.
   nonceKeySecret: ""
+  # Other flags of `kindred gateway`.
   extraArgs: []
+  # The type, port and annotations of its Service.
   service:
     type: ClusterIP
     port: 7480
     annotations: {}
+  # resources, nodeSelector and tolerations also apply to the sidecar example.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {memory: 512Mi}
@@ -121,22 +163,31 @@ gateway:
   tolerations: []
 
 sidecarExample:
+  # A Deployment in which NGINX checks tokens with the sidecar, on port 8080.
   enabled: false
+  # An NGINX image that runs without root.
   proxyImage: nginxinc/nginx-unprivileged:1.28-alpine
 
 backup:
+  # The CronJob NAME-backup, which saves and verifies a backup.
   enabled: false
+  # In UTC.
   schedule: "17 * * * *"
+  # How many backups remain.
   keep: 48
   # s3://BUCKET/PREFIX, or a directory under /backups together with existingClaim.
   location: ""
+  # The volume claim to mount at /backups. A restore mounts it in every node's pod, so it must allow that.
   existingClaim: ""
   # A Secret whose entry `key` is the file that `kindred ctl backup key` wrote.
   keySecret: kindred-backup-key
   # A Secret whose entries become environment variables, such as AWS_ACCESS_KEY_ID.
   credentialsSecret: ""
+  # More AWS_* variables, by name.
   env: {}
+  # For a cloud role. During a restore, the nodes' service account has them too.
   serviceAccountAnnotations: {}
+  # deadlineSeconds and resources limit one run.
   deadlineSeconds: 3000
   resources:
     requests: {cpu: 100m, memory: 128Mi}
@@ -145,7 +196,7 @@ backup:
 restore:
   # On installation, restore from backup.location instead of forming a new cluster.
   enabled: false
-  # The default is the newest backup.
+  # The backup to restore. The default is the newest.
   name: ""
   # The cluster id that `kindred ctl backup verify` prints. It confirms that later writes are lost.
   acceptLoss: ""
@@ -153,29 +204,34 @@ restore:
   afterIncarnation: 0
 
 networkPolicy:
+  # Limits incoming connections only. The ports 7403 and 7480 stay open to all. The production profiles enable it.
   enabled: false
-  # Lists of NetworkPolicy peers. Pods of this namespace with the label kindred/client=true are always clients.
+  # NetworkPolicy peers that may reach 7400, besides this release and the namespace's pods with kindred/client=true.
   clientsFrom: []
+  # Peers that may reach 7401, besides the namespace's nodes.
   nodesFrom: []
+  # Peers that may reach the metrics ports.
   metricsFrom:
     - namespaceSelector:
         matchLabels: {kubernetes.io/metadata.name: monitoring}
 
 monitoring:
-  # true, false, or auto: if the cluster has the Prometheus Operator's resource.
+  # podMonitor and prometheusRule are true, false, or auto: if the cluster has the Prometheus Operator's resource.
   podMonitor: auto
   prometheusRule: auto
   # Labels by which your Prometheus selects both.
   labels: {}
+  # The scrape interval.
   interval: 15s
   # Where a browser finds your copy of this repository, for the alerts' links to docs/how-to/runbook.md.
   sourceUrl: https://example.invalid/kindred/blob/main
+  # A ConfigMap with the dashboard, and the labels by which Grafana's dashboard sidecar finds it.
   dashboard:
     enabled: true
     labels: {grafana_dashboard: "1"}
 
-# OTEL_* variables for nodes, gateways and the sidecar, such as OTEL_EXPORTER_OTLP_ENDPOINT.
 otel:
+  # OTEL_* variables for nodes, gateways and the sidecar, such as OTEL_EXPORTER_OTLP_ENDPOINT.
   env: {}
   # A Secret with more of them, such as OTEL_EXPORTER_OTLP_HEADERS.
   existingSecret: ""

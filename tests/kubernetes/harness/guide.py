@@ -20,7 +20,7 @@ class Block:
 class Guide:
     def __init__(self) -> None:
         self.blocks: list[Block] = []
-        for page in sorted([*ROOT.glob("docs/**/*.md"), *ROOT.glob("deploy/**/*.md")]):
+        for page in sorted(ROOT.glob("docs/**/*.md")):
             text = page.read_text()
             for match in MARKER.finditer(text):
                 line = text.count("\n", 0, match.start()) + 1

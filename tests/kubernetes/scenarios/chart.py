@@ -5,7 +5,7 @@ from harness.shell import require
 
 
 def quick_start(context: Context) -> None:
-    """The commands of deploy/README.md, with the laptop profile"""
+    """The guide's trial installation, with the laptop profile"""
     kindred = context.new_deployment("kindred")
     context.is_usable = False
     kindred.follow("quick-start")

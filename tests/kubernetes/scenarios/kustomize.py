@@ -6,7 +6,7 @@ from harness.shell import require
 
 from scenarios.disasters import recover
 
-# What deploy/README.md of release 0.1.0 describes, with that release's manifests and binary.
+# What the deployment guide of release 0.1.0 describes, with that release's manifests and binary.
 INSTALL_FIRST_RELEASE = """
 mkdir "$WORK/old" && git archive f484e6e:deploy base | tar -x -C "$WORK/old"
 cd "$WORK/old"

@@ -1,5 +1,9 @@
 # Prometheus alerting rules for Kindred. A Kindred cluster is the targets that share `cluster`, `namespace` and `job`;
 # labels that your Prometheus does not set are ignored. tests/deploy/alerts_test.yaml has a case for each rule.
+#
+# A lost quorum is the minimum over all nodes, so one isolated node is only a warning. Certificate alerts follow the
+# lifetime, because a fixed threshold would always fire for a short-lived certificate. The time of the last backup
+# comes from Prometheus's history, because the node that sent it forgets it at a restart.
 groups:
   - name: kindred-availability
     rules:

@@ -1,5 +1,5 @@
 # One cluster in three regions. Install one release per region with `--set region=NAME`, the first region first.
-# See docs/how-to/kubernetes-regions.md.
+# See docs/how-to/kubernetes.md#run-in-several-regions.
 region: eu
 regions:
   # For a region in another namespace or Kubernetes cluster, add the `domain` under which its pods' names resolve.

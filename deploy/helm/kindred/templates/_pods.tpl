@@ -46,7 +46,7 @@ resources: {{- toYaml (index . 1) | nindent 2 }}
 {{ include "kindred.containerSecurity" . }}
 {{- end }}
 
-{{/* No probe that restarts a container depends on a quorum or on other pods: see docs/reference/probes.md. */}}
+{{/* No probe that restarts a container depends on a quorum or on other pods, which may stay away. */}}
 {{- define "kindred.probes" -}}
 startupProbe:
   httpGet: {path: /livez, port: operations}

@@ -1,6 +1,6 @@
 {{/*
-kindred.toml without the peers. Changing it restarts the pods. Values are written as JSON, which TOML accepts for
-strings, numbers and lists; `toToml` would write the integer 5 as 5.0.
+kindred.toml without the peers, which a running node does not need. Changing it restarts the pods. Values are
+written as JSON, which TOML accepts for strings, numbers and lists; `toToml` would write the integer 5 as 5.0.
 */}}
 {{- define "kindred.settings" -}}
 [node]

@@ -1,6 +1,7 @@
 {{- if .Values.scaleGuard.enabled }}
 {{- $name := printf "%s.%s.scale-guard" (include "kindred.name" .) .Release.Namespace }}
-# Refuses to remove pods that may not have been decommissioned. See docs/design/kubernetes.md.
+# Refuses to remove pods that may not have been decommissioned. A removed pod keeps its votes, so removing two of
+# five can cost a shard its quorum. Scaling to 0 is allowed, because a disaster recovery needs it.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -38,7 +39,7 @@ spec:
       message: >-
         removing Kindred pods that are not decommissioned can cost a shard its quorum. Use `helm upgrade --set
         replicas=N`, or run `kindred ctl node scale` and then change replicas and the annotation kindred/scale-approval
-        in one request. See docs/how-to/kubernetes-operations.md
+        in one request. See docs/how-to/kubernetes.md#scale
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding
