@@ -3,7 +3,17 @@ import type { Tombstone } from './gen/kindred/session/v1/model_pb.js';
 import type { Attempt, Diagnosis, Incident } from './status/types.js';
 import type { Failure, RefusalDetails } from './types.js';
 
-/** Reasons that the SDK itself reports. */
+/**
+ * Reasons that the SDK itself reports.
+ *
+ * - `UNREACHABLE`, `TIMED_OUT`: no answer came by the deadline. The call may have taken effect.
+ * - `CLOSED`: the client was closed.
+ * - `NOT_LINKED`, `ALREADY_LINKED`: the call needs a session, or the device has another one.
+ * - `CLUSTER_MISMATCH`: the gateway serves another cluster than the pinned one.
+ * - `STORAGE_FAILED`: the storage is unreadable, unwritable or held by another process. It is never overwritten.
+ * - `UNSUPPORTED`: the platform lacks WebCrypto, IndexedDB or the algorithm.
+ * - `RECOVERY_OBJECTED`, `RECOVERY_ENDED`: a device objected to the recovery, or it expired or was replaced.
+ */
 export type LocalReason =
   | 'UNREACHABLE'
   | 'TIMED_OUT'

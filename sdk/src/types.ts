@@ -21,6 +21,7 @@ export interface DeviceDescription {
 export interface KindredOptions {
   /** The gateway's URL. */
   url: string | URL;
+  /** Shown to the owner of the account. */
   device?: Partial<DeviceDescription>;
   /** Holds one device. Defaults to IndexedDB, so Node programs must set it. */
   storage?: KindredStorage;
@@ -33,6 +34,7 @@ export interface KindredOptions {
 }
 
 export interface CallOptions {
+  /** An aborted call rejects with the signal's reason. */
   signal?: AbortSignal;
   /** Deadline of the call, including its retries. */
   timeoutMs?: number;
@@ -81,10 +83,12 @@ export interface ScannedRequest {
   /** The companion's public key: from the QR code or, with a typed code, from the server. */
   deviceKey: Uint8Array;
   device: DeviceDescription;
+  /** The companion's network or place. Untrusted text. */
   location: string;
   /** If present, approve only if the companion shows the same four digits. */
   number?: string;
   expiresAt: number;
+  /** The number of companions that the account has. */
   companions: number;
   companionLimit: number;
   /** Links the companion and returns its session id. Safe to repeat after a timeout. */
@@ -117,9 +121,11 @@ export interface Pairing {
   /** With a typed code: the account to link to. */
   account?: string;
   ticket?: string;
+  /** The text to draw as a QR code. */
   qr?: string;
+  /** The code that the user types on a linked device. */
   code?: string;
-  /** After the scan, if both screens must show it. */
+  /** The number to match: set after the scan, if both screens must show it. */
   number?: string;
   /** A second account scanned the ticket. If the first was not the intended one, cancel the pairing. */
   contested: boolean;
@@ -145,6 +151,7 @@ export interface Device extends DeviceDescription {
 export interface LinkRequest {
   ticket: string;
   device: DeviceDescription;
+  /** The companion's network or place. Untrusted text. */
   location: string;
   expiresAt: number;
 }
@@ -193,21 +200,26 @@ export interface Busy extends Failure {
   retryAt: number;
 }
 
+/** The same in all tabs that share a storage. Times that end in `At` are on this device's `Date.now()` clock. */
 export interface State {
   status: 'unlinked' | 'pairing' | 'recovering' | 'linked' | 'signed-out';
   connection: Connection;
   pairing?: Pairing;
   /** Why the last pairing or recovery ended without a session, or the refusal that keeps the device reconnecting. */
   failure?: Failure;
+  /** Set while the SDK waits to repeat a call. */
   busy?: Busy;
   session?: Session;
-  /** Ordered by link time. */
+  /** The account's live sessions, ordered by link time. */
   devices: Device[];
+  /** Whether an operator has locked the account. */
   locked: boolean;
+  /** Set while a companion waits for its code to be typed. */
   linkRequest?: LinkRequest;
+  /** Set while an account recovery is pending. */
   recovery?: Recovery;
   signedOut?: SignedOut;
-  /** How far this device's clock was ahead of the cluster's at the last token renewal. */
+  /** How far this device's clock was ahead of the cluster's at the last token renewal. Subtract it from times. */
   clockAheadMs: number;
 }
 

@@ -68,6 +68,9 @@ export class Handoffs {
   /**
    * Waits for this device's history and receives it. Returns the final status. One tab at a time receives, and all
    * get the progress. Has no default deadline.
+   *
+   * After a failed or expired attempt, it returns that status at once until the source calls `send` again. An ended
+   * handoff is eventually removed, and this call then waits for a new one, so remember the outcome yourself.
    */
   receive(options: ReceiveOptions): Promise<HandoffStatus> {
     const ctx = this.#ctx;

@@ -22,11 +22,17 @@ export interface ServiceStatus {
   incidents: Incident[];
   /** Some nodes did not report. */
   partial: boolean;
-  /** The least that this device's clock is ahead of the cluster's. Absent if the cluster did not answer. */
+  /**
+   * The least that this device's clock is ahead of the cluster's. Network delay never counts, so it is 0 for a correct
+   * clock. Absent if the cluster did not answer.
+   */
   clockAheadMs?: number;
 }
 
-/** Where an attempt to link failed. */
+/**
+ * Where an attempt to link failed. A failed `approve` has the companion's platform and version, because pairings are
+ * counted under those.
+ */
 export interface Attempt {
   stage?: Stage;
   /** The ticket's region. Defaults to that of the node that answers. */
@@ -72,7 +78,10 @@ export interface Diagnosis {
   incidents: Incident[];
   /** Some nodes did not report. */
   partial: boolean;
-  /** `local` if the cluster gave no diagnosis, and the SDK concluded what it could from that. */
+  /**
+   * `local` if the cluster gave no diagnosis. The cause is then SERVER if the gateway answers but the cluster does not
+   * or is overloaded, LOCAL_NETWORK if the browser is offline or its address is rate-limited, and otherwise UNKNOWN.
+   */
   source: 'server' | 'local';
   /** As in `ServiceStatus`. */
   clockAheadMs?: number;

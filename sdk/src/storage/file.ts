@@ -11,6 +11,9 @@ const clients = new Map<string, number>();
 /**
  * Keeps the device in `directory`, which is created if needed. Its private key is stored unencrypted, in a file that
  * only the user can read. One process at a time may use the directory.
+ *
+ * The lock file holds a process id, so it does not separate worker threads, containers that share a volume, or two
+ * processes that start together after a crash.
  */
 export function fileStorage(directory: string): KindredStorage {
   const root = createDirectory(directory);
