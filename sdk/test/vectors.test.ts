@@ -1,4 +1,4 @@
-// Recomputes every test vector of docs/reference/encoding.md. What a device computes comes from the SDK. What only the
+// Recomputes docs/reference/encoding-vectors.json. What a device computes comes from the SDK. What only the
 // cluster computes comes from Node's crypto module, and is then given to the SDK.
 import { createECDH, createHash, createHmac, createPrivateKey, createPublicKey } from 'node:crypto';
 import { verify as nodeVerify } from 'node:crypto';
@@ -13,13 +13,8 @@ import { type Field, matchNumber, proofBytes } from '../src/encoding/canonical.j
 import { type Algorithm, parseCode, parseQr } from '../src/index.js';
 import { applyChange } from '../src/session/session-set.js';
 
-const page = readFileSync(new URL('../../docs/reference/encoding.md', import.meta.url), 'utf8');
-const blocks = page
-  .split('## Test vectors')[1]
-  .split('```')
-  .filter((_, index) => index % 2 === 1);
-const lines = blocks.flatMap((block) => block.trim().split('\n'));
-const vectors: Record<string, string> = Object.fromEntries(lines.map((line) => line.match(/^(.*?) +(\S+)$/)!.slice(1)));
+const file = readFileSync(new URL('../../docs/reference/encoding-vectors.json', import.meta.url), 'utf8');
+const { vectors } = JSON.parse(file) as { vectors: Record<string, string> };
 
 const fill = (byte: number, length: number) => new Uint8Array(length).fill(byte);
 const hmac = (...parts: Uint8Array[]) => createHmac('sha256', fill(0x44, 32)).update(concat(parts)).digest();
@@ -202,7 +197,7 @@ async function tokenVectors(): Promise<Computed> {
 
 async function p256Vectors(): Promise<Computed> {
   const { phone, phoneKey, companionKey, ticket, approval } = p256;
-  // WebCrypto randomizes ECDSA, so the page's signatures are verified instead of compared.
+  // WebCrypto randomizes ECDSA, so the file's signatures are verified instead of compared.
   const verified = async (name: string, bytes: Uint8Array<ArrayBuffer>) => ({
     [name]: (await verifyBytes(phoneKey, bytes, fromHex(vectors[name]))) ? vectors[name] : 'does not verify',
   });
@@ -240,7 +235,7 @@ async function p256Vectors(): Promise<Computed> {
   };
 }
 
-test('every vector on the page is reproduced', async () => {
+test('every vector in the file is reproduced', async () => {
   const computed: Record<string, string> = {};
   for (const group of [pairingVectors, accountVectors, chainVectors, tokenVectors, p256Vectors]) {
     for (const [name, pending] of Object.entries(await group())) {
