@@ -20,8 +20,9 @@ pub const SHEDDABLE_WAIT_MAX: Duration = Duration::from_secs(2);
 /// How long a step of a pairing in progress or a renewal waits.
 pub const PROTECTED_WAIT_MAX: Duration = Duration::from_secs(4);
 
-/// The range of the adaptive limit on concurrent writes, for one shard and for a node.
+/// Lowest adaptive limit on concurrent writes. The range is the same for one shard and for a node.
 pub const CONCURRENCY_MIN: usize = 2;
+/// Highest adaptive limit on concurrent writes.
 pub const CONCURRENCY_MAX: usize = 2_048;
 /// The adaptive limit before any latency is known.
 pub const CONCURRENCY_INITIAL: usize = 32;
@@ -40,7 +41,8 @@ pub const QUEUE_VERSIONS_MAX: usize = 16;
 pub const PASSES_MAX: usize = 4_096;
 pub const PASS_TTL: Duration = Duration::from_secs(10);
 
-/// Health snapshots that a node analyses for `Diagnose`. Each takes up to about 16 ms, and a call needs up to four.
+/// Health snapshots that a node analyses per second for `Diagnose`. Each takes up to about 16 ms, and a call needs up
+/// to four.
 pub const DIAGNOSES_PER_SECOND: NonZeroU32 = NonZeroU32::new(20).unwrap();
 pub const DIAGNOSES_BURST: NonZeroU32 = NonZeroU32::new(100).unwrap();
 

@@ -6,9 +6,9 @@
 pub const ACCOUNT_ID_BYTES_MAX: usize = 64;
 /// Longest platform, app version or location.
 pub const LABEL_BYTES_MAX: usize = 64;
-/// Longest display name of a device; opaque bytes.
+/// Longest display name of a device. It is opaque bytes.
 pub const DISPLAY_NAME_BYTES_MAX: usize = 128;
-/// Largest opaque envelope that an approval carries to the companion.
+/// Largest envelope of an approval. It is opaque, and is passed to the companion.
 pub const ENVELOPE_BYTES_MAX: usize = 64 * 1024;
 
 /// Default companion limit of an account.
@@ -43,19 +43,19 @@ pub const CODE_NOTICE_TTL_MS: u64 = 15_000;
 /// Closed CODE tickets that an account remembers, so that a late or repeated AttachCode cannot revive one.
 pub const CODES_OVER_MAX: usize = 16;
 
-/// How long a new companion may end only itself (I20).
+/// Quarantine, in which a new companion may end only itself (I20).
 pub const QUARANTINE_MS: u64 = 24 * HOUR_MS;
 /// Default waiting period of an account recovery (I27).
 pub const ACCOUNT_RECOVERY_WAIT_MS_DEFAULT: u64 = 72 * HOUR_MS;
-/// Shortest waiting period that can be configured. Only development needs one this short.
+/// Shortest waiting period of an account recovery. Only development needs one this short.
 pub const ACCOUNT_RECOVERY_WAIT_MS_MIN: u64 = 1_000;
 /// Longest waiting period that can be configured.
 pub const ACCOUNT_RECOVERY_WAIT_MS_MAX: u64 = 30 * DAY_MS;
-/// How long after its waiting period an account recovery can be completed.
+/// Time to complete an account recovery after its waiting period.
 pub const ACCOUNT_RECOVERY_READY_MS: u64 = 7 * DAY_MS;
 /// A session's activity is recorded at most once in this period.
 pub const SEEN_GRAIN_MS: u64 = DAY_MS;
-/// The idle clock stops once a shard has seen no session for this long.
+/// Inactivity of a shard that stops the idle clock. A shard is inactive while it sees no session.
 pub const SILENCE_MS: u64 = 3 * HOUR_MS;
 /// Idle time after which a companion may be ended.
 pub const COMPANION_IDLE_MS: u64 = 45 * DAY_MS;
@@ -71,9 +71,10 @@ pub const SWEEP_MAX: usize = 64;
 pub const RESULT_TTL_MS: u64 = 24 * HOUR_MS;
 /// Retention of a ticket's outcome at the account.
 pub const OUTCOME_TTL_MS: u64 = 90 * DAY_MS;
-/// Retention of a settled ticket, so that both devices can fetch the result again.
+/// Retention of a settled ticket. Both devices can fetch the result again in this time.
 pub const TICKET_KEPT_MS: u64 = 24 * HOUR_MS;
-/// Retention of a ticket that ended without a scan or a typed code, and of its stored replies. From cluster version 2.
+/// Retention of a ticket that ended unscanned. It also applies to its stored replies, but not after a typed code. From
+/// cluster version 2.
 pub const UNSCANNED_TICKET_KEPT_MS: u64 = 60_000;
 /// Most stored replies in a ticket's own record: those of its Open, Scan and Approve, and one more.
 pub const TICKET_REPLIES_MAX: usize = 4;
@@ -83,11 +84,11 @@ pub const TOMBSTONE_TTL_MS: u64 = 90 * DAY_MS;
 pub const TOKEN_TTL_MS: u64 = 24 * HOUR_MS;
 /// Token lifetime for gateways that only verify the JWT.
 pub const TOKEN_SHORT_TTL_MS: u64 = 5 * 60_000;
-/// Devices are asked to renew a token after this long, plus or minus [`TOKEN_RENEW_JITTER_MS`].
+/// Interval at which devices renew a token. They add or subtract up to [`TOKEN_RENEW_JITTER_MS`].
 pub const TOKEN_RENEW_MS: u64 = 10 * 60_000;
-/// Spreads the renewals of devices that were linked at the same time.
+/// Jitter of that interval. It spreads the renewals of devices that were linked at the same time.
 pub const TOKEN_RENEW_JITTER_MS: u64 = 2 * 60_000;
-/// Longest fail-static period: how long after its last contact with a node a gateway may accept expired tokens.
+/// Longest fail-static period. For this long after its last contact with a node, a gateway may accept expired tokens.
 pub const FAILSTATIC_MS_MAX: u64 = 24 * HOUR_MS;
 /// Retention of a revocation in the feed. After it, no gateway accepts any token of the session.
 pub const REVOCATION_TTL_MS: u64 = TOKEN_TTL_MS + FAILSTATIC_MS_MAX + HOUR_MS;
@@ -103,13 +104,13 @@ pub const SUSPENSION_NOTICE_TTL_MS: u64 = 36 * HOUR_MS;
 pub const SUSPENSION_NOTICE_INTERVAL_MS: u64 = 24 * HOUR_MS;
 /// How long a session stays suspended after its home region ended it, so that the revocation can propagate.
 pub const SUSPENSION_LINGERS_MS: u64 = HOUR_MS;
-/// How long a region key is published before it signs, so that every gateway and node has it.
+/// Publication of a region key before it signs. Every gateway and node has it by then.
 pub const REGION_KEY_AHEAD_MS: u64 = 48 * HOUR_MS;
 /// Minimum publication time in an operator's early rotation. Longer than any cache of the published keys.
 pub const REGION_KEY_AHEAD_MS_MIN: u64 = HOUR_MS;
 /// How long a region key is active.
 pub const REGION_KEY_ROTATION_MS: u64 = 24 * HOUR_MS;
-/// How long a key is kept after it stops signing, until everything that it signed has expired.
+/// Retention of a key after it stops signing. Everything that it signed has expired by then.
 pub const REGION_KEY_PASSIVE_MS: u64 = TOKEN_TTL_MS + HOUR_MS;
 /// Maximum age of a token signer's copy of the region keys.
 pub const SIGNER_AGE_MS_MAX: u64 = HOUR_MS / 2;
@@ -142,7 +143,7 @@ pub const SAGA_TAKEOVER_MS: u64 = 1_500;
 
 /// Most commands in one entry.
 pub const ENTRY_COMMANDS_MAX: usize = 256;
-/// Largest encoded entry.
+/// Largest encoded log entry.
 pub const ENTRY_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// Most queued proposals per shard.
 pub const PROPOSALS_QUEUED_MAX: usize = 1_024;
@@ -188,7 +189,7 @@ pub const VOTERS_DEFAULT: u8 = 3;
 pub const VOTERS_MAX: u8 = 5;
 /// Most non-voting replicas per shard that a policy can ask for.
 pub const LEARNERS_MAX: u8 = 8;
-/// Most shards that the balancer has copied to new nodes at once.
+/// Most shards that the balancer copies at once.
 pub const MOVES_MAX: usize = 4;
 /// Most regions with a non-default placement policy.
 pub const POLICIES_MAX: usize = 64;
@@ -200,7 +201,7 @@ pub const SETTING_BYTES_MAX: usize = 128;
 /// Counter range of one incarnation ([`crate::disaster_recovery::incarnation`]), for log indexes and account versions. It lasts
 /// 34 years at 1,000 entries per second.
 pub const INCARNATION_NUMBERS: u64 = 1 << 40;
-/// Most lossy recoveries of one cluster.
+/// Most disaster recoveries of a cluster; a restore counts as 16.
 pub const INCARNATIONS_MAX: u64 = (1 << 12) - 1;
 /// Token status-list indexes that a recovery skips, because tokens of lost sessions may refer to them.
 pub const STATUS_INDEXES_SKIPPED: u64 = 1 << 20;
@@ -214,12 +215,13 @@ pub const ACCOUNTS_SCANNED_MAX: usize = 1_024;
 pub const EXPORT_ACCOUNTS_MAX: usize = 64;
 /// Most tombstones, stubs or ticket outcomes (each) of an account that can be exported and imported.
 pub const BUNDLE_RECORDS_MAX: usize = 2_048;
-/// Largest bundle, by [`crate::account::bundle::Bundle::size_estimate`]. Also the size limit of an export page.
+/// Largest exported account, and page of an export. It is measured by
+/// [`crate::account::bundle::Bundle::size_estimate`].
 pub const BUNDLE_BYTES_MAX: usize = 1024 * 1024;
 
 /// Most records of an account that can migrate to another region.
 pub const ACCOUNT_PAYLOAD_RECORDS_MAX: usize = 8_192;
-/// Largest estimated size of an account that can migrate, not counting its history of membership changes.
+/// Largest account that can migrate. The size is an estimate, without the history of membership changes.
 pub const ACCOUNT_PAYLOAD_BYTES_MAX: usize = 3 * 1024 * 1024;
 /// A migration is aborted if the destination or the directory shard does not respond within this time.
 pub const MOVE_TIMEOUT_MS: u64 = 20_000;
@@ -230,7 +232,7 @@ pub const ACCOUNT_PAYLOAD_KEPT_MS: u64 = HOUR_MS;
 /// Most status-list indexes from former home regions per account. They are needed for a day; the oldest are dropped.
 pub const FORMER_STATUS_INDEXES_MAX: usize = 512;
 
-/// Default time within which each side of a handoff must send its first heartbeat.
+/// Default time until the first heartbeat of each side.
 pub const HANDOFF_FIRST_HEARTBEAT_MS: u64 = 20_000;
 /// Default silence after which a side has stalled a handoff.
 pub const HANDOFF_STALL_MS: u64 = 120_000;
@@ -325,10 +327,10 @@ const _: () = assert!(COMPANION_IDLE_MS > PRIMARY_IDLE_MS && PRIMARY_IDLE_MS > 2
 // A new leader's first step must not consume a whole ref window.
 const _: () = assert!(SHARD_TIME_STEP_MS_MAX < REF_WINDOW_MS);
 
-/// Most shards in one region, or in the account directory, including those that no longer own slots.
+/// Most shards of a region or of the account directory. Shards that no longer own slots count too.
 pub const SHARDS_PER_REGION_MAX: u32 = 100;
 
-/// The account directory is split until it has one shard for this many active nodes.
+/// Active nodes per directory shard. With more, the account directory is split.
 pub const NODES_PER_DIRECTORY_SHARD: usize = 3;
 /// Most records that one step of a slot migration copies or clears.
 pub const SLOT_BATCH_RECORDS_MAX: usize = 512;

@@ -5,6 +5,7 @@ pub const SHORT_INTERVAL_SECONDS: u32 = 10;
 pub const SHORT_WINDOW_SECONDS_MAX: u32 = 300;
 /// Resolution of longer windows.
 pub const LONG_INTERVAL_SECONDS: u32 = 60;
+/// Longest window of pairing health.
 pub const WINDOW_SECONDS_MAX: u32 = 3_600;
 pub const WINDOW_SECONDS_DEFAULT: u32 = 300;
 
@@ -15,11 +16,11 @@ pub const SNAPSHOT_SEGMENTS_MAX: usize = 512;
 /// Length of a platform or app version.
 pub const LABEL_BYTES_MAX: usize = 64;
 
-/// A retryable error is a failure only if the pairing makes no progress for this long. It outlasts an election.
+/// Time without progress after which a retryable error counts as a failure. It outlasts an election.
 pub const RETRY_GRACE_MS: u64 = 10_000;
 /// Retryable errors that wait for their grace period on one node. Beyond that, the oldest are counted early.
 pub const HELD_MAX: usize = 32_768;
-/// A device counts as failed at most once in this time.
+/// Time in which a device counts as failed at most once.
 pub const REPEAT_MS: u64 = 1_000 * WINDOW_SECONDS_DEFAULT as u64;
 /// Keys in one set of recent attempts. Beyond that, the oldest are forgotten early.
 pub const RECENT_KEYS_MAX: usize = 65_536;

@@ -287,8 +287,9 @@ export const CancelRecoveryReplySchema: GenMessage<CancelRecoveryReply> = /*@__P
  */
 export const AccountRecovery: GenService<{
   /**
-   * Starts the waiting period. The gateway must first verify that the caller owns the account. A repeat with the same
-   * device key and choice keeps the running period; any other request replaces the pending one and waits in full.
+   * Starts the waiting period for replacing a lost primary. The gateway must first verify that the caller owns the
+   * account. A repeat with the same device key and choice keeps the running period; any other request replaces the
+   * pending one and waits in full.
    *
    * @generated from rpc kindred.account.v1.AccountRecovery.StartRecovery
    */
@@ -298,7 +299,7 @@ export const AccountRecovery: GenService<{
     output: typeof StartRecoveryReplySchema;
   },
   /**
-   * Makes the new device the primary if its waiting period is over, and otherwise reports the recovery's status
+   * Makes the new device the primary once the waiting period is over. Until then, it reports the recovery's status
    * without changing anything. A repeat after success returns the same session.
    *
    * @generated from rpc kindred.account.v1.AccountRecovery.CompleteRecovery

@@ -161,7 +161,8 @@ export enum Reason {
 
   /**
    * [FAILED_PRECONDITION] The account is at its companion limit ("now" and "max" in the metadata). No session is
-   * evicted. Unlink a companion, then open a new ticket.
+   * evicted. Unlink a companion, then open a new ticket. If "scope" is `policy`, the limit is that of the linking
+   * policy.
    *
    * @generated from enum value: COMPANION_LIMIT_REACHED = 14;
    */
@@ -207,21 +208,22 @@ export enum Reason {
   INCIDENT_FROZEN = 19,
 
   /**
-   * [FAILED_PRECONDITION] The app version is too old.
+   * [FAILED_PRECONDITION] The app version is too old ("min_app_version" in the metadata).
    *
    * @generated from enum value: CLIENT_OUTDATED = 20;
    */
   CLIENT_OUTDATED = 20,
 
   /**
-   * [RESOURCE_EXHAUSTED] Too many attempts. RetryInfo gives the delay before the next one.
+   * [RESOURCE_EXHAUSTED] Too many attempts ("scope" in the metadata: whose). RetryInfo gives the delay before the next
+   * one.
    *
    * @generated from enum value: RATE_LIMITED = 21;
    */
   RATE_LIMITED = 21,
 
   /**
-   * [UNAVAILABLE] The node is overloaded. The call had no effect.
+   * [UNAVAILABLE] The node is overloaded ("scope" in the metadata: what lacks capacity). The call had no effect.
    *
    * @generated from enum value: OVERLOADED = 22;
    */
@@ -271,7 +273,8 @@ export enum Reason {
   NONCE_STALE = 28,
 
   /**
-   * [PERMISSION_DENIED] The caller is not authorized for this action.
+   * [PERMISSION_DENIED] The caller is not authorized for this action. If the metadata has "allowed_methods", the
+   * linking policy allows only those pairing methods.
    *
    * @generated from enum value: CALLER_NOT_ALLOWED = 29;
    */
@@ -301,7 +304,7 @@ export enum Reason {
   SESSION_PINNED = 32,
 
   /**
-   * [NOT_FOUND] No such account. "deleted" in the metadata is "true" if it existed and was deleted.
+   * [NOT_FOUND] No such account. "deleted" in the metadata is `true` if it existed and was deleted.
    *
    * @generated from enum value: ACCOUNT_NOT_FOUND = 33;
    */

@@ -802,7 +802,8 @@ export const NextStepSchema: GenEnum<NextStep> = /*@__PURE__*/
 /**
  * Any node answers any call, and a live session of the account signs every proof. A session receives at most one
  * handoff at a time, so its id identifies the handoff. A call on a handoff that has ended, or on an earlier attempt,
- * changes nothing and returns the current status.
+ * changes nothing and returns the current status. A `companion` that has no handoff and is not a live session gets
+ * SESSION_UNKNOWN.
  *
  * @generated from service kindred.handoff.v1.Handoff
  */
@@ -841,7 +842,7 @@ export const Handoff: GenService<{
     output: typeof AckChunksReplySchema;
   },
   /**
-   * Returns the caller's open handoffs, as source or companion, so that it can continue after a restart. Counts as a
+   * Returns the caller's open handoffs. A source or companion uses it to continue after a restart. Counts as a
    * heartbeat for each.
    *
    * @generated from rpc kindred.handoff.v1.Handoff.ResumeHandoffs

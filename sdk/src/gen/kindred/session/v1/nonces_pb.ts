@@ -94,9 +94,9 @@ export const GetNonceReplySchema: GenMessage<GetNonceReply> = /*@__PURE__*/
  */
 export const Nonces: GenService<{
   /**
-   * Returns a nonce for the next proof about a subject, which saves the signed call that NONCE_STALE would answer. It
+   * Returns a nonce for the next proof about a subject. This saves the signed call that NONCE_STALE would answer. It
    * needs no proof and looks nothing up, so the reply does not reveal whether the ticket or account exists. After any
-   * failure, sign without a nonce. A node of the first release answers UNIMPLEMENTED.
+   * failure, sign without a nonce. A node of release 0.1.0 answers UNIMPLEMENTED.
    *
    * @generated from rpc kindred.session.v1.Nonces.GetNonce
    */

@@ -2167,9 +2167,9 @@ export const Session: GenService<{
     output: typeof ValidateStreamReplySchema;
   },
   /**
-   * Issues a new token for the caller's session, given a proof signed by its device key. It writes nothing and earlier
-   * tokens stay valid until they expire, so retries and lost replies are harmless. Also use it to replace a lost or
-   * corrupt token. Fails with SIGNED_OUT and the tombstone if the session has ended, or with ACCOUNT_LOCKED.
+   * Issues a new token for the caller's session. Its device key signs the proof. It writes nothing and earlier tokens
+   * stay valid until they expire, so retries and lost replies are harmless. Also use it to replace a lost or corrupt
+   * token. Fails with SIGNED_OUT and the tombstone if the session has ended, or with ACCOUNT_LOCKED.
    *
    * @generated from rpc kindred.session.v1.Session.RenewToken
    */
@@ -2179,11 +2179,11 @@ export const Session: GenService<{
     output: typeof RenewTokenReplySchema;
   },
   /**
-   * Records that a device is now connected to this gateway, given a token of its session. If another gateway takes
-   * over, this one closes its connection, and the device keeps its credentials: a connection never ends a session. A
-   * gateway detects a takeover from a higher `Valid.connection`, or from this call: continuing a replaced connection
-   * fails with CONNECTION_REPLACED (metadata `gateway`, `number`, `since_wall_ms`), which stops two gateways from
-   * repeatedly displacing each other.
+   * Records which gateway holds a device's connection. The caller passes a token of the session. If another gateway
+   * takes over, this one closes its connection, and the device keeps its credentials: a connection never ends a
+   * session. A gateway detects a takeover from a higher `Valid.connection`, or from this call: continuing a replaced
+   * connection fails with CONNECTION_REPLACED (metadata `gateway`, `number`, `since_wall_ms`), which stops two gateways
+   * from repeatedly displacing each other.
    *
    * @generated from rpc kindred.session.v1.Session.AcquireConnection
    */
@@ -2226,7 +2226,7 @@ export const Session: GenService<{
     output: typeof UnlinkOthersReplySchema;
   },
   /**
-   * Returns the tombstone of a session, identified by its id, its device key or one of its tokens. Linearizable.
+   * Returns the tombstone of a session. The request names its id, its device key or one of its tokens. Linearizable.
    *
    * @generated from rpc kindred.session.v1.Session.WhySignedOut
    */
@@ -2236,9 +2236,9 @@ export const Session: GenService<{
     output: typeof WhySignedOutReplySchema;
   },
   /**
-   * Compares a client's view of the session set with the actual set and returns what is needed to repair the view.
-   * Linearizable and read-only: the view is never stored. If a list signed by the primary omits a live session, the
-   * call fails with WOULD_DROP_SIBLINGS.
+   * Compares a client's view with the session set. The reply has what is needed to repair the view. Linearizable and
+   * read-only: the view is never stored. If a list signed by the primary omits a live session, the call fails with
+   * WOULD_DROP_SIBLINGS.
    *
    * @generated from rpc kindred.session.v1.Session.Reconcile
    */
@@ -2268,7 +2268,7 @@ export const Session: GenService<{
     output: typeof RotateDeviceKeyReplySchema;
   },
   /**
-   * Streams every membership change after a set_version, in order and without gaps, starting with a snapshot if those
+   * Streams every membership change after a set_version, in order and without gaps. It starts with a snapshot if those
    * changes are no longer retained. Other changes (lock, limit, pin, key rotation) arrive as the resulting records. The
    * stream also carries requests to link by code, and a heartbeat every 30 s. It runs until it fails, the caller closes
    * it or the account is deleted. Resume with the last versions received.

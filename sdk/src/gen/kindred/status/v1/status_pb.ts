@@ -1069,7 +1069,7 @@ export const AdviceSchema: GenEnum<Advice> = /*@__PURE__*/
  */
 export const Status: GenService<{
   /**
-   * Operators only: returns the pairing funnel of every segment.
+   * Returns the pairing funnel of every segment. Operators only.
    *
    * @generated from rpc kindred.status.v1.Status.GetHealth
    */
@@ -1099,7 +1099,7 @@ export const Status: GenService<{
     output: typeof DiagnoseReplySchema;
   },
   /**
-   * Operators only: returns a ticket's state and what it is waiting for. The reply has none of the ticket's secrets.
+   * Returns a ticket's state and what it is waiting for. Operators only. The reply has none of the ticket's secrets.
    *
    * @generated from rpc kindred.status.v1.Status.GetTicket
    */
