@@ -42,6 +42,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("kindred_descriptor.bin"), compiler.encode_file_descriptor_set())?;
     std::fs::write(out.join("decoded_sizes.rs"), decoded_sizes(&compiler.descriptor_pool())?)?;
+    std::fs::write(out.join("services.rs"), for_each_service(&compiler.descriptor_pool())?)?;
     tonic_prost_build::configure()
         .build_client(true)
         .build_server(true)
@@ -86,4 +87,33 @@ fn part(field: &FieldDescriptor) -> Option<String> {
 
 fn rust_path(message: &MessageDescriptor) -> String {
     format!("crate::pb::{}", message.full_name().trim_start_matches("kindred.").replace('.', "::"))
+}
+
+/// Generates the macro `for_each_service!`, which src/pb.rs documents.
+fn for_each_service(pool: &DescriptorPool) -> Result<String, std::fmt::Error> {
+    let mut code = String::new();
+    for service in pool.services() {
+        let package = service.package_name().trim_start_matches("kindred.").replace('.', "::");
+        let (module, name) = (snake_case(service.name()), service.name());
+        writeln!(code, "$callback! {{ $crate::pb::{package}::{module}_server::{name} {{")?;
+        for rpc in service.methods() {
+            let (request, reply) = (rust_path(&rpc.input()), rust_path(&rpc.output()));
+            let request =
+                if rpc.is_client_streaming() { format!("tonic::Streaming<${request}>") } else { format!("${request}") };
+            let reply = if rpc.is_server_streaming() {
+                format!("stream {}Stream", rpc.name())
+            } else {
+                format!("unary ${reply}")
+            };
+            let path = format!("/{}/{}", service.full_name(), rpc.name());
+            writeln!(code, "    [{path:?} r#{}({request}) -> {reply}]", snake_case(rpc.name()))?;
+        }
+        writeln!(code, "}} }}")?;
+    }
+    Ok(format!("#[doc(hidden)] #[macro_export] macro_rules! for_each_service {{ ($callback:ident) => {{\n{code}}}; }}"))
+}
+
+fn snake_case(name: &str) -> String {
+    let words = name.chars().flat_map(|c| c.is_uppercase().then_some('_').into_iter().chain([c.to_ascii_lowercase()]));
+    words.skip(1).collect()
 }

@@ -130,14 +130,14 @@ pub fn services_and_controller(
         .with(LinkingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(PlacementServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(AccountRecoveryServer::new(recovery).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(AccountRecoveryServer::new(Logged(recovery)).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
         .with(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(RevocationsServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(PairingServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(NoncesServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(StatusServer::new(ctx.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(HandoffServer::new(handoff).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(KeysServer::new(ctx).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
+        .with(RevocationsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(PairingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(NoncesServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(StatusServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(HandoffServer::new(Logged(handoff)).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
+        .with(KeysServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
     (services.public(limits.call_timeout), controller)
 }
 

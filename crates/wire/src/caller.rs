@@ -11,7 +11,7 @@ pub const TICKET_VERSION_METADATA: &str = "kindred-ticket-version";
 /// Request metadata key that confirms a call during an incident. Its value is the incident's id.
 pub const CONFIRM_INCIDENT_METADATA: &str = "kindred-confirm-incident";
 
-/// A caller's role. The frontend's authorization table maps each RPC method to the roles that may call it.
+/// A caller's role. [`crate::methods::METHODS`] lists the roles that may call each RPC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     /// A server process in the cluster.

@@ -7,7 +7,7 @@
 //!   Rejection, ShardError ┴─► Failure (Reason, metadata, retry) ─► tonic::Status ─► Reason::of
 //! ```
 //!
-//! This crate owns the public protobuf packages, the [`reason::Reason`] table, the encoding of status details and the
+//! This crate owns the public protobuf packages, the tables of [`methods`] and error reasons, status details and the
 //! token format. It must not know how a shard stores its state or which component serves a call.
 //!
 //! Start with [`reason`] and [`status`] for errors, [`convert`] for messages, [`shards`] and `routing` for shard
@@ -19,6 +19,7 @@ pub mod coalesce;
 pub mod codec;
 pub mod convert;
 pub mod expected;
+pub mod methods;
 pub mod metrics;
 pub mod net;
 pub mod nonce;

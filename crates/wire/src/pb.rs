@@ -24,3 +24,7 @@ packages! {
 
 /// The encoded file descriptors, for gRPC reflection.
 pub const FILE_DESCRIPTOR_SET: &[u8] = tonic::include_file_descriptor_set!("kindred_descriptor");
+
+// `for_each_service!(callback)` invokes `callback! { path::to::ServerTrait { rpc... } }` for each service. An `rpc` is
+// `["/path" function(Request) -> unary Reply]` or `["/path" function(Request) -> stream AssociatedType]`.
+include!(concat!(env!("OUT_DIR"), "/services.rs"));

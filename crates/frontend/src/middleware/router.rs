@@ -13,6 +13,7 @@ use hyper::body::Bytes;
 use kindred_admission::ConnectionLoad;
 use kindred_core::env::Env;
 use kindred_wire::caller::{Caller, Role};
+use kindred_wire::methods::{self, METHODS, Method};
 use kindred_wire::net::BoxError;
 use kindred_wire::shards::BoxFuture;
 use kindred_wire::trace::{self, Carrier, Span};
@@ -21,7 +22,7 @@ use tonic::body::Body;
 use tonic::server::NamedService;
 use tower::Service;
 
-use super::authz::{Authorizer, METHODS, MethodRule, unknown_method};
+use super::authz::{Authorizer, unknown_method};
 use super::deadline;
 pub use super::error_details::ResponseBody;
 use crate::metrics;
@@ -87,13 +88,13 @@ pub struct Router(Arc<Table>);
 
 struct Table {
     /// In the order of [`METHODS`].
-    methods: Vec<Method>,
+    routes: Vec<Route>,
     authorizer: Option<Authorizer>,
     env: Env,
 }
 
-struct Method {
-    rule: &'static MethodRule,
+struct Route {
+    method: &'static Method,
     /// `None` if another listener serves the method, or none does.
     service: Option<Mounted>,
     has_extensions: bool,
@@ -103,7 +104,7 @@ struct Method {
 
 /// An authorized call whose response has not started.
 struct Started {
-    method: usize,
+    route: usize,
     role: Option<Role>,
     started_ms: u64,
     timeout: Option<Duration>,
@@ -122,13 +123,13 @@ impl Router {
     }
 
     fn build(services: &Services, authorizer: Option<Authorizer>, env: &Env) -> Self {
-        let methods = METHODS.iter().map(|rule| Method {
-            rule,
-            service: rule.0.split_once('/').and_then(|(service, _)| services.0.get(service)).cloned(),
-            has_extensions: !WITHOUT_EXTENSIONS.contains(&rule.0),
+        let routes = METHODS.iter().map(|method| Route {
+            method,
+            service: method.name().split_once('/').and_then(|(service, _)| services.0.get(service)).cloned(),
+            has_extensions: !WITHOUT_EXTENSIONS.contains(&method.name()),
             latency: Default::default(),
         });
-        Self(Arc::new(Table { methods: methods.collect(), authorizer, env: env.clone() }))
+        Self(Arc::new(Table { routes: routes.collect(), authorizer, env: env.clone() }))
     }
 
     /// Serves one call. Without a `connection`, the caller is unknown and is refused.
@@ -137,9 +138,8 @@ impl Router {
         request: Request<Body>,
         connection: Option<&Connection>,
     ) -> impl Future<Output = Response<ResponseBody>> + Send + use<> {
-        let name = request.uri().path().strip_prefix('/').unwrap_or_default();
-        let index = self.0.methods.binary_search_by(|method| method.rule.0.cmp(name)).ok();
-        let traced = index.map(|index| self.0.methods[index].rule.0).filter(|name| is_traced(name));
+        let index = methods::position(request.uri().path());
+        let traced = index.map(|index| self.0.routes[index].method.name()).filter(|name| is_traced(name));
         let table = self.0.clone();
         let Some(name) = traced else { return Either::Left(table.finish(self.0.start(index, request, connection))) };
         // The span covers authorization, whose log line names it. The span of a stream ends when the stream starts.
@@ -170,19 +170,19 @@ impl Table {
     ) -> Result<Started, Box<Status>> {
         let caller = connection.map(|connection| &connection.caller);
         if let Some(authorizer) = &self.authorizer {
-            authorizer.authorize(index.map(|index| self.methods[index].rule), caller)?;
+            authorizer.authorize(index.map(|index| self.routes[index].method), caller)?;
         }
         let index = index.ok_or_else(unknown_method)?;
-        let method = &self.methods[index];
-        let service = method.service.as_ref().ok_or_else(unknown_method)?;
-        if let Some(Connection { caller, load }) = connection.filter(|_| method.has_extensions) {
+        let route = &self.routes[index];
+        let service = route.service.as_ref().ok_or_else(unknown_method)?;
+        if let Some(Connection { caller, load }) = connection.filter(|_| route.has_extensions) {
             request.extensions_mut().insert(caller.clone());
             if let Some(load) = load {
                 request.extensions_mut().insert(load.clone());
             }
         }
         Ok(Started {
-            method: index,
+            route: index,
             role: caller.map(|caller| caller.role),
             started_ms: self.env.clock.monotonic_ms(),
             timeout: service.timeout.map(|longest| deadline::timeout_of(request.headers(), longest)),
@@ -191,7 +191,7 @@ impl Table {
     }
 
     async fn finish(self: Arc<Self>, started: Result<Started, Box<Status>>) -> Response<ResponseBody> {
-        let Started { method, role, started_ms, timeout, reply } = match started {
+        let Started { route, role, started_ms, timeout, reply } = match started {
             Ok(started) => started,
             Err(refusal) => return ResponseBody::unchanged((*refusal).into_http()),
         };
@@ -203,8 +203,9 @@ impl Table {
             }
         };
         if let Some(role) = role {
-            let Method { rule, latency, .. } = &self.methods[method];
-            let register = || ::metrics::histogram!(metrics::CALL_SECONDS, "method" => rule.0, "role" => role.name());
+            let Route { method, latency, .. } = &self.routes[route];
+            let register =
+                || ::metrics::histogram!(metrics::CALL_SECONDS, "method" => method.name(), "role" => role.name());
             let elapsed_ms = self.env.clock.monotonic_ms().saturating_sub(started_ms);
             latency[role as usize].get_or_init(register).record(metrics::seconds(elapsed_ms));
         }

@@ -4,5 +4,6 @@
 mod coalesce;
 mod encoding;
 mod fuzz;
+mod methods;
 mod support;
 mod tls;

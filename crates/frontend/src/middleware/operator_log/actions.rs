@@ -8,10 +8,9 @@ use kindred_wire::pb::edge::v1 as edge;
 use kindred_wire::pb::session::v1 as session;
 use kindred_wire::token::{is_valid_issuer, unverified_ids};
 
-/// A request that changes or exports something.
+/// The request of a method that the method table marks as logged.
 pub(crate) trait Action {
     type Reply;
-    const METHOD: &'static str;
 
     /// Returns `None` if a device signed the request: it is then the device's action, whichever caller relays it.
     fn subject(&self) -> Option<Subject>;
@@ -66,7 +65,6 @@ impl Subject {
 
 impl Action for admin::InitRequest {
     type Reply = admin::InitReply;
-    const METHOD: &'static str = "Init";
 
     fn subject(&self) -> Option<Subject> {
         (!self.dry_run).then(Subject::default)
@@ -75,7 +73,6 @@ impl Action for admin::InitRequest {
 
 impl Action for account::SetLimitRequest {
     type Reply = account::SetLimitReply;
-    const METHOD: &'static str = "SetLimit";
 
     fn subject(&self) -> Option<Subject> {
         self.proof.is_none().then(|| Subject::account(&self.account).with(format!("limit={}", self.limit)))
@@ -84,7 +81,6 @@ impl Action for account::SetLimitRequest {
 
 impl Action for account::ReplacePrimaryRequest {
     type Reply = account::ReplacePrimaryReply;
-    const METHOD: &'static str = "ReplacePrimary";
 
     fn subject(&self) -> Option<Subject> {
         let change = self.keep_companions.map(|keep| format!("keep_companions={keep}"));
@@ -94,7 +90,6 @@ impl Action for account::ReplacePrimaryRequest {
 
 impl Action for account::LockRequest {
     type Reply = account::LockReply;
-    const METHOD: &'static str = "Lock";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::account(&self.account))
@@ -103,7 +98,6 @@ impl Action for account::LockRequest {
 
 impl Action for account::UnlockRequest {
     type Reply = account::UnlockReply;
-    const METHOD: &'static str = "Unlock";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::account(&self.account))
@@ -112,7 +106,6 @@ impl Action for account::UnlockRequest {
 
 impl Action for account::DeleteRequest {
     type Reply = account::DeleteReply;
-    const METHOD: &'static str = "Delete";
 
     fn subject(&self) -> Option<Subject> {
         self.proof.is_none().then(|| Subject::account(&self.account))
@@ -121,7 +114,6 @@ impl Action for account::DeleteRequest {
 
 impl Action for session::UnlinkRequest {
     type Reply = session::UnlinkReply;
-    const METHOD: &'static str = "Unlink";
 
     fn subject(&self) -> Option<Subject> {
         self.proof.is_none().then(|| match unverified_ids(&self.token) {
@@ -135,7 +127,6 @@ impl Action for session::UnlinkRequest {
 
 impl Action for session::UnlinkOthersRequest {
     type Reply = session::UnlinkOthersReply;
-    const METHOD: &'static str = "UnlinkOthers";
 
     fn subject(&self) -> Option<Subject> {
         let change = convert::session_id(&self.keep, "keep").ok().map(|keep| format!("keep={keep}"));
@@ -145,7 +136,6 @@ impl Action for session::UnlinkOthersRequest {
 
 impl Action for session::PinRequest {
     type Reply = session::PinReply;
-    const METHOD: &'static str = "Pin";
 
     fn subject(&self) -> Option<Subject> {
         self.proof
@@ -156,7 +146,6 @@ impl Action for session::PinRequest {
 
 impl Action for edge::RemindRequest {
     type Reply = edge::RemindReply;
-    const METHOD: &'static str = "Remind";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::shard(self.shard).with(format!("revocations={}", self.revocations.len())))
@@ -195,7 +184,6 @@ impl Page for admin::TakeBackupReply {
 
 impl Action for admin::TakeBackupRequest {
     type Reply = admin::TakeBackupReply;
-    const METHOD: &'static str = "TakeBackup";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default())
@@ -204,7 +192,6 @@ impl Action for admin::TakeBackupRequest {
 
 impl Action for admin::ExportAccountsRequest {
     type Reply = admin::ExportAccountsReply;
-    const METHOD: &'static str = "ExportAccounts";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default())
@@ -213,7 +200,6 @@ impl Action for admin::ExportAccountsRequest {
 
 impl Action for admin::ListAccountsRequest {
     type Reply = admin::ListAccountsReply;
-    const METHOD: &'static str = "ListAccounts";
 
     fn subject(&self) -> Option<Subject> {
         let change = convert::account_id(&self.prefix, "prefix").ok().map(|prefix| format!("prefix={prefix}"));
@@ -227,7 +213,6 @@ impl Action for admin::ListAccountsRequest {
 
 impl Action for admin::ImportAccountsRequest {
     type Reply = admin::ImportAccountsReply;
-    const METHOD: &'static str = "ImportAccounts";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default().with(format!("accounts={}", self.items.len())))
@@ -240,7 +225,6 @@ impl Action for admin::ImportAccountsRequest {
 
 impl Action for admin::ImportDeletedAccountsRequest {
     type Reply = admin::ImportDeletedAccountsReply;
-    const METHOD: &'static str = "ImportDeletedAccounts";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default().with(format!("accounts={}", self.items.len())))
@@ -259,7 +243,6 @@ fn import_counts(results: &[admin::ImportResult]) -> String {
 
 impl Action for admin::SweepSessionsRequest {
     type Reply = admin::SweepSessionsReply;
-    const METHOD: &'static str = "SweepSessions";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default().with(format!("sessions={}", self.sessions.len())))
@@ -281,7 +264,6 @@ impl Action for admin::SweepSessionsRequest {
 
 impl Action for admin::MoveAccountRequest {
     type Reply = admin::MoveAccountReply;
-    const METHOD: &'static str = "MoveAccount";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject { region: Some(self.region.clone()), ..Subject::account(&self.account) })
@@ -290,7 +272,6 @@ impl Action for admin::MoveAccountRequest {
 
 impl Action for admin::RotateRegionKeyRequest {
     type Reply = admin::RotateRegionKeyReply;
-    const METHOD: &'static str = "RotateRegionKey";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::key(&self.name).with(format!("at_once={}", self.at_once)))
@@ -299,7 +280,6 @@ impl Action for admin::RotateRegionKeyRequest {
 
 impl Action for admin::RetireRegionKeyRequest {
     type Reply = admin::RetireRegionKeyReply;
-    const METHOD: &'static str = "RetireRegionKey";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::key(&self.name))
@@ -308,7 +288,6 @@ impl Action for admin::RetireRegionKeyRequest {
 
 impl Action for admin::SetNodeStateRequest {
     type Reply = admin::SetNodeStateReply;
-    const METHOD: &'static str = "SetNodeState";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::node(&self.node).with(format!("state={}", self.state().as_str_name())))
@@ -317,7 +296,6 @@ impl Action for admin::SetNodeStateRequest {
 
 impl Action for admin::MoveShardRequest {
     type Reply = admin::MoveShardReply;
-    const METHOD: &'static str = "MoveShard";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::shard(self.shard).with(format!("voters={}", self.voters.join(","))))
@@ -326,7 +304,6 @@ impl Action for admin::MoveShardRequest {
 
 impl Action for admin::MoveSlotsRequest {
     type Reply = admin::MoveSlotsReply;
-    const METHOD: &'static str = "MoveSlots";
 
     fn subject(&self) -> Option<Subject> {
         let change = if self.into == 0 { "split".to_owned() } else { format!("merge into {}", self.into) };
@@ -336,7 +313,6 @@ impl Action for admin::MoveSlotsRequest {
 
 impl Action for admin::TransferLeaderRequest {
     type Reply = admin::TransferLeaderReply;
-    const METHOD: &'static str = "TransferLeader";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject { shard: Some(self.shard), ..Subject::node(&self.node) })
@@ -345,7 +321,6 @@ impl Action for admin::TransferLeaderRequest {
 
 impl Action for admin::SetRegionPolicyRequest {
     type Reply = admin::SetRegionPolicyReply;
-    const METHOD: &'static str = "SetRegionPolicy";
 
     fn subject(&self) -> Option<Subject> {
         let change = format!("survives={} voters={}", self.survives().as_str_name(), self.voters);
@@ -355,7 +330,6 @@ impl Action for admin::SetRegionPolicyRequest {
 
 impl Action for admin::SetReplicaPolicyRequest {
     type Reply = admin::SetReplicaPolicyReply;
-    const METHOD: &'static str = "SetReplicaPolicy";
 
     fn subject(&self) -> Option<Subject> {
         let learners = self.learners.map_or_else(|| "default".to_owned(), |count| count.to_string());
@@ -366,7 +340,6 @@ impl Action for admin::SetReplicaPolicyRequest {
 
 impl Action for admin::AbortSlotTransferRequest {
     type Reply = admin::AbortSlotTransferReply;
-    const METHOD: &'static str = "AbortSlotTransfer";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default().with(format!("map_epoch={}", self.map_epoch)))
@@ -375,7 +348,6 @@ impl Action for admin::AbortSlotTransferRequest {
 
 impl Action for admin::FinalizeUpgradeRequest {
     type Reply = admin::FinalizeUpgradeReply;
-    const METHOD: &'static str = "FinalizeUpgrade";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default())
@@ -384,7 +356,6 @@ impl Action for admin::FinalizeUpgradeRequest {
 
 impl Action for admin::SetClusterSettingRequest {
     type Reply = admin::SetClusterSettingReply;
-    const METHOD: &'static str = "SetClusterSetting";
 
     fn subject(&self) -> Option<Subject> {
         // Any other value is refused, and could be a secret that was pasted by mistake.
@@ -396,7 +367,6 @@ impl Action for admin::SetClusterSettingRequest {
 
 impl Action for admin::StartRolloutRequest {
     type Reply = admin::StartRolloutReply;
-    const METHOD: &'static str = "StartRollout";
 
     fn subject(&self) -> Option<Subject> {
         let stages = self.plan.as_ref().map_or(0, |plan| plan.stages.len());
@@ -410,7 +380,6 @@ impl Action for admin::StartRolloutRequest {
 
 impl Action for admin::ChangeRolloutRequest {
     type Reply = admin::ChangeRolloutReply;
-    const METHOD: &'static str = "ChangeRollout";
 
     fn subject(&self) -> Option<Subject> {
         let (version, action) = (self.policy_version, self.action().as_str_name());
@@ -420,7 +389,6 @@ impl Action for admin::ChangeRolloutRequest {
 
 impl Action for admin::OpenIncidentRequest {
     type Reply = admin::OpenIncidentReply;
-    const METHOD: &'static str = "OpenIncident";
 
     fn subject(&self) -> Option<Subject> {
         let region = Some(self.region.clone()).filter(|region| !region.is_empty());
@@ -435,7 +403,6 @@ impl Action for admin::OpenIncidentRequest {
 
 impl Action for admin::CloseIncidentRequest {
     type Reply = admin::CloseIncidentReply;
-    const METHOD: &'static str = "CloseIncident";
 
     fn subject(&self) -> Option<Subject> {
         Some(Subject::default().with(format!("incident={} note={}", self.id, self.note)))

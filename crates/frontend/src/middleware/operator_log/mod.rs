@@ -1,7 +1,7 @@
 //! Logs one line for each call with which an operator changes or exports something (docs/design/security.md).
 //!
-//! `services` wraps the gRPC services and marks each method as logged or not, so a new method does not compile until
-//! that is decided. `actions` says what is logged about each request.
+//! The method table says which methods are logged, and `services` wraps the gRPC services accordingly. `actions` says
+//! what is logged about each request. A logged method does not compile without its entry there.
 //!
 //! **Invariant:** a line holds no token, proof or key material. Text from a request is cut to a fixed length and
 //! recorded as a string field, which the log formatters escape.
@@ -9,28 +9,27 @@
 mod actions;
 mod services;
 
-use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use futures::{Stream, StreamExt as _};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::reason::Reason;
 use tonic::{Request, Response, Status};
 
 use self::actions::{Action, Page, Subject};
-use crate::context::ServiceContext;
 
 const TEXT_CHARS_MAX: usize = 256;
 const OK: &str = "OK";
 
 type ExportStream<P> = BoxStream<'static, Result<P, Status>>;
 
-/// The services of [`ServiceContext`], with operator actions logged.
+/// A gRPC service whose operator actions are logged. Its other methods cost nothing extra.
 #[derive(Clone)]
-pub(crate) struct Logged(pub(crate) ServiceContext);
+pub(crate) struct Logged<S>(pub(crate) S);
 
 /// A call in progress. It is logged when dropped, so that a call which is cancelled or times out is logged too.
 struct Entry {
     caller: Caller,
-    method: String,
+    method: &'static str,
     subject: Subject,
     outcome: &'static str,
     /// What a bulk call did, as counts.
@@ -39,12 +38,12 @@ struct Entry {
 
 impl Entry {
     /// Returns `None` unless the request is an operator's action.
-    fn begin<A: Action>(service: &str, request: &Request<A>) -> Option<Self> {
+    fn begin<A: Action>(method: &'static str, request: &Request<A>) -> Option<Self> {
         let caller = request.extensions().get::<Caller>().filter(|caller| caller.role == Role::Operator)?;
         Some(Self {
             subject: request.get_ref().subject()?,
             caller: caller.clone(),
-            method: format!("{service}/{}", A::METHOD),
+            method,
             outcome: Reason::OutcomeUnknown.name(),
             counts: None,
         })
@@ -61,7 +60,7 @@ impl Drop for Entry {
         tracing::info!(
             // A plaintext listener has no names. No certificate can have this one.
             operator = if self.caller.name.is_empty() { "(anonymous)" } else { &*self.caller.name },
-            method = self.method.as_str(),
+            method = self.method,
             account = account.as_deref(),
             session = session.as_deref(),
             node = node.as_deref().map(truncate),
@@ -97,9 +96,9 @@ async fn log_call<A: Action>(
 /// Logs an export when its stream ends, with the number of items that were sent.
 async fn log_export<P: Page>(
     entry: Option<Entry>,
-    call: impl Future<Output = Result<Response<ExportStream<P>>, Status>>,
+    call: impl Future<Output = Result<Response<impl Stream<Item = Result<P, Status>> + Send + 'static>, Status>>,
 ) -> Result<Response<ExportStream<P>>, Status> {
-    let Some(mut entry) = entry else { return call.await };
+    let Some(mut entry) = entry else { return Ok(call.await?.map(|pages| pages.boxed())) };
     let response = call.await.inspect_err(|status| entry.fail(status))?;
     entry.outcome = "CANCELLED";
     let mut exported = 0;

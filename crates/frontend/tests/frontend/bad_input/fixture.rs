@@ -11,7 +11,6 @@ use kindred_core::handoff::{Manifest, Timeouts};
 use kindred_core::id::{AccountId, RegionIndex, ShardId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Requester};
 use kindred_core::state_machine::state::{Key, Record};
-use kindred_frontend::middleware::authz::rule_for;
 use kindred_frontend::middleware::router::Router;
 use kindred_frontend::{IMPORT_BYTES_MAX, REQUEST_BYTES_MAX};
 use kindred_wire::caller::{Caller, Role};
@@ -256,7 +255,7 @@ pub fn bytes_max(method: &str) -> usize {
 }
 
 pub fn roles(method: &str) -> &'static [Role] {
-    rule_for(method).unwrap().1
+    kindred_wire::methods::row_of(&format!("/{method}")).roles
 }
 
 /// Returns the error reason embedded in a successful reply, and the request field that the error names.

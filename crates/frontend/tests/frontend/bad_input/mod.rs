@@ -11,6 +11,7 @@ mod fuzzing;
 mod handoff;
 mod linking;
 mod memory;
+mod method_table;
 mod nonces;
 mod pairing;
 mod revocations;

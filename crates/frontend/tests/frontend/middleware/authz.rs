@@ -1,4 +1,4 @@
-//! The authorization table is complete and enforced.
+//! The method table is complete, and its roles are enforced.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use crate::support::{Cluster, FailpointLog, Groups, MemoryShards};
 use kindred_core::id::RegionIndex;
-use kindred_frontend::middleware::authz::{METHODS, rule_for};
 use kindred_frontend::middleware::router::Router;
 use kindred_wire::caller::{Caller, Role};
+use kindred_wire::methods::{METHODS, Method};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::metadata;
 use tonic::{Code, Status};
@@ -48,30 +48,12 @@ fn declared() -> BTreeSet<String> {
 #[test]
 fn table_matches_declared_methods() {
     let ours =
-        METHODS.iter().map(|row| row.0).filter(|name| !THIRD_PARTY.iter().any(|prefix| name.starts_with(prefix)));
+        METHODS.iter().map(Method::name).filter(|name| !THIRD_PARTY.iter().any(|prefix| name.starts_with(prefix)));
     let listed: BTreeSet<_> = ours.map(str::to_owned).collect();
     let declared = declared();
     let (missing, unknown): (Vec<_>, Vec<_>) =
         (declared.difference(&listed).collect(), listed.difference(&declared).collect());
     assert!(missing.is_empty() && unknown.is_empty(), "missing {missing:?}, unknown {unknown:?}");
-}
-
-#[test]
-fn table_is_sorted() {
-    assert!(METHODS.windows(2).all(|two| two[0].0 < two[1].0));
-    assert!(METHODS.iter().all(|listed| rule_for(listed.0).is_some() && !listed.1.is_empty()));
-}
-
-#[test]
-fn internal_methods_are_for_nodes_only() {
-    for listed in METHODS {
-        let is_internal = ["kindred.raft.", "kindred.shard."].iter().any(|prefix| listed.0.starts_with(prefix));
-        if is_internal {
-            assert_eq!(listed.1, [Role::Node], "{}", listed.0);
-        } else if listed.0.starts_with("kindred.") {
-            assert!(!listed.1.contains(&Role::Node), "{}", listed.0);
-        }
-    }
 }
 
 /// Sends an empty request to `path` and returns its status, which is OK unless the call is refused immediately.
@@ -93,12 +75,12 @@ async fn status(path: &str, caller: Option<Caller>) -> Status {
 async fn table_is_enforced_for_every_method_and_role() {
     for listed in METHODS {
         for role in Role::ALL {
-            let status = status(&format!("/{}", listed.0), Some(Caller::anonymous(role))).await;
+            let status = status(listed.path, Some(Caller::anonymous(role))).await;
             // A service also returns CALLER_NOT_ALLOWED for a missing proof. Only the table's refusal includes the
             // role.
             let is_forbidden =
                 Reason::of(&status) == Some(Reason::CallerNotAllowed) && metadata(&status).contains_key("role");
-            assert_eq!(is_forbidden, !listed.1.contains(&role), "{} by {role:?}: {status:?}", listed.0);
+            assert_eq!(is_forbidden, !listed.roles.contains(&role), "{} by {role:?}: {status:?}", listed.path);
             if is_forbidden {
                 assert_eq!(status.code(), Code::PermissionDenied);
                 assert_eq!(metadata(&status).get("role").map(String::as_str), Some(role.name()));
