@@ -50,7 +50,7 @@ NETWORK ?= messages
 SCENARIO ?= default
 
 .PHONY: help setup env demo kindred programs build release dist image-tools image-test package test test-crate test-deploy test-web \
-	check check-dependencies check-python check-web web kubernetes-test \
+	check check-dependencies check-python check-web web references kubernetes-test \
 	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare \
 	bench-scale scale-test
 
@@ -142,6 +142,9 @@ web: $(NPM_PACKAGES) ## regenerate the SDK's protobuf code and the demo app's bu
 
 %/node_modules/.package-lock.json: %/package-lock.json
 	@npm --prefix $* ci --no-audit --no-fund
+
+references: ## regenerate the tables of docs/reference from the code
+	@UPDATE_REFERENCES=1 cargo test --quiet --workspace --bin kindred references
 
 tidy: ## run the repository lints
 	@cargo test --quiet --workspace --test tidy

@@ -41,6 +41,7 @@ impl Output {
 
 /// Exit codes of every command.
 pub mod exit {
+    /// Success.
     pub const OK: u8 = 0;
     /// The command failed, or a check found a violation.
     pub const FAILED: u8 = 1;

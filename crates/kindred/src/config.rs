@@ -10,9 +10,14 @@ use serde_json::json;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
-    /// Show the effective value of every key, and whether it comes from a default, the file, a variable or a flag.
+    /// Show the effective value of every key, and its origin.
     ///
-    /// Run it with the node's environment and flags. Key files and certificates are named, but not read.
+    /// Run it with the node's environment and flags. Key files and certificates are named, but not read. Durations are
+    /// shown in milliseconds, under their `_ms` keys. If a value is invalid, the command prints the table and then
+    /// exits with 2.
+    ///
+    /// JSON has `settings`, a list of `key`, `value` and `origin`: `default`, `file`, `variable`, `flag` or `derived`.
+    /// The last three also have a `source`.
     Show(ShowArgs),
 }
 

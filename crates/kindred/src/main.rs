@@ -14,6 +14,8 @@ mod phone;
 mod probes;
 mod progress;
 mod recover;
+#[cfg(test)]
+mod references;
 mod serve;
 mod session;
 mod sidecar;
@@ -49,6 +51,10 @@ fn build() -> Build {
 ///
 /// Exit codes: 0 success; 1 failure, or a check found a violation; 2 invalid arguments or configuration; 3 refused, do
 /// not retry; 4 unavailable or outcome unknown, retry the same command.
+///
+/// With --output json, the error that ends a command is the last line of standard error: an object `error` with
+/// `exit_code`, `message`, `metadata` and `reason`. The reason is the cluster's, or else FAILED, USAGE, REFUSED or
+/// UNAVAILABLE for the codes 1 to 4. The wording of `message` may change.
 #[derive(Parser)]
 #[command(version = VERSION.as_str(), max_term_width = 110)]
 struct Cli {
@@ -59,47 +65,79 @@ struct Cli {
 #[derive(Subcommand)]
 enum Command {
     /// Run a cluster node.
+    ///
+    /// On SIGTERM or SIGINT, the node turns unready, transfers its leadership and closes the store. SIGHUP reloads the
+    /// certificates.
     Serve(serve::Args),
     /// Run a local three-region cluster for development.
+    ///
+    /// It also runs the console and a public gateway, on loopback only, and prints their URLs (`console_url` and `url`
+    /// in JSON). Registration is open, and anyone can start an account's recovery. With --plaintext, every client is an
+    /// operator.
+    ///
+    /// Only this gateway serves the demo app, at / and /phone, and the relay for the app's encrypted history. `PUT
+    /// /dev/relay/ID` stores up to 256 KiB once under an id of 16 to 128 base64url characters, and `GET` returns it, or
+    /// status 204 if there is none. The relay keeps the latest 4,096 blobs or 32 MiB in memory for an hour.
     Dev(dev::Args),
-    /// Link devices on a local cluster while nodes are killed, and verify that no other session ends.
+    /// Link devices on a local cluster while nodes are killed. Verify that no other session ends.
     #[command(disable_help_flag = true)]
     Demo(tools::Args),
-    /// Kill the nodes of a local cluster repeatedly under load, then check the client history.
+    /// Kill local nodes under load, then check the history.
     #[command(disable_help_flag = true)]
     Chaos(tools::Args),
     /// Act as an account's primary device: register, approve links and manage sessions.
     Phone(phone::Args),
     /// Act as a companion device: show a QR code or typed code and wait to be linked.
+    ///
+    /// A device that is already linked prints its session. JSON output is one `event` per line: `offered`, `scanned`,
+    /// `linked`. A signal cancels the ticket, and the exit code is then 1 unless the device was linked first.
     Companion(companion::Args),
     /// Renew a device's token and print it.
     Token(token::Args),
-    /// Run the public gateway, which serves browsers and phones over gRPC-Web.
+    /// Run the public gateway for browsers and phones.
+    ///
+    /// It serves gRPC-Web. On SIGTERM or SIGINT, it turns unready, ends streams and lets other calls finish. SIGHUP
+    /// reloads the certificates.
     Gateway(Box<gateway::Args>),
-    /// Run the sidecar that checks tokens for NGINX, Envoy and other gateways.
+    /// Run the sidecar that checks tokens for NGINX and Envoy.
+    ///
+    /// Other gateways can use it too. On SIGTERM or SIGINT, it turns unready, lets checks finish and writes the state
+    /// file. SIGHUP reloads the certificates.
     Edge(sidecar::Args),
     /// Administer accounts, keys, nodes, shards and regions.
     Ctl(ctl::Args),
-    /// Benchmark links, validations, pairings and watches on a local cluster; `compare` adds other systems.
+    /// Benchmark a local cluster; `compare` adds other systems.
     #[command(disable_help_flag = true)]
     Bench(tools::Args),
-    /// Run deterministic simulations of whole clusters in virtual time.
+    /// Run deterministic simulations of whole clusters.
     #[command(disable_help_flag = true)]
     Sim(tools::Args),
     /// Rebuild the cluster from a stopped node after a majority is permanently lost.
     ///
     /// Without --accept-loss, this only reports what would be lost.
+    ///
+    /// In JSON, `whole` says that the given data directories hold a majority. `lost_shards` has the shards without a
+    /// surviving replica, each with its region as `of`, its `slots` as inclusive ranges and the `nodes` that last held
+    /// it; one that is also in `shards` lacks only these slots. A replica is `diverged` if its state differed from the
+    /// others', `complete` if it had finished copying the shard, and `unassigned` if its node is not assigned the
+    /// shard.
+    ///
+    /// `needed_bytes` is the most space that the recovery needs, and `free_bytes` what the disk has.
+    /// `abandoned_accounts` were lost through --abandon-shards or with partly deleted slots, and their ids stay
+    /// reserved. `found_again` counts the accounts restored to the account directory, and `deleted_again` the repeated
+    /// deletions.
     Recover(recover::Args),
     /// Create and change the regions' key-encryption keys.
     Keys(region_keys::Args),
-    /// Generate a certificate authority and certificates for development.
+    /// Generate a CA and certificates for development.
     Certificates(certificates::Args),
     /// Inspect a node's configuration.
     #[command(subcommand)]
     Config(config::Command),
     /// Print a shell's completion script.
     ///
-    /// For bash, add `source <(kindred completion bash)` to ~/.bashrc.
+    /// For bash, add `source <(kindred completion bash)` to ~/.bashrc. For zsh, add the same with `zsh` to ~/.zshrc,
+    /// after `compinit`. For fish, write the script to ~/.config/fish/completions/kindred.fish.
     Completion {
         #[arg(value_enum)]
         shell: clap_complete::Shell,

@@ -40,6 +40,10 @@ pub struct Args {
     #[arg(long, hide = true)]
     lifeline: bool,
     /// Validate the configuration, its files and an existing data directory, and exit. Changes nothing.
+    ///
+    /// Run it on the node's machine, as the node's user: it also tries to bind the listen addresses. It does not
+    /// contact other nodes. Settings that can work but are probably mistakes give warnings (`warnings` in JSON), which
+    /// do not change the exit code.
     #[arg(long)]
     check: bool,
     /// Output format for --check.

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::{assert_no_problems, files, root};
+use crate::{assert_no_problems, files};
 
-const CONTRACT: &str = "docs/reference/gateway-security.md";
 /// The packages that only Kindred's own programs use, and the copy of Envoy's API.
 const INTERNAL: [&str; 5] = ["kindred.raft.", "kindred.shard.", "kindred.storage.", "kindred.testing.", "envoy."];
 
@@ -26,27 +25,6 @@ fn public_protos_have_go_and_java_options() {
     for (path, package, text) in public_protos() {
         let missing = options(&path, &package).into_iter().filter(|option| !text.lines().any(|line| line == option));
         problems.extend(missing.map(|option| format!("{}: add `{option}`", path.display())));
-    }
-    assert_no_problems(problems);
-}
-
-#[test]
-fn security_contract_covers_every_method_that_a_gateway_can_call() {
-    let page = std::fs::read_to_string(root().join(CONTRACT)).unwrap();
-    let mut problems = Vec::new();
-    for (_, _, text) in public_protos() {
-        let mut service = "";
-        for line in text.lines() {
-            match line.trim().split([' ', '(']).collect::<Vec<_>>()[..] {
-                ["service", name, ..] => service = name,
-                ["rpc", name, ..]
-                    if !["Admin", "Checks"].contains(&service) && !page.contains(&format!("`{service}/{name}`")) =>
-                {
-                    problems.push(format!("{CONTRACT} does not say whether to forward {service}/{name}"));
-                }
-                _ => {}
-            }
-        }
     }
     assert_no_problems(problems);
 }

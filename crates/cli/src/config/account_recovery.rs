@@ -14,7 +14,7 @@ use crate::duration;
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct AccountRecovery {
-    /// How long devices can object before a lost primary is replaced, such as `72h`; `off` disables account recovery.
+    /// How long devices can object before a lost primary is replaced; 1s to 30d, or `off` to disable account recovery.
     pub wait: String,
 }
 

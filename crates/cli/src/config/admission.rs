@@ -10,21 +10,29 @@ use super::integer;
 const PER_MINUTE_MAX: u64 = 60_000_000;
 const OPEN_TICKETS_MAX: u64 = 10_000_000;
 
-/// The `[admission]` section. See [`kindred_admission::Config`] for meanings and defaults.
+/// The `[admission]` section. The defaults are those of [`kindred_admission::Config`].
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Admission {
+    /// `false` turns off admission control, including the incident throttle.
     pub enabled: bool,
+    /// Scans and typed codes by one account's devices.
     #[serde(deserialize_with = "integer")]
     pub account_per_minute: u64,
+    /// Tickets opened by one device key.
     #[serde(deserialize_with = "integer")]
     pub device_per_minute: u64,
+    /// Tickets opened from one IPv4 /24 or IPv6 /56, as the gateway reports it. Raise it if many users share a NAT.
     #[serde(deserialize_with = "integer")]
     pub address_per_minute: u64,
+    /// Tickets opened through one certificate name.
     #[serde(deserialize_with = "integer")]
     pub gateway_per_minute: u64,
+    /// Tickets that this node issued and that could still be open; up to 10000000.
     #[serde(deserialize_with = "integer")]
     pub open_tickets_max: u64,
+    /// New pairings wait once commits take this many times as long as without load; 2 to 100. A lower value keeps
+    /// validation faster.
     #[serde(deserialize_with = "integer")]
     pub latency_factor: u64,
 }

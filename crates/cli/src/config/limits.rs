@@ -8,32 +8,44 @@ use serde::{Deserialize, Serialize};
 use super::check::check_range;
 use super::integer;
 
-/// The `[limits]` section. See [`kindred_node::Limits`] for meanings and defaults.
+/// The `[limits]` section. The defaults are those of [`kindred_node::Limits`].
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
+    /// On `listen.gateway`; lowered to fit the limit on open files.
     #[serde(deserialize_with = "integer")]
     pub connections_max: u64,
+    /// On `listen.node`.
     #[serde(deserialize_with = "integer")]
     pub node_connections_max: u64,
+    /// Concurrent calls.
     #[serde(deserialize_with = "integer")]
     pub streams_per_connection_max: u64,
+    /// A call's headers.
     #[serde(deserialize_with = "integer")]
     pub header_bytes_max: u64,
+    /// A public request.
     #[serde(deserialize_with = "integer")]
     pub request_bytes_max: u64,
+    /// For TLS, and again for the HTTP/2 preface.
     #[serde(deserialize_with = "integer")]
     pub handshake_ms: u64,
+    /// Longest deadline of a call or of a stream's start.
     #[serde(deserialize_with = "integer")]
     pub call_ms: u64,
+    /// Idle time before a ping.
     #[serde(deserialize_with = "integer")]
     pub keepalive_interval_ms: u64,
+    /// Wait for its reply.
     #[serde(deserialize_with = "integer")]
     pub keepalive_timeout_ms: u64,
+    /// Age (±10%) at which a gateway's connection gets GOAWAY.
     #[serde(deserialize_with = "integer")]
     pub connection_age_ms: u64,
+    /// The same between nodes.
     #[serde(deserialize_with = "integer")]
     pub node_connection_age_ms: u64,
+    /// From GOAWAY to closing.
     #[serde(deserialize_with = "integer")]
     pub connection_grace_ms: u64,
 }

@@ -34,7 +34,8 @@ pub const OFF: &str = "off";
 /// Lower bound on `cluster.split_above` and `raft.snapshot_rate`. A smaller number has probably lost its unit.
 const SIZE_MIN: u64 = 64 << 10;
 
-/// `kindred config show` lists what this serializes, so no field of any section may be skipped.
+/// `kindred config show` lists what this serializes, so no field of any section may be skipped. The first paragraph of
+/// each key's comment is its row in docs/reference/configuration.md.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Config {
@@ -66,20 +67,25 @@ pub struct Config {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Node {
+    /// Must be in `cluster.peers`, unless `node.address` is set.
     pub name: String,
     /// The `host:port` that other nodes dial. Defaults to this node's entry in `cluster.peers`.
     #[serde(default)]
     pub address: Option<String>,
-    /// This node's IP address. Peers learn it in the handshake, and so need not wait for DNS after it has changed.
+    /// This node's IP address, which peers try first.
+    ///
+    /// They learn it in the handshake, and so need not wait for DNS after it has changed. The port is that of
+    /// `listen.node`.
     #[serde(default)]
     pub ip: Option<IpAddr>,
-    /// The node's region, which must be one of `cluster.regions`.
+    /// One of `cluster.regions`.
     pub region: String,
-    /// Zone within the region; empty for none.
+    /// Failure domain within the region.
     #[serde(default)]
     pub zone: String,
+    /// Created if missing.
     pub data_dir: PathBuf,
-    /// Number of runtime threads; 0 means one per core.
+    /// Up to 1024; 0 means one per core.
     #[serde(default, deserialize_with = "integer")]
     pub worker_threads: usize,
 }
@@ -88,12 +94,13 @@ pub struct Node {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Listen {
-    /// Public gRPC API.
+    /// gRPC for gateways and operators.
     pub gateway: String,
+    /// gRPC between nodes.
     pub node: String,
-    /// Health checks and metrics over plain HTTP; `off` disables the listener.
+    /// Probes and metrics over unauthenticated HTTP, or `off`.
     pub operations: String,
-    /// Public keys and status lists over plain HTTP; `off` disables the listener.
+    /// Public keys and status lists over unauthenticated HTTP, or `off`.
     pub web: String,
 }
 
@@ -120,22 +127,30 @@ impl Listen {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Cluster {
-    /// The id that devices know the cluster by. Only for a new cluster that takes over the accounts of another.
+    /// 32 hexadecimal digits; only for a new cluster that imports another's accounts.
+    ///
+    /// Devices know the cluster by this id. By default it is generated.
     #[serde(default)]
     pub id: Option<String>,
-    /// Region names. The order defines the region indexes and must never change.
+    /// Up to 64 names.
+    ///
+    /// The order defines the region indexes and must never change.
     pub regions: Vec<String>,
-    /// Node-to-node addresses by node name. A new cluster consists of exactly these nodes. A node that is not listed
-    /// joins their cluster, and needs at least one of them to be running.
+    /// Table of node name to `host:port`. A new cluster consists of exactly these nodes. A node that is not listed
+    /// joins them, and needs one to be running.
     pub peers: BTreeMap<String, String>,
+    /// Initial count; 1 to 100.
     #[serde(default = "default_shards", deserialize_with = "integer")]
     pub shards_per_region: u32,
-    /// A shard whose records pass this size is split; or `off`.
+    /// A larger shard is split; at least 64KiB, or `off`.
     #[serde(default = "Cluster::default_split_above")]
     pub split_above: String,
-    /// Owner-only file with the key-encryption keys of the regions whose shards this node may lead. `kindred keys new`
-    /// creates it (docs/how-to/rotate-keys.md).
+    /// Path of the owner-only file from `kindred keys new`.
+    ///
+    /// It has the keys of the regions whose shards this node may lead (docs/how-to/rotate-keys.md).
     pub key_encryption_key: PathBuf,
+    /// When empty nodes form a cluster: `window`, for a day after the key file was created or extended, or `manual`, on
+    /// `kindred ctl init`.
     #[serde(default)]
     pub bootstrap: Bootstrap,
 }
@@ -198,25 +213,29 @@ fn default_shards() -> u32 {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Tokens {
-    /// The `iss` claim: an https URL without a path. By default it is derived from the cluster id.
+    /// The `iss` claim: `https://`, a lowercase host and an optional port. Defaults to `https://<cluster
+    /// id>.kindred.invalid`.
     pub issuer: Option<String>,
-    /// Whether tokens reference their status lists, which must then be served under the issuer URL.
+    /// Tokens name a status list, which must be served under `tokens.issuer`.
     pub status_lists: bool,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Raft {
+    /// Keep it at or below 500ms.
     #[serde(deserialize_with = "integer")]
     pub heartbeat_ms: u64,
+    /// At least twice the heartbeat.
     #[serde(deserialize_with = "integer")]
     pub election_min_ms: u64,
-    /// Longest election timeout; also the leader lease.
+    /// Above the minimum, up to 1m; also the leader lease.
     #[serde(deserialize_with = "integer")]
     pub election_max_ms: u64,
+    /// Entries that a log purge keeps; 1 to 10000000.
     #[serde(deserialize_with = "integer")]
     pub snapshot_every_entries: u64,
-    /// How fast the node sends snapshots, all together.
+    /// How fast the node sends snapshots, all together; at least 64KiB/s.
     pub snapshot_rate: String,
 }
 
@@ -241,7 +260,7 @@ impl Raft {
     }
 
     /// The default for a cluster with several regions. It tolerates a round trip of 400 ms.
-    fn with_multi_region_timings(self) -> Self {
+    pub fn with_multi_region_timings(self) -> Self {
         Self { heartbeat_ms: 100, election_min_ms: 500, election_max_ms: 1_000, ..self }
     }
 
@@ -254,7 +273,7 @@ impl Raft {
 #[derive(Debug, Clone, Copy, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Placement {
-    /// A voter that is unreachable for this long is replaced by another node.
+    /// How long an unreachable node keeps its votes and replicas; 5s to 7d. Keep it well above the time of a restart.
     #[serde(deserialize_with = "integer")]
     pub replace_after_ms: u64,
 }
@@ -268,8 +287,10 @@ impl Default for Placement {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Telemetry {
-    /// Log filter, such as `info,kindred_replica=debug`.
+    /// A level and `module=level` directives, as in `warn,kindred_replica=debug`. The syntax is that of `EnvFilter` in
+    /// the `tracing` crate.
     pub log: String,
+    /// `text` or `json`, on standard error.
     pub log_format: String,
 }
 
@@ -283,7 +304,9 @@ impl Default for Telemetry {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Testing {
-    /// Serves the failpoint service `kindred.testing.v1.Points` on the gateway port, so that tests can pause the saga.
+    /// Serves the failpoint API; never enable it in production.
+    ///
+    /// The service is `kindred.testing.v1.Points` on the gateway port, with which tests pause the saga.
     pub points: bool,
 }
 

@@ -39,19 +39,24 @@ impl TryFrom<String> for Mode {
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Tls {
+    /// `mutual` or `plaintext`.
     pub mode: Mode,
-    /// Directory with tls.crt, tls.key and ca.crt. `certificate`, `key` and `trust` each override one of them.
+    /// Holds `tls.crt`, `tls.key` and `ca.crt`. Each of the next three keys overrides one of them.
     pub directory: Option<PathBuf>,
-    /// PEM file with this node's certificate, followed by intermediates.
+    /// PEM file with the node's certificate and intermediates.
     pub certificate: Option<PathBuf>,
+    /// PEM file with its private key.
     pub key: Option<PathBuf>,
+    /// PEM file with the trusted CAs.
     pub trust: Option<PathBuf>,
-    /// How often the files are checked for changes. SIGHUP triggers an immediate check.
+    /// How often the files are reread; 100ms to 1h.
+    ///
+    /// SIGHUP triggers an immediate check.
     #[serde(default = "default_reload", deserialize_with = "integer")]
     pub reload_interval_ms: u64,
-    /// The role (`gateway` or `operator`) that plaintext mode grants to every client of `listen.gateway`.
+    /// Role of every plaintext caller: `gateway` (the default) or `operator`.
     pub plaintext_role: Option<String>,
-    /// The trust domain of built-in identities, or `off`. By default, that of this node's certificate, if it has one.
+    /// Trust domain of the built-in identities, or `off`. Defaults to that of the node's certificate.
     pub trust_domain: Option<String>,
     pub roles: Option<RolePatterns>,
 }
@@ -60,10 +65,13 @@ pub struct Tls {
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RolePatterns {
+    /// SPIFFE IDs and DNS names of nodes; up to 256.
     #[serde(deserialize_with = "patterns")]
     node: Vec<String>,
+    /// The same for gateways.
     #[serde(deserialize_with = "patterns")]
     gateway: Vec<String>,
+    /// The same for operators.
     #[serde(deserialize_with = "patterns")]
     operator: Vec<String>,
 }

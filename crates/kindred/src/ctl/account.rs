@@ -40,6 +40,10 @@ pub(super) struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// List accounts in id order, with their session counts. Takes no account id.
+    ///
+    /// It needs cluster version 2, and a quorum in every shard of the selected regions. The pages are not one snapshot,
+    /// but an account that exists throughout appears exactly once. With --region, one that is `moving` may appear in
+    /// both regions. In JSON, `next` is the value for --after, and null on the last page.
     List(account_list::Args),
     /// Show the account's current state.
     Show,
@@ -59,7 +63,7 @@ enum Command {
         /// New limit, 1 to 64. Lowering it ends no session.
         limit: u32,
     },
-    /// Pin a companion so that other companions cannot unlink it.
+    /// Protect a companion from being unlinked by other companions.
     Pin {
         /// Session id.
         session: String,
@@ -102,7 +106,7 @@ enum Command {
         #[command(flatten)]
         incident: IncidentConfirmation,
     },
-    /// Move the account to another home region, without ending any session.
+    /// Move the account to another home region. No session ends.
     Move(account_migration::MoveArgs),
     /// Delete the account permanently. Its id can never be reused.
     Delete {

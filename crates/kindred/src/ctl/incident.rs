@@ -39,7 +39,7 @@ pub(super) enum Command {
         #[arg(long, value_name = "TEXT")]
         note: Option<String>,
     },
-    /// List the open and recent incidents, and who opened and closed them.
+    /// List the open and recent incidents: their state, and who opened and closed them.
     List,
 }
 

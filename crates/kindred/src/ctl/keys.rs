@@ -14,7 +14,7 @@ use serde_json::json;
 pub(super) enum Command {
     /// List all keys with their state and next transition.
     List,
-    /// Rotate keys ahead of schedule, without disrupting clients.
+    /// Rotate keys ahead of schedule. Clients are not disrupted.
     Rotate {
         /// Region whose keys to rotate. Defaults to all regions.
         #[arg(long)]

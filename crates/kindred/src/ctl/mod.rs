@@ -40,36 +40,69 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
-    /// Form a new cluster from nodes that have cluster.bootstrap = "manual".
+    /// Form a new cluster. The nodes need cluster.bootstrap = "manual".
     ///
     /// Pass the address of the first node in cluster.peers. The command waits until every node in that list is
     /// reachable and empty, for 5 minutes unless --timeout is given. If a cluster exists, it changes nothing.
     Init,
-    /// Show the cluster's health on one screen, with the next step for each problem.
+    /// Show the cluster's health on one screen. Each problem comes with its next step.
     ///
     /// Exits with 0 if the cluster is healthy: every shard has all its voters, and every active node is reachable and
     /// caught up. Exits with 1 if it is degraded or unhealthy, and with 4 if no node answers.
+    ///
+    /// The cluster is unhealthy if a shard cannot serve. A voter is caught up if it is at most 64 entries behind.
+    /// Without a quorum, the command shows the last state that a node knows, and `stale` is true.
+    ///
+    /// JSON has `status`, `problems`, `notices`, `stale`, `nodes`, `shards`, `tolerance`, `balance`, `transfer`,
+    /// `differing_settings`, `upgrade` and `linking`. Each problem or notice has `kind`, `level`, `message`,
+    /// `next_step`, `nodes` and `shards`.
+    ///
+    /// The kinds of level `unhealthy` are no_quorum, leader_lacks_keys, no_members and stale. Those of `degraded` are
+    /// node_unreachable, node_catching_up, nodes_missing, voters_missing, membership_changing, node_leaving, forming,
+    /// short_of_disk and settings_differ. A healthy cluster can have the notices node_drained, timings_differ,
+    /// upgrade_pending, rebalancing, resharding, incident_open and rollout_halted.
+    ///
+    /// In `balance`, `partial` means that some shard is not on every node, and `balanced` that nothing is moving or
+    /// planned. `moves` has the shards being copied, and `planned` those that are next. `transfer` is the split or
+    /// merge in progress, or null.
     Status(status::Args),
     /// List accounts, or inspect or manage one.
+    ///
+    /// An account id is its own text, or 0x and its bytes in hexadecimal. Commands print the hexadecimal form if the
+    /// text would be misread, so every printed id can be passed back. To address an account whose id is `list`, name a
+    /// command after it: `ctl account list show`.
     Account(account::Args),
-    /// Serve the read-only web console on loopback, and print its URL.
+    /// Serve the read-only web console on loopback. The command prints its URL.
     ///
     /// Pass several nodes in --address, so that the pages keep working while one is down.
     Console(console::Args),
-    /// Show the pairing funnel by region, platform, app version and policy, worst first.
+    /// Show the pairing funnel, worst groups first.
+    ///
+    /// It groups by region, platform, app version and policy, and exits with 0 however unhealthy the service is. JSON
+    /// output is the snapshot that `ctl diagnose --snapshot` reads.
     Health(pairing_health::health::Args),
-    /// Find the most likely cause of a client's failure, from the cluster or offline from a saved snapshot.
+    /// Find the most likely cause of a client's failure. It asks the cluster, or works offline from a saved snapshot.
     Diagnose(pairing_health::diagnose::Args),
     /// Save, list, verify or restore encrypted backups of the whole cluster.
     #[command(subcommand)]
     Backup(backup::Command),
     /// Export all accounts to a file.
+    ///
+    /// In JSON, `setting` is the setting with which a new cluster takes this one's id.
     Export(export::Args),
     /// Import accounts from an export file.
     ///
     /// Existing accounts are left unchanged. Run the command again to resume an interrupted import.
+    ///
+    /// In JSON, `again` counts the accounts that an earlier attempt had imported, and `deleted` the deleted ones, which
+    /// `accounts` and `done` include. `missing_setting` is the setting that this cluster would need for devices to
+    /// accept it, or null.
     Import(import::Args),
-    /// Find idle sessions; with --apply, warn their owners and eventually end them.
+    /// Find, warn and eventually end idle sessions.
+    ///
+    /// Without --apply, it only lists them. In JSON, `omitted` counts idle sessions beyond the 100,000 of one run,
+    /// `done.paused` those left alone because of an incident, and `skipped` the accounts that are too large or
+    /// unreadable.
     Idle(idle::Args),
     /// Roll out a new linking policy in stages, or roll one back.
     #[command(subcommand)]

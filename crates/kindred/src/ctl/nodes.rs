@@ -17,18 +17,20 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List all nodes with their location, state, shard counts, size and version.
+    /// List the nodes: location, state, shard counts, size and version.
+    ///
+    /// In JSON, `heard` means that the node is reachable.
     List,
-    /// Move leadership and votes off a node, so that stopping it affects no shard.
+    /// Move leadership and votes off a node. Stopping it then affects no shard.
     ///
     /// With partial placement its replicas move to other nodes too, except that of the metadata shard. Otherwise it
     /// keeps them as learners.
     Drain(NodeArgs),
-    /// Return a drained or leaving node to service, or free the name of a decommissioned node.
+    /// Return a drained or leaving node to service. For a decommissioned node, this frees its name.
     Undrain(NodeArgs),
     /// Remove a node permanently: first its votes, then its replicas.
     Decommission(NodeArgs),
-    /// Prepare for another number of nodes named PREFIX-0, PREFIX-1 and so on, as in a StatefulSet.
+    /// Prepare for another number of nodes. They must be named PREFIX-0, PREFIX-1 and so on, as in a StatefulSet.
     ///
     /// Decommissions the nodes from ordinal COUNT on, and waits until they hold nothing, for at most --timeout
     /// (default: 10m). Lets decommissioned nodes below COUNT join again. If removing the nodes would be unsafe, exits

@@ -10,7 +10,7 @@ use super::nodes::ClusterStatus;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List the cluster's value of each shared setting, and the nodes that have another.
+    /// List the shared settings and the nodes that differ.
     List,
     /// Change the value that nodes must have when they start. Then restart them with it, one at a time.
     Set {

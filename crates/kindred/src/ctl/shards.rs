@@ -19,7 +19,12 @@ use super::nodes::{ClusterStatus, WaitArgs, or_dash, topology};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// List all shards with their size, leader, members, quorum, lag, fault tolerance and pending changes.
+    /// List the shards: size, leader, members, quorum, lag, fault tolerance and pending changes.
+    ///
+    /// In JSON, `kind` is `metadata`, `directory` or `accounts`, and `bytes` is 0 until it is measured. `heard` means
+    /// that a member is reachable, and `behind` is its lag in entries. `wanted` has the desired voters, and `placed`
+    /// those that an operator chose. `founding` means that the new shard of a split is still being created.
+    /// `assignment` is null for a shard that is on every node.
     List,
     /// Choose a shard's voters manually, overriding the region's policy.
     Move {
@@ -34,7 +39,7 @@ pub(super) enum Command {
         #[command(flatten)]
         wait_args: WaitArgs,
     },
-    /// Move half of a shard's slots (hash partitions) to a new shard, online.
+    /// Split a shard online: move half of its slots (hash partitions) to a new shard.
     ///
     /// Splitting the metadata shard moves the whole account directory to a new shard.
     Split {
@@ -43,7 +48,7 @@ pub(super) enum Command {
         #[command(flatten)]
         wait_args: WaitArgs,
     },
-    /// Move all of a shard's slots (hash partitions) to another shard of the same region, online.
+    /// Merge two shards online: move all slots (hash partitions) of one to another of the same region.
     ///
     /// Directory shards merge with each other. The empty shard is removed automatically two days later.
     Merge {
@@ -72,7 +77,9 @@ pub(super) enum Command {
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum RegionCommand {
-    /// List all regions with their placement policy and the failures that their shards can survive now.
+    /// List the regions: their placement policy and the failures that their shards can survive now.
+    ///
+    /// In JSON, `learners` is null for the default.
     List,
     /// Change a region's placement policy.
     Set {

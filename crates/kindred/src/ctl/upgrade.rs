@@ -20,7 +20,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Show the cluster version, each node's binary, and whether the upgrade can be finalized.
+    /// Show whether the upgrade can be finalized: the cluster version and each node's binary.
     Status,
     /// Switch to the new release's formats, once every node runs it. Afterwards no node can be rolled back.
     Finalize,

@@ -114,13 +114,15 @@ enum Command {
         /// Ticket id, or the text of the scanned QR code.
         ticket: String,
     },
-    /// Print account changes and typed-code link requests as they happen, until Ctrl-C.
+    /// Print account changes and typed-code link requests. It runs until Ctrl-C.
     Watch,
-    /// List the account's live sessions and verify them against this phone's saved copy (--view).
+    /// List the account's live sessions. They are verified against this phone's saved copy (--view).
     List,
-    /// Compare this phone's saved session list (--view) with the cluster's: IN_SYNC, BEHIND or DIVERGED.
+    /// Compare the saved session list (--view) with the cluster's: IN_SYNC, BEHIND or DIVERGED.
     ///
     /// This never changes anything in the cluster.
+    ///
+    /// In JSON, `standing` is the status of a session that only the saved list has.
     Reconcile {
         /// Send a signed session list instead of a digest. A list that omits a live session is refused.
         #[arg(long)]
@@ -144,7 +146,7 @@ enum Command {
         /// New limit, 1 to 64. Lowering it ends no session.
         limit: u32,
     },
-    /// Pin a companion so that other companions cannot unlink it.
+    /// Protect a companion from being unlinked by other companions.
     ///
     /// The companion itself, this phone and operators can still end its session.
     Pin {
@@ -172,12 +174,16 @@ enum Command {
         #[command(flatten)]
         incident: IncidentConfirmation,
     },
-    /// Make this phone the primary of an account whose primary is lost.
+    /// Replace an account's lost primary with this phone.
     ///
     /// The first run starts a waiting period in which the account's devices can object. Run it again afterwards to
     /// finish, or pass --wait.
+    ///
+    /// It exits with 0 while it waits, and `status` in JSON is `waiting` or `recovered`. After an objection it exits
+    /// with 3.
     Recover(account_recovery::RecoverArgs),
-    /// Object to a pending account recovery, which cancels it. Works with a companion's key file too.
+    /// Object to a pending account recovery, which cancels it. Works with a companion's key file too. Exits with 3 if
+    /// none is pending.
     Object {
         /// Recovery id, as printed by `list`. Defaults to the pending one.
         recovery: Option<String>,

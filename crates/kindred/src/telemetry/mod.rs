@@ -1,6 +1,6 @@
 //! Sets up logging to standard error, tracing and the Prometheus metrics recorder.
 
-mod sampler;
+pub mod sampler;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,13 +15,13 @@ use metrics_exporter_prometheus::{Matcher, PrometheusBuilder};
 pub use self::sampler::sample_node;
 
 /// A metric's name, type, labels and help.
-type Row = (&'static str, &'static str, &'static str, &'static str);
+pub type Row = (&'static str, &'static str, &'static str, &'static str);
 
 const LINES_DROPPED: &str = "kindred_process_log_lines_dropped_total";
 const BUILD_INFO: &str = "kindred_process_build_info";
 
 /// The metrics that every server has.
-const ALL: &[Row] = &[
+pub const ALL: &[Row] = &[
     (LINES_DROPPED, "counter", "", "Log lines lost because standard error was closed or read too slowly"),
     (
         BUILD_INFO,
@@ -136,55 +136,4 @@ pub fn metrics(tasks: &CriticalTasks, component: Component) -> anyhow::Result<Re
         ::metrics::counter!(LINES_DROPPED).absolute(logging::dropped_lines());
         handle.render()
     }))
-}
-
-#[cfg(test)]
-mod tests {
-    use std::collections::BTreeSet;
-
-    use super::Row;
-
-    fn all() -> impl Iterator<Item = &'static Row> {
-        let crates = [
-            kindred_wire::metrics::ALL,
-            kindred_replica::metrics::ALL,
-            kindred_frontend::metrics::ALL,
-            kindred_node::metrics::ALL,
-            crate::sidecar::metrics::ALL,
-            kindred_gateway::metrics::ALL,
-            super::ALL,
-            super::sampler::ALL,
-        ];
-        crates.into_iter().flatten()
-    }
-
-    #[test]
-    fn documented_metrics_match_code() {
-        let text = include_str!("../../../../docs/reference/metrics.md");
-        let rows = text.lines().filter(|line| line.starts_with("| `kindred_"));
-        let documented: BTreeSet<_> = rows.map(str::to_owned).collect();
-        let row = |(name, kind, labels, help): &Row| format!("| `{name}` | {kind} | {labels} | {help} |");
-        let expected: BTreeSet<_> = all().map(|metric| row(metric).replace("|  |", "| |")).collect();
-        let (missing, unknown): (Vec<_>, Vec<_>) =
-            (expected.difference(&documented).collect(), documented.difference(&expected).collect());
-        assert!(missing.is_empty() && unknown.is_empty(), "missing {missing:#?}, unknown {unknown:#?}");
-    }
-
-    #[test]
-    fn metric_names_follow_convention() {
-        let mut problems = Vec::new();
-        for (name, kind, _, help) in all() {
-            let words: Vec<_> = name.split('_').collect();
-            let has_crate_prefix = matches!(
-                words[..2],
-                ["kindred", "process" | "wire" | "replica" | "frontend" | "node" | "edge" | "gateway"]
-            );
-            let has_valid_suffix = (*kind == "counter") == name.ends_with("_total");
-            if !has_crate_prefix || !has_valid_suffix || help.is_empty() || name.ends_with("_ms") {
-                problems.push(name);
-            }
-        }
-        assert!(problems.is_empty(), "{problems:?}");
-        assert!(all().count() >= 12);
-    }
 }

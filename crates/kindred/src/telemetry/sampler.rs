@@ -18,7 +18,7 @@ const PENDING_COMPACTION_BYTES: &str = "kindred_node_rocksdb_pending_compaction_
 const STALLED: &str = "kindred_node_rocksdb_write_stalled";
 const STALL_TIME: &str = "kindred_node_rocksdb_write_stall_milliseconds_total";
 
-pub(super) const ALL: &[Row] = &[
+pub const ALL: &[Row] = &[
     (DISK_BYTES, "gauge", "", "Size of the file system that holds the data directory"),
     (SST_BYTES, "gauge", "", "Size of RocksDB's SST files"),
     (PENDING_COMPACTION_BYTES, "gauge", "", "Estimated bytes that compaction has yet to rewrite"),

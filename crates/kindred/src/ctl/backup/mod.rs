@@ -23,14 +23,25 @@ pub enum Command {
         out: PathBuf,
     },
     /// Save a backup of the running cluster, and read it back.
+    ///
+    /// In JSON, `cluster` is the id for --accept-loss and `wall_ms` the time of the backup. `deleted` has the backups
+    /// that --keep deleted, and `ignored` the files that it could not authenticate. A signal removes the unfinished
+    /// backup, and the exit code is 1.
     Save(save::Args),
     /// List the backups in a location, oldest first. Needs no cluster and no key, and checks nothing.
+    ///
+    /// In JSON, `restored_as` has the incarnations that restores of a backup started, and `restores` all completed
+    /// restores, including those of deleted backups.
     List(LocationArgs),
     /// Read a whole backup and check every record. Needs no cluster.
     Verify(SourceArgs),
-    /// Restore a backup into the empty data directory of a stopped node, which becomes the whole cluster.
+    /// Restore a backup onto an empty, stopped node. That node becomes the whole cluster.
     ///
     /// Without --accept-loss, this only verifies the backup and reports what would be lost.
+    ///
+    /// In JSON, `restored` is false for a preview, and `skipped` says why nothing was restored: `other_node`,
+    /// `has_data` or `already_restored`. `missing` counts ids without an account; `found_again` and `deleted_again` are
+    /// as in `kindred recover`.
     Restore(restore::Args),
 }
 

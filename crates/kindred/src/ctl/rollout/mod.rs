@@ -17,17 +17,17 @@ use serde_json::json;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Check a plan file and show what it would change, without starting it.
+    /// Check a plan file and show what it would change. Nothing starts.
     Plan(PlanArgs),
     /// Start the first stage of a plan. The cluster then advances it, or rolls it back if it harms linking.
     Start(PlanArgs),
-    /// Show the active policy, the latest rollout's progress and earlier rollouts.
+    /// Show the active policy and the rollouts: the progress of the latest, and earlier ones.
     Status,
     /// Keep a rollout in its current stage. Its cohort keeps the new policy.
     Halt(ChangeArgs),
     /// Let a halted rollout advance again.
     Resume(ChangeArgs),
-    /// Return everyone to the previous policy, also after the rollout has completed. No session ends.
+    /// Return everyone to the previous policy. This also works after the rollout has completed. No session ends.
     Rollback(ChangeArgs),
 }
 

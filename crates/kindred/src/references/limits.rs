@@ -1,0 +1,95 @@
+//! limits.md, from the constants that a user can notice. The others are documented only where they are declared.
+
+use super::{check, doc_comment, duration, in_units, read, summary, table};
+
+/// The rows of some constants of a module, which is declared in a file. A `Duration` is followed by `.as_millis()`.
+macro_rules! limits {
+    ($module:path, $file:literal: $($name:ident $([$index:literal])? $(.$ms:ident())?),* $(,)?) => {{
+        use $module as module;
+        let source = read($file);
+        vec![$({
+            let value = u64::try_from(module::$name $([$index])? $(.$ms())?).unwrap();
+            row(&source, stringify!($name), stringify!($name $($ms)?), value)
+        }),*]
+    }};
+}
+
+macro_rules! domain {
+    ($($names:tt)*) => { limits!(kindred_core::limits, "crates/core/src/limits.rs": $($names)*) };
+}
+
+/// `unit` is text with a word that gives the unit, such as the constant's name.
+fn row(source: &str, name: &str, unit: &str, value: u64) -> [String; 2] {
+    let has = |word| unit.split([' ', '_']).any(|part| part == word);
+    let value = if has("MS") || has("millis") {
+        duration(value)
+    } else if has("SECONDS") {
+        duration(value * 1_000)
+    } else if has("BYTES") {
+        in_units(value, &[(1 << 20, 1, "MiB"), (1 << 10, 1, "KiB"), (1, 0, " bytes")])
+    } else {
+        value.to_string()
+    };
+    [summary(&doc_comment(source, &format!("const {name}:"))), value]
+}
+
+#[test]
+fn page_is_current() {
+    let requests = domain! {
+        ACCOUNT_ID_BYTES_MAX, LABEL_BYTES_MAX, DISPLAY_NAME_BYTES_MAX, ENVELOPE_BYTES_MAX, NONCE_TTL_MS, RESULT_TTL_MS,
+        SESSIONS_PER_QUERY_MAX, APPROVALS_MAX, VIEW_SESSIONS_MAX,
+    };
+    let pairing = domain! {
+        QR_TICKET_TTL_MS, CODE_TICKET_TTL_MS, CODE_TRIES_MAX, OPEN_NONCE_TTL_MS, UNSCANNED_TICKET_KEPT_MS,
+        CODES_KEPT_MS, TICKET_KEPT_MS, OUTCOME_TTL_MS, TICKET_REPLIES_MAX,
+    };
+    let sessions = domain! {
+        COMPANION_LIMIT_DEFAULT, COMPANION_LIMIT_MAX, QUARANTINE_MS, ACCOUNT_RECOVERY_WAIT_MS_DEFAULT,
+        ACCOUNT_RECOVERY_WAIT_MS_MIN, ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_READY_MS, COMPANION_IDLE_MS,
+        PRIMARY_IDLE_MS, IDLE_WARNINGS_MS[0], IDLE_WARNINGS_MS[1], SILENCE_MS, TOMBSTONE_TTL_MS, SUSPENSIONS_MAX,
+        SUSPENSION_MS_MAX, SUSPENSION_NOTICE_TTL_MS, SUSPENSION_NOTICE_INTERVAL_MS,
+    };
+    let handoff = domain! {
+        HANDOFF_FIRST_HEARTBEAT_MS, HANDOFF_STALL_MS, HANDOFF_TOTAL_MS, HANDOFF_TIMEOUT_MS_MIN, HANDOFF_TIMEOUT_MS_MAX,
+        HANDOFF_KEPT_MS, HANDOFF_CHUNKS_MAX, HANDOFF_REFERENCES_MAX, HANDOFF_REFERENCE_BYTES_MAX,
+        HANDOFF_FAILURE_BYTES_MAX, HANDOFF_REPORTS_MAX,
+    };
+    let tokens = domain! {
+        TOKEN_TTL_MS, TOKEN_SHORT_TTL_MS, TOKEN_RENEW_MS, TOKEN_RENEW_JITTER_MS, FAILSTATIC_MS_MAX, REVOCATION_TTL_MS,
+        REGION_KEY_AHEAD_MS, REGION_KEY_ROTATION_MS, REGION_KEY_PASSIVE_MS, SIGNER_AGE_MS_MAX,
+    };
+    let cluster = domain! {
+        NODES_MAX, VOTERS_MAX, LEARNERS_MAX, MOVES_MAX, SETTING_BYTES_MAX, SHARDS_PER_REGION_MAX,
+        NODES_PER_DIRECTORY_SHARD, ENTRY_BYTES_MAX, BUNDLE_BYTES_MAX, ACCOUNT_PAYLOAD_BYTES_MAX, SLOT_BATCH_BYTES_MAX,
+        INCARNATIONS_MAX,
+    };
+    let rollouts = limits! { kindred_core::linking::limits, "crates/core/src/linking/limits.rs":
+        STAGES_MAX, ROLLOUTS_KEPT, OPEN_INCIDENTS_MAX, CLOSED_INCIDENTS_KEPT, TEXT_BYTES_MAX,
+    };
+    let admission = limits! { kindred_admission::limits, "crates/admission/src/limits.rs":
+        SHEDDABLE_QUEUED_MAX, SHEDDABLE_WAIT_MAX.as_millis(), PROTECTED_QUEUED_MAX, PROTECTED_WAIT_MAX.as_millis(),
+        CONCURRENCY_MAX, RENEWALS_MAX, LISTINGS_MAX, RATE_KEYS_MAX,
+    };
+    let health = limits! { kindred_health::limits, "crates/health/src/limits.rs":
+        WINDOW_SECONDS_MAX, SEGMENTS_TRACKED_MAX, RETRY_GRACE_MS, REPEAT_MS,
+    };
+    let sections = [
+        ("Requests", requests),
+        ("Pairing", pairing),
+        ("Sessions", sessions),
+        ("History handoff", handoff),
+        ("Tokens and keys", tokens),
+        ("Cluster", cluster),
+        ("Rollouts and incidents", rollouts),
+        ("Admission control", admission),
+        ("Pairing health", health),
+    ];
+    let sections = sections.map(|(heading, mut rows)| {
+        // The elements of an array share its row.
+        rows.dedup_by(|[meaning, value], first| {
+            (*meaning == first[0]).then(|| first[1] += &format!(", {value}")).is_some()
+        });
+        format!("## {heading}\n\n{}", table(["Limit", "Value"], rows))
+    });
+    check("limits.md", &[sections.concat()]);
+}
