@@ -21,9 +21,9 @@ const AUTHORITY: &str = "ca";
 const AUTHORITY_DAYS: i64 = 3_650;
 const CERTIFICATE_DAYS: i64 = 365;
 
-/// Returns the TLS file paths of `holder`: a node name, `gateway` or `operator`.
-pub fn files(dir: &Path, holder: &str) -> Files {
-    Files { certificate: pem(dir, holder), key: key(dir, holder), trust: pem(dir, AUTHORITY) }
+/// Returns the TLS file paths of `subject`: a node name, `gateway` or `operator`.
+pub fn files(dir: &Path, subject: &str) -> Files {
+    Files { certificate: pem(dir, subject), key: key(dir, subject), trust: pem(dir, AUTHORITY) }
 }
 
 /// Returns the TLS files of `role` in `dir`, in whichever layout it has.
@@ -42,12 +42,12 @@ pub(crate) fn override_files(base: Option<Files>, [certificate, key, trust]: [&O
     })
 }
 
-fn pem(dir: &Path, holder: &str) -> PathBuf {
-    dir.join(format!("{holder}.pem"))
+fn pem(dir: &Path, subject: &str) -> PathBuf {
+    dir.join(format!("{subject}.pem"))
 }
 
-fn key(dir: &Path, holder: &str) -> PathBuf {
-    dir.join(format!("{holder}.key"))
+fn key(dir: &Path, subject: &str) -> PathBuf {
+    dir.join(format!("{subject}.key"))
 }
 
 #[derive(clap::Args)]
@@ -100,18 +100,18 @@ fn parse_host(text: &str) -> Result<SanType, String> {
 
 pub fn run(args: &Args) -> anyhow::Result<()> {
     let (out, is_flat) = (args.out.display(), args.layout == Layout::Flat);
-    let holders = match (is_flat, args.nodes.is_empty()) {
+    let subjects = match (is_flat, args.nodes.is_empty()) {
         (true, true) => return Err(Exit::usage("--layout flat needs --nodes")),
-        (true, false) => flat_holders(&args.out, &args.trust_domain, &args.nodes)?,
-        (false, true) => kubernetes_holders(&args.out, &args.trust_domain)?,
+        (true, false) => flat_subjects(&args.out, &args.trust_domain, &args.nodes)?,
+        (false, true) => kubernetes_subjects(&args.out, &args.trust_domain)?,
         (false, false) => {
             return Err(Exit::usage("with --layout kubernetes all nodes share a certificate; omit --nodes"));
         }
     };
-    issue_all(&args.out, &holders, &args.dns, &kindred_client::env::real())?;
+    issue_all(&args.out, &subjects, &args.dns, &kindred_client::env::real())?;
     if args.output == Output::Json {
-        let holders: Vec<_> = holders.iter().map(|holder| &holder.name).collect();
-        return output::json(&json!({ "out": args.out, "trust_domain": args.trust_domain, "holders": holders }));
+        let subjects: Vec<_> = subjects.iter().map(|subject| &subject.name).collect();
+        return output::json(&json!({ "out": args.out, "trust_domain": args.trust_domain, "holders": subjects }));
     }
     if is_flat {
         let nodes = args.nodes.join(", ");
@@ -126,18 +126,18 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Creates the CA if it is missing and reissues all other certificates.
 pub fn generate(dir: &Path, trust_domain: &str, nodes: &[String], env: &Env) -> anyhow::Result<()> {
-    issue_all(dir, &flat_holders(dir, trust_domain, nodes)?, &[], env)
+    issue_all(dir, &flat_subjects(dir, trust_domain, nodes)?, &[], env)
 }
 
 /// A certificate to issue.
-struct Holder {
+struct Subject {
     name: String,
     role: Role,
     spiffe_id: String,
     files: Files,
 }
 
-impl Holder {
+impl Subject {
     fn new(trust_domain: &str, role: Role, name: &str, files: Files) -> anyhow::Result<Self> {
         let identity = Identity::new(trust_domain, role, name);
         let identity = identity.with_context(|| format!("invalid trust domain `{trust_domain}` or name `{name}`"))?;
@@ -145,31 +145,32 @@ impl Holder {
     }
 }
 
-fn flat_holders(dir: &Path, trust_domain: &str, nodes: &[String]) -> anyhow::Result<Vec<Holder>> {
+fn flat_subjects(dir: &Path, trust_domain: &str, nodes: &[String]) -> anyhow::Result<Vec<Subject>> {
     if let Some(name) = nodes.iter().find(|name| [AUTHORITY, "gateway", "operator"].contains(&name.as_str())) {
         bail!("node name `{name}` is reserved for another certificate; choose a different name");
     }
     let nodes = nodes.iter().map(|name| (Role::Node, name.as_str()));
     let all = nodes.chain([(Role::Gateway, "gateway"), (Role::Operator, "operator")]);
-    all.map(|(role, name)| Holder::new(trust_domain, role, name, files(dir, name))).collect()
+    all.map(|(role, name)| Subject::new(trust_domain, role, name, files(dir, name))).collect()
 }
 
-fn kubernetes_holders(dir: &Path, trust_domain: &str) -> anyhow::Result<Vec<Holder>> {
-    let holder = |role: Role| Holder::new(trust_domain, role, role.name(), Files::in_directory(&dir.join(role.name())));
-    let node = Holder { spiffe_id: shared_node_id(trust_domain), ..holder(Role::Node)? };
-    Ok(vec![node, holder(Role::Gateway)?, holder(Role::Operator)?])
+fn kubernetes_subjects(dir: &Path, trust_domain: &str) -> anyhow::Result<Vec<Subject>> {
+    let subject =
+        |role: Role| Subject::new(trust_domain, role, role.name(), Files::in_directory(&dir.join(role.name())));
+    let node = Subject { spiffe_id: shared_node_id(trust_domain), ..subject(Role::Node)? };
+    Ok(vec![node, subject(Role::Gateway)?, subject(Role::Operator)?])
 }
 
-fn issue_all(dir: &Path, holders: &[Holder], hosts: &[SanType], env: &Env) -> anyhow::Result<()> {
+fn issue_all(dir: &Path, subjects: &[Subject], hosts: &[SanType], env: &Env) -> anyhow::Result<()> {
     let now = i64::try_from(env.clock.wall_ms() / 1_000)?;
     let now = OffsetDateTime::from_unix_timestamp(now)?;
     let (issuer, authority) = (load_or_create_authority(dir, now)?, pem(dir, AUTHORITY));
-    for holder in holders {
-        if holder.files.trust != authority {
+    for subject in subjects {
+        if subject.files.trust != authority {
             let text = crate::text_file::read_lossy(&authority).with_context(|| authority.display().to_string())?;
-            write_atomically(&holder.files.trust, &text, 0o644)?;
+            write_atomically(&subject.files.trust, &text, 0o644)?;
         }
-        issue(holder, hosts, &issuer, now)?;
+        issue(subject, hosts, &issuer, now)?;
     }
     Ok(())
 }
@@ -194,18 +195,18 @@ fn load_or_create_authority(dir: &Path, now: OffsetDateTime) -> anyhow::Result<I
 }
 
 fn issue(
-    holder: &Holder,
+    subject: &Subject,
     hosts: &[SanType],
     issuer: &Issuer<'static, KeyPair>,
     now: OffsetDateTime,
 ) -> anyhow::Result<()> {
     let mut params = CertificateParams::default();
-    params.distinguished_name = name(&holder.name);
-    params.subject_alt_names = vec![SanType::URI(holder.spiffe_id.clone().try_into()?)];
+    params.distinguished_name = name(&subject.name);
+    params.subject_alt_names = vec![SanType::URI(subject.spiffe_id.clone().try_into()?)];
     params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
     params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
     params.use_authority_key_identifier_extension = true;
-    if holder.role == Role::Node {
+    if subject.role == Role::Node {
         params.extended_key_usages.push(ExtendedKeyUsagePurpose::ServerAuth);
         // Kindred verifies nodes by their identity URI, but other gRPC clients verify the host name.
         params.subject_alt_names.push(SanType::DnsName("localhost".to_owned().try_into()?));
@@ -216,8 +217,8 @@ fn issue(
     (params.not_before, params.not_after) = (now - Duration::days(1), now + Duration::days(CERTIFICATE_DAYS));
     let pair = KeyPair::generate()?;
     let certificate = params.signed_by(&pair, issuer)?;
-    write_atomically(&holder.files.key, &pair.serialize_pem(), 0o600)?;
-    write_atomically(&holder.files.certificate, &certificate.pem(), 0o644)
+    write_atomically(&subject.files.key, &pair.serialize_pem(), 0o600)?;
+    write_atomically(&subject.files.certificate, &certificate.pem(), 0o644)
 }
 
 fn name(common: &str) -> DistinguishedName {

@@ -111,7 +111,7 @@ pub fn describe_suspension(suspension: &pb::Suspension) -> String {
     format!("session {session} is suspended in {region} (for {seconds} s so far) but has not ended")
 }
 
-pub fn recovery_json(recovery: &pb::PendingRecovery) -> Value {
+pub fn account_recovery_json(recovery: &pb::PendingRecovery) -> Value {
     json!({
         "id": hex(&recovery.id),
         "device": device_json(&recovery.device.clone().unwrap_or_default()),
@@ -122,7 +122,7 @@ pub fn recovery_json(recovery: &pb::PendingRecovery) -> Value {
     })
 }
 
-pub fn describe_recovery(recovery: &pb::PendingRecovery) -> String {
+pub fn describe_account_recovery(recovery: &pb::PendingRecovery) -> String {
     let device = describe_device(&recovery.device.clone().unwrap_or_default());
     let when = if recovery.ready_in_ms == 0 { "now".into() } else { format!("in {}", duration(recovery.ready_in_ms)) };
     let companions = if recovery.end_companions { "will be signed out" } else { "stay linked" };

@@ -211,7 +211,7 @@ async fn attempt(
     let (metadata, replies) = if method.kind == Kind::Watch {
         let (metadata, events, _) = grpc.server_streaming(request, path, BytesCodec::any()).await?.into_parts();
         let events = events.map_err(move |status| {
-            let _held = &connection;
+            let _kept = &connection;
             if Reason::of(&status).is_some() { status } else { unavailable("the gateway lost its node") }
         });
         (metadata, events.boxed())

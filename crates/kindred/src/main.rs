@@ -6,6 +6,7 @@ mod companion;
 mod config;
 mod ctl;
 mod dev;
+mod disaster_recovery;
 #[cfg(test)]
 mod fuzz;
 mod gateway;
@@ -13,7 +14,6 @@ mod peer_cache;
 mod phone;
 mod probes;
 mod progress;
-mod recover;
 #[cfg(test)]
 mod references;
 mod serve;
@@ -126,7 +126,7 @@ enum Command {
     /// `abandoned_accounts` were lost through --abandon-shards or with partly deleted slots, and their ids stay
     /// reserved. `found_again` counts the accounts restored to the account directory, and `deleted_again` the repeated
     /// deletions.
-    Recover(recover::Args),
+    Recover(disaster_recovery::Args),
     /// Create and change the regions' key-encryption keys.
     Keys(region_keys::Args),
     /// Generate a CA and certificates for development.
@@ -170,7 +170,7 @@ fn run(command: Command) -> anyhow::Result<()> {
         Command::Ctl(args) => runtime(1)?.block_on(ctl::run(args)),
         Command::Bench(args) => tools::exec("bench", &args.arguments),
         Command::Sim(args) => tools::exec("sim", &args.arguments),
-        Command::Recover(args) => recover::run(&args),
+        Command::Recover(args) => disaster_recovery::run(&args),
         Command::Keys(args) => region_keys::run(args),
         Command::Certificates(args) => certificates::run(&args),
         Command::Config(command) => config::run(command),

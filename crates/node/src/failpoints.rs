@@ -19,9 +19,9 @@ pub mod pb {
 
 const ARMED_MAX: usize = 256;
 
-type ArmedFailpoints = Arc<Mutex<BTreeMap<(String, AccountId), Hold>>>;
+type ArmedFailpoints = Arc<Mutex<BTreeMap<(String, AccountId), ArmedFailpoint>>>;
 
-struct Hold {
+struct ArmedFailpoint {
     number: u64,
     reached: mpsc::Sender<Result<pb::Reached, Status>>,
     // Dropping this releases the paused tasks.
@@ -42,7 +42,7 @@ impl FailpointRegistry {
     }
 
     /// Arms a failpoint until the returned stream is dropped.
-    pub fn arm(&self, request: pb::HoldRequest) -> Result<HoldStream, Status> {
+    pub fn arm(&self, request: pb::HoldRequest) -> Result<ReachedStream, Status> {
         let account = AccountId::new(&request.account).ok_or_else(|| Status::invalid_argument("account"))?;
         let (reached, events) = mpsc::channel(64);
         let number = self.next_number.fetch_add(1, Ordering::Relaxed);
@@ -52,19 +52,19 @@ impl FailpointRegistry {
         }
         let _ = reached.try_send(Ok(pb::Reached { node: String::new(), log_index: 0 }));
         let key = (request.point, account);
-        armed.insert(key.clone(), Hold { number, reached, release: watch::Sender::new(()) });
+        armed.insert(key.clone(), ArmedFailpoint { number, reached, release: watch::Sender::new(()) });
         drop(armed);
-        Ok(HoldStream { events, armed: self.armed.clone(), key, number })
+        Ok(ReachedStream { events, armed: self.armed.clone(), key, number })
     }
 }
 
 impl FailpointHook for FailpointRegistry {
     fn reach(&self, point: &'static str, account: &AccountId, log_index: u64) -> BoxFuture<'static, ()> {
         let armed = self.armed.lock();
-        let release = armed.get(&(point.to_owned(), account.clone())).map(|hold| {
+        let release = armed.get(&(point.to_owned(), account.clone())).map(|failpoint| {
             // If the channel is full, the event is dropped but the task still pauses.
-            let _ = hold.reached.try_send(Ok(pb::Reached { node: self.node.clone(), log_index }));
-            hold.release.subscribe()
+            let _ = failpoint.reached.try_send(Ok(pb::Reached { node: self.node.clone(), log_index }));
+            failpoint.release.subscribe()
         });
         drop(armed);
         Box::pin(async move {
@@ -80,23 +80,23 @@ impl FailpointHook for FailpointRegistry {
 }
 
 /// Reports each hit of an armed failpoint. Dropping it disarms the failpoint.
-pub struct HoldStream {
+pub struct ReachedStream {
     events: mpsc::Receiver<Result<pb::Reached, Status>>,
     armed: ArmedFailpoints,
     key: (String, AccountId),
     number: u64,
 }
 
-impl Drop for HoldStream {
+impl Drop for ReachedStream {
     fn drop(&mut self) {
         let mut armed = self.armed.lock();
-        if armed.get(&self.key).is_some_and(|hold| hold.number == self.number) {
+        if armed.get(&self.key).is_some_and(|failpoint| failpoint.number == self.number) {
             armed.remove(&self.key);
         }
     }
 }
 
-impl futures::Stream for HoldStream {
+impl futures::Stream for ReachedStream {
     type Item = Result<pb::Reached, Status>;
 
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
@@ -119,9 +119,9 @@ impl Service {
 
 #[tonic::async_trait]
 impl pb::points_server::Points for Service {
-    type HoldStream = HoldStream;
+    type HoldStream = ReachedStream;
 
-    async fn hold(&self, request: Request<pb::HoldRequest>) -> Result<Response<HoldStream>, Status> {
+    async fn hold(&self, request: Request<pb::HoldRequest>) -> Result<Response<ReachedStream>, Status> {
         Ok(Response::new(self.registry.arm(request.into_inner())?))
     }
 

@@ -16,7 +16,7 @@ pub const CONFIRM_INCIDENT_METADATA: &str = "kindred-confirm-incident";
 pub enum Role {
     /// A server process in the cluster.
     Node,
-    /// An edge process that makes calls on behalf of devices.
+    /// A server that makes calls on behalf of devices.
     Gateway,
     /// A person or program that administers the service.
     Operator,

@@ -15,20 +15,20 @@ const RETRY_AFTER_MS_MAX: u64 = 10_000;
 
 /// Whose share of the reserve a ticket uses.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
-enum Holder {
+enum ReserveShare {
     Address(AddressPrefix),
     /// All of a gateway's calls that have no client address.
     Gateway(Key),
 }
 
-impl Holder {
+impl ReserveShare {
     fn of(keys: &OpenKeys<'_>) -> Self {
         keys.address.map_or_else(|| Self::Gateway(keys.gateway.as_bytes().into()), Self::Address)
     }
 }
 
 struct Entry {
-    holder: Holder,
+    share: ReserveShare,
     /// Whether the rate limits were charged for this ticket.
     is_paid: bool,
 }
@@ -37,13 +37,13 @@ pub(super) struct OpenTickets {
     /// 0 for no bound.
     max: usize,
     entries: Expiring<TicketKey, Entry>,
-    by_holder: BTreeMap<Holder, u32>,
+    by_share: BTreeMap<ReserveShare, u32>,
 }
 
 impl OpenTickets {
     pub(super) fn new(max: usize) -> Self {
         let entries = Expiring::new(if max == 0 { PAID_ATTEMPTS_MAX } else { max });
-        Self { max, entries, by_holder: BTreeMap::new() }
+        Self { max, entries, by_share: BTreeMap::new() }
     }
 
     pub(super) fn len(&self) -> usize {
@@ -61,8 +61,8 @@ impl OpenTickets {
     /// Fails if there is no room for another ticket. The last quarter is reserved for holders that have few tickets,
     /// so that a few holders cannot lock out the rest.
     pub(super) fn check_room(&self, keys: &OpenKeys<'_>, now_ms: u64) -> Result<(), Refusal> {
-        let held = self.by_holder.get(&Holder::of(keys)).copied().unwrap_or(0);
-        let max = if held < RESERVE_TICKETS_PER_PREFIX { self.max } else { self.max - self.max / 4 };
+        let open = self.by_share.get(&ReserveShare::of(keys)).copied().unwrap_or(0);
+        let max = if open < RESERVE_TICKETS_PER_PREFIX { self.max } else { self.max - self.max / 4 };
         if self.max == 0 || self.len() < max {
             return Ok(());
         }
@@ -71,9 +71,9 @@ impl OpenTickets {
     }
 
     pub(super) fn insert(&mut self, keys: &OpenKeys<'_>, is_paid: bool, expiry_ms: u64) {
-        let holder = Holder::of(keys);
-        *self.by_holder.entry(holder.clone()).or_default() += 1;
-        if let Some(displaced) = self.entries.insert(keys.ticket, Entry { holder, is_paid }, expiry_ms) {
+        let share = ReserveShare::of(keys);
+        *self.by_share.entry(share.clone()).or_default() += 1;
+        if let Some(displaced) = self.entries.insert(keys.ticket, Entry { share, is_paid }, expiry_ms) {
             self.uncount(&displaced);
         }
     }
@@ -91,9 +91,9 @@ impl OpenTickets {
     }
 
     fn uncount(&mut self, entry: &Entry) {
-        match self.by_holder.get_mut(&entry.holder) {
+        match self.by_share.get_mut(&entry.share) {
             Some(count) if *count > 1 => *count -= 1,
-            _ => drop(self.by_holder.remove(&entry.holder)),
+            _ => drop(self.by_share.remove(&entry.share)),
         }
     }
 }

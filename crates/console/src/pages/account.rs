@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
-use kindred_cli::records::{describe_moves, describe_recovery, describe_suspension, role};
+use kindred_cli::records::{describe_account_recovery, describe_moves, describe_suspension, role};
 use kindred_cli::timeline::{Entry, Timeline, TimelineError, describe_audit_event};
 use kindred_client::Error;
 use kindred_core::id::{AccountId, SessionId, hex};
@@ -220,7 +220,11 @@ fn summary(account: &AccountId, reply: &GetAccountReply) -> Section {
         section = section.badge(Tone::Warning, &format!("locked for {}", duration(reply.locked_for_ms)));
     }
     if let Some(recovery) = &reply.recovery {
-        section = section.with(Notice::new(Tone::Warning, "Recovery pending", &sentence(&describe_recovery(recovery))));
+        section = section.with(Notice::new(
+            Tone::Warning,
+            "Recovery pending",
+            &sentence(&describe_account_recovery(recovery)),
+        ));
     }
     for suspension in &reply.suspensions {
         section = section.with(Notice::new(Tone::Warning, "Suspension", &sentence(&describe_suspension(suspension))));

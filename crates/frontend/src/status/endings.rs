@@ -12,7 +12,7 @@ use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{PublicKey, ShardId, TicketId};
 use kindred_core::model::TicketState;
 use kindred_core::state_machine::events::{Event, TicketEvent, TicketStep};
-use kindred_health::recorder::retries::{Held, RecentKeys};
+use kindred_health::recorder::retries::{GraceQueue, RecentKeys};
 use kindred_health::snapshot::Stage;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -44,7 +44,7 @@ pub(super) struct Refusal {
 
 pub(super) struct Queue {
     deferred: Vec<Deferred>,
-    held: Held<Refusal>,
+    held: GraceQueue<Refusal>,
     ready: Vec<Refusal>,
     sent: RecentKeys,
     is_flushing: bool,
@@ -53,7 +53,7 @@ pub(super) struct Queue {
 impl Default for Queue {
     fn default() -> Self {
         let sent = RecentKeys::new(SENT_KEPT_MS);
-        Self { deferred: Vec::new(), held: Held::default(), ready: Vec::new(), sent, is_flushing: false }
+        Self { deferred: Vec::new(), held: GraceQueue::default(), ready: Vec::new(), sent, is_flushing: false }
     }
 }
 
@@ -79,7 +79,7 @@ impl Monitor {
             return;
         }
         let due = match refusal.class {
-            Class::Retryable => queue.held.hold(now_ms, attempt, refusal),
+            Class::Retryable => queue.held.defer(now_ms, attempt, refusal),
             Class::Failed | Class::Declined => Some(refusal),
         };
         let mut overflow = None;

@@ -33,7 +33,7 @@ pub struct IdentityProvider {
     /// The top-level claim whose value is the account id.
     pub account_claim: String,
     /// How long after its `iat` a JWT can start a recovery.
-    pub recovery_max_age: Duration,
+    pub account_recovery_max_age: Duration,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -61,15 +61,15 @@ impl Owner {
 
 pub(crate) enum Owners {
     Verified(Box<IdentityProvider>, Arc<KeyCache>),
-    Open { allows_recovery: bool },
+    Open { allows_account_recovery: bool },
 }
 
 impl Owners {
     pub(crate) fn new(ownership: &Ownership) -> Result<Self, Error> {
         Ok(match ownership {
             Ownership::Verified(provider) => Self::Verified(Box::new(provider.clone()), KeyCache::new(&provider.jwks)?),
-            Ownership::OpenRegistration => Self::Open { allows_recovery: false },
-            Ownership::Development => Self::Open { allows_recovery: true },
+            Ownership::OpenRegistration => Self::Open { allows_account_recovery: false },
+            Ownership::Development => Self::Open { allows_account_recovery: true },
         })
     }
 
@@ -82,7 +82,7 @@ impl Owners {
 
     pub(crate) async fn authenticate(&self, headers: &HeaderMap, purpose: Purpose, env: &Env) -> Result<Owner, Status> {
         match self {
-            Self::Open { allows_recovery: false } if purpose == Purpose::Recover => {
+            Self::Open { allows_account_recovery: false } if purpose == Purpose::Recover => {
                 Err(not_allowed("account recovery needs an identity provider, and this gateway has none"))
             }
             Self::Open { .. } => Ok(Owner::Any),
@@ -140,11 +140,11 @@ impl IdentityProvider {
         if claims["exp"].as_f64().is_none_or(|expires_s| expires_s <= now_s) {
             return Err(expired());
         }
-        let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.recovery_max_age.as_secs_f64();
+        let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.account_recovery_max_age.as_secs_f64();
         if purpose == Purpose::Recover
             && !claims["iat"].as_f64().is_some_and(|issued_s| recent.contains(&(now_s - issued_s)))
         {
-            let max_s = self.recovery_max_age.as_secs();
+            let max_s = self.account_recovery_max_age.as_secs();
             return Err(invalid(&format!(
                 "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again"
             )));

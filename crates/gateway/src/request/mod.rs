@@ -93,8 +93,8 @@ pub(crate) async fn respond(
     }
     let context = Context { state, routes, peer, protocol, url, closing };
     let service = tower::service_fn(move |request| {
-        let admitted = context.clone().admit(request);
-        async move { Ok::<_, Infallible>(admitted.await.unwrap_or_else(|why| why.into_response(protocol, version))) }
+        let accepted = context.clone().accept(request);
+        async move { Ok::<_, Infallible>(accepted.await.unwrap_or_else(|why| why.into_response(protocol, version))) }
     });
     let Ok(mut response) = cors().layer(service).oneshot(Request::from_parts(parts, body)).await;
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -112,7 +112,7 @@ fn cors() -> CorsLayer {
 }
 
 impl Context {
-    async fn admit(self, request: Request<Body>) -> Result<Response, Rejection> {
+    async fn accept(self, request: Request<Body>) -> Result<Response, Rejection> {
         let (mut parts, body) = request.into_parts();
         let State { config, quotas, .. } = &*self.state;
         let client = self.peer.client_address(&parts.headers, &config.trusted_proxies);
@@ -154,7 +154,7 @@ impl Context {
                 call.serve(Request::from_parts(parts, body)).await
             }
         };
-        Ok(hold_until_sent(response, permit))
+        Ok(keep_until_sent(response, permit))
     }
 }
 
@@ -172,10 +172,10 @@ async fn read_body(body: Body, limits: &Limits) -> Result<Body, Rejection> {
 }
 
 /// Keeps `guard` until the response body has been sent or abandoned.
-pub(crate) fn hold_until_sent(response: Response, guard: impl Send + 'static) -> Response {
+pub(crate) fn keep_until_sent(response: Response, guard: impl Send + 'static) -> Response {
     response.map(|body| {
         Body::new(body.map_err(move |error| {
-            let _held = &guard;
+            let _kept = &guard;
             error
         }))
     })

@@ -108,7 +108,7 @@ mod tests {
     async fn a_client_that_falls_behind_gets_the_buffered_events_and_a_retryable_error() {
         let (source, dropped) = tokio::sync::oneshot::channel::<()>();
         let endless = stream::repeat_with(move || {
-            let _held = &source;
+            let _kept = &source;
             Ok(Bytes::from(vec![0; 100 * 1024]))
         });
         let events = buffered(endless.boxed(), CancellationToken::new());

@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::activity::{Activity, Timeouts, TrackedStream};
 use crate::State;
 use crate::request::client::Peer;
-use crate::request::{self, hold_until_sent};
+use crate::request::{self, keep_until_sent};
 
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 const STREAMS_PER_CONNECTION_MAX: u32 = 128;
@@ -51,7 +51,7 @@ pub(super) async fn serve(
         let in_progress = tracked.begin_request(incoming.version() == Version::HTTP_2);
         let response =
             request::respond(state.clone(), routes.clone(), incoming.map(Body::new), peer, requests_closing.clone());
-        async move { Ok::<_, Infallible>(hold_until_sent(response.await, in_progress)) }
+        async move { Ok::<_, Infallible>(keep_until_sent(response.await, in_progress)) }
     });
     let mut connection = pin!(builder().serve_connection(io, service).into_owned());
     let opened = Instant::now();

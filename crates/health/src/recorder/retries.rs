@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::limits::{HELD_MAX, RECENT_KEYS_MAX, RETRY_GRACE_MS};
+use crate::limits::{GRACE_ERRORS_MAX, RECENT_KEYS_MAX, RETRY_GRACE_MS};
 
 /// The keys that were inserted within a fixed time.
 pub struct RecentKeys {
@@ -44,19 +44,19 @@ impl RecentKeys {
 }
 
 /// Retryable errors in their grace period, at most one for each key.
-pub struct Held<T> {
+pub struct GraceQueue<T> {
     items: BTreeMap<u64, (u64, T)>,
     /// Each key after its due time.
     due: BTreeSet<(u64, u64)>,
 }
 
-impl<T> Default for Held<T> {
+impl<T> Default for GraceQueue<T> {
     fn default() -> Self {
         Self { items: BTreeMap::new(), due: BTreeSet::new() }
     }
 }
 
-impl<T> Held<T> {
+impl<T> GraceQueue<T> {
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
     }
@@ -66,11 +66,11 @@ impl<T> Held<T> {
     }
 
     /// Starts a grace period, unless the key has one. At the limit, returns the oldest item before it is due.
-    pub fn hold(&mut self, now_ms: u64, key: u64, item: T) -> Option<T> {
+    pub fn defer(&mut self, now_ms: u64, key: u64, item: T) -> Option<T> {
         if self.items.contains_key(&key) {
             return None;
         }
-        let oldest = if self.items.len() >= HELD_MAX { self.take_due(u64::MAX) } else { None };
+        let oldest = if self.items.len() >= GRACE_ERRORS_MAX { self.take_due(u64::MAX) } else { None };
         self.items.insert(key, (now_ms + RETRY_GRACE_MS, item));
         self.due.insert((now_ms + RETRY_GRACE_MS, key));
         oldest

@@ -1,7 +1,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::retries::{Held, RecentKeys};
+use super::retries::{GraceQueue, RecentKeys};
 use super::*;
 use crate::limits::*;
 use crate::snapshot::Cohort;
@@ -188,14 +188,14 @@ fn a_recent_key_is_new_again_after_its_time_or_at_the_limit() {
 }
 
 #[test]
-fn a_held_error_is_due_once_unless_it_is_removed() {
-    let mut held = Held::default();
-    assert_eq!([held.hold(0, 1, "first"), held.hold(5, 1, "retry"), held.hold(5, 2, "overcome")], [None; 3]);
-    assert_eq!((held.remove(2), held.take_due(RETRY_GRACE_MS - 1)), (Some("overcome"), None));
-    assert_eq!((held.take_due(RETRY_GRACE_MS), held.take_due(u64::MAX)), (Some("first"), None));
-    assert!(held.is_empty());
+fn a_deferred_error_is_due_once_unless_it_is_removed() {
+    let mut queue = GraceQueue::default();
+    assert_eq!([queue.defer(0, 1, "first"), queue.defer(5, 1, "retry"), queue.defer(5, 2, "overcome")], [None; 3]);
+    assert_eq!((queue.remove(2), queue.take_due(RETRY_GRACE_MS - 1)), (Some("overcome"), None));
+    assert_eq!((queue.take_due(RETRY_GRACE_MS), queue.take_due(u64::MAX)), (Some("first"), None));
+    assert!(queue.is_empty());
 
-    let mut held = Held::default();
-    let early: Vec<_> = (0..HELD_MAX as u64 + 2).filter_map(|key| held.hold(key, key, key)).collect();
+    let mut queue = GraceQueue::default();
+    let early: Vec<_> = (0..GRACE_ERRORS_MAX as u64 + 2).filter_map(|key| queue.defer(key, key, key)).collect();
     assert_eq!(early, [0, 1]);
 }

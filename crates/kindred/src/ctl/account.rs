@@ -8,8 +8,8 @@ use kindred_cli::connect::{self, RpcContext as _, is_final, rpc_error};
 use kindred_cli::keys::{account_id, session_id};
 use kindred_cli::output::{self, Exit, Output, fields};
 use kindred_cli::records::{
-    describe_moves, describe_recovery, describe_suspension, json_list, print_tombstone, recovery_json, session_json,
-    suspension_json, tombstone_json,
+    account_recovery_json, describe_account_recovery, describe_moves, describe_suspension, json_list, print_tombstone,
+    session_json, suspension_json, tombstone_json,
 };
 use kindred_client::{Client, Error, Operator};
 use kindred_core::id::{AccountId, KeyType, RequestId, hex};
@@ -293,7 +293,7 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
             "locked": reply.locked,
             "locked_for_ms": reply.locked_for_ms,
             "suspended": json_list(&reply.suspensions, suspension_json),
-            "recovery": reply.recovery.as_ref().map(recovery_json),
+            "recovery": reply.recovery.as_ref().map(account_recovery_json),
         }));
     }
     let locked = if reply.locked { format!("for {} s", reply.locked_for_ms / 1000) } else { "no".to_owned() };
@@ -309,7 +309,7 @@ fn show(account: &AccountId, reply: &GetAccountReply, output: Output) -> anyhow:
     ];
     print!("{}", fields(&rows));
     if let Some(pending) = &reply.recovery {
-        println!("{}", describe_recovery(pending));
+        println!("{}", describe_account_recovery(pending));
     }
     for suspension in &reply.suspensions {
         println!(

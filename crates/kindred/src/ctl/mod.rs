@@ -129,7 +129,7 @@ enum Command {
     #[command(subcommand)]
     Upgrade(upgrade::Command),
     /// Same as `kindred recover`: works offline on the data directory of a stopped node.
-    Recover(crate::recover::RecoveryArgs),
+    Recover(crate::disaster_recovery::DisasterRecoveryArgs),
 }
 
 pub async fn run(args: Args) -> anyhow::Result<()> {
@@ -143,7 +143,7 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 
 async fn dispatch(args: Args) -> anyhow::Result<()> {
     if let Command::Recover(recovery) = &args.command {
-        return crate::recover::recover(recovery, args.output);
+        return crate::disaster_recovery::recover(recovery, args.output);
     }
     if let Command::Diagnose(diagnose) = &args.command {
         return pairing_health::diagnose::run(&args.nodes, diagnose, args.output).await;

@@ -182,7 +182,7 @@ impl OwnershipFlags {
                 audience,
                 jwks,
                 account_claim: self.account_claim,
-                recovery_max_age: Duration::from_secs(self.recovery_jwt_max_age),
+                account_recovery_max_age: Duration::from_secs(self.recovery_jwt_max_age),
             })),
             (false, ..) => bail!(
                 "the gateway must know who owns an account; pass all of --jwt-issuer, --jwt-audience and --jwks for \

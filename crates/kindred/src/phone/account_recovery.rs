@@ -5,7 +5,7 @@ use std::time::Duration;
 use kindred_cli::connect::{self, RpcContext as _};
 use kindred_cli::keys::account_id;
 use kindred_cli::output::Exit;
-use kindred_cli::records::{describe_recovery, recovery_json};
+use kindred_cli::records::{account_recovery_json, describe_account_recovery};
 use kindred_client::{Client, RecoveryProgress, env, request_id};
 use kindred_core::id::RecoveryId;
 use kindred_wire::pasted;
@@ -58,9 +58,10 @@ pub(super) async fn recover(
         progress = RecoveryProgress::Waiting(started.rpc_context("recover")?);
     }
     if let RecoveryProgress::Waiting(pending) = &progress {
-        let value = json!({ "account": account.to_string(), "status": "waiting", "recovery": recovery_json(pending) });
+        let value =
+            json!({ "account": account.to_string(), "status": "waiting", "recovery": account_recovery_json(pending) });
         let next = if args.wait { "waiting; Ctrl-C does not cancel it" } else { "run this command again to finish" };
-        output.print(&value, format!("{}\n{next}", describe_recovery(pending)))?;
+        output.print(&value, format!("{}\n{next}", describe_account_recovery(pending)))?;
     }
     loop {
         match progress {
@@ -94,7 +95,7 @@ pub(super) async fn recover(
 
 /// The notice for a device of the account.
 pub(super) fn notice(pending: &PendingRecovery) -> String {
-    format!("{}\n  if this is not your new phone, run `kindred phone object`", describe_recovery(pending))
+    format!("{}\n  if this is not your new phone, run `kindred phone object`", describe_account_recovery(pending))
 }
 
 impl Phone {

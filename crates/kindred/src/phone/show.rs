@@ -133,7 +133,7 @@ pub(super) fn sessions(member: &LinkedDevice, reply: &pb::ListSessionsReply, out
             "set_version": reply.set_version,
             "companion_limit": reply.companion_limit,
             "locked": reply.locked,
-            "recovery": reply.recovery.as_ref().map(records::recovery_json),
+            "recovery": reply.recovery.as_ref().map(records::account_recovery_json),
             "sessions": json_list(&reply.sessions, session_json),
         }));
     }

@@ -3,7 +3,7 @@
 use kindred_cli::connect::RpcContext as _;
 use kindred_cli::output::{self, Output};
 use kindred_cli::records::{
-    describe_device, device_json, json_list, printable, recovery_json, session_json, tombstone_json,
+    account_recovery_json, describe_device, device_json, json_list, printable, session_json, tombstone_json,
 };
 use kindred_core::id::hex;
 use kindred_wire::pb::session::v1 as pb;
@@ -78,7 +78,7 @@ fn as_json(event: &Event) -> Value {
             "auth_epoch": records.auth_epoch,
             "locked": records.locked,
             "companion_limit": records.companion_limit,
-            "recovery": records.recovery.as_ref().map(recovery_json),
+            "recovery": records.recovery.as_ref().map(account_recovery_json),
             "sessions": json_list(&records.sessions, session_json),
         }),
         Event::Deleted(end) => {

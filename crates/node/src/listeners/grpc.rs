@@ -112,7 +112,7 @@ impl GrpcServer {
             let secured = listener.secure(stream);
             let (server, stop) = (self.clone(), stop.clone());
             connections.spawn(async move {
-                if let Some((stream, caller)) = server.admit(secured).await {
+                if let Some((stream, caller)) = server.handshake(secured).await {
                     let _open = ConnectionGauge::new(server.name);
                     server.serve(stream, caller, stop).await;
                 }
@@ -155,7 +155,7 @@ impl GrpcServer {
     }
 
     /// Completes the handshake within its timeout and identifies the caller.
-    async fn admit(&self, secured: impl Future<Output = io::Result<Stream>>) -> Option<(Stream, Caller)> {
+    async fn handshake(&self, secured: impl Future<Output = io::Result<Stream>>) -> Option<(Stream, Caller)> {
         let stream = match timeout(self.limits.handshake_timeout, secured).await {
             Ok(Ok(stream)) => stream,
             Ok(Err(error)) => {

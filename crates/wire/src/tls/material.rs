@@ -15,7 +15,7 @@ use rustls::{CertificateError, ClientConfig, RootCertStore, ServerConfig};
 
 use super::identity::{Identity, NoIdentity};
 use super::names::Names;
-use super::roles::{Holder, Policy, Roles};
+use super::roles::{LocalProcess, Policy, Roles};
 use super::validity::{self, Validity};
 use super::verify::{ClientVerifier, NodeVerifier};
 use crate::caller::Role;
@@ -165,21 +165,21 @@ impl Files {
     pub(super) fn build(
         &self,
         bytes: FileContents,
-        (roles, holder): (&Roles, &Holder),
+        (roles, process): (&Roles, &LocalProcess),
         before: Option<&Material>,
     ) -> Result<Material, Error> {
         let chain = certificates(&bytes.certificate, &self.certificate)?;
         let Some(leaf) = chain.first() else {
             return Err(file_error(&self.certificate, "contains no PEM certificate"));
         };
-        if matches!(holder, Holder::BuiltIn) {
+        if matches!(process, LocalProcess::BuiltIn) {
             Identity::of(leaf).map_err(|why| Error::Identity { path: self.certificate.clone(), why })?;
         }
         let names = Names::of(leaf).map_err(|why| file_error(&self.certificate, why))?;
         before.map_or(Ok(()), |before| self.check_not_renamed(&before.names, &names))?;
         let trust_domain = before.and_then(|before| before.policy.trust_domain.clone());
-        let policy = Arc::new(Policy::new((roles, holder), &names, trust_domain));
-        let identity = self.identify(&names, &policy, holder)?;
+        let policy = Arc::new(Policy::new((roles, process), &names, trust_domain));
+        let identity = self.identify(&names, &policy, process)?;
         let mut roots = RootCertStore::empty();
         let authorities = certificates(&bytes.trust, &self.trust)?;
         for certificate in &authorities {
@@ -214,9 +214,9 @@ impl Files {
     }
 
     /// This process's identity. A node's certificate must have the node role, and its name unless it is shared.
-    fn identify(&self, names: &Names, policy: &Policy, holder: &Holder) -> Result<Identity, Error> {
+    fn identify(&self, names: &Names, policy: &Policy, process: &LocalProcess) -> Result<Identity, Error> {
         let trust_domain = policy.trust_domain.clone().unwrap_or_default();
-        let Holder::Node(name) = holder else {
+        let LocalProcess::Node(name) = process else {
             return Ok(names.built_in().unwrap_or(Identity { trust_domain, role: Role::Gateway, name: Arc::from("") }));
         };
         let caller = policy.caller(names).map_err(|why| file_error(&self.certificate, why))?;

@@ -30,7 +30,7 @@ pub use self::material::{Error, Files, read_key_pair};
 use self::names::Names;
 pub use self::names::{SPIFFE_ID_BYTES_MAX, shared_node_id};
 pub use self::pattern::Pattern;
-use self::roles::Holder;
+use self::roles::LocalProcess;
 pub use self::roles::{BuiltIn, PATTERNS_MAX, Roles};
 use self::validity::ExpiryWarning;
 use crate::caller::Role;
@@ -58,7 +58,7 @@ pub struct Tls {
     inner: Arc<dyn Net>,
     files: Files,
     roles: Roles,
-    holder: Holder,
+    process: LocalProcess,
     material: Arc<ArcSwap<Material>>,
 }
 
@@ -66,7 +66,7 @@ impl Tls {
     /// Loads `files` and wraps `inner`. Fails if peers would reject the certificate now. This process and its peers
     /// must have identities of the built-in form; for other certificates, see [`Self::client`].
     pub fn new(inner: Arc<dyn Net>, files: Files) -> Result<Self, Error> {
-        Self::load(inner, files, Roles::default(), Holder::BuiltIn)
+        Self::load(inner, files, Roles::default(), LocalProcess::BuiltIn)
     }
 
     /// Like [`Self::new`], for a gateway or operator with a certificate of any form. A server counts as a node if it
@@ -74,17 +74,17 @@ impl Tls {
     /// no patterns and no such trust domain, it must be valid for the host name that is dialled.
     pub fn client(inner: Arc<dyn Net>, files: Files, nodes: &[Pattern]) -> Result<Self, Error> {
         let patterns = nodes.iter().map(|pattern| (Role::Node, pattern.clone())).collect();
-        Self::load(inner, files, Roles { patterns, built_in: BuiltIn::OwnTrustDomain }, Holder::Client)
+        Self::load(inner, files, Roles { patterns, built_in: BuiltIn::OwnTrustDomain }, LocalProcess::Client)
     }
 
     /// Like [`Self::new`], for the node `name`. Its certificate, also after a reload, must be that node's or shared.
     pub fn node(inner: Arc<dyn Net>, files: Files, roles: Roles, name: &str) -> Result<Self, Error> {
-        Self::load(inner, files, roles, Holder::Node(name.to_owned()))
+        Self::load(inner, files, roles, LocalProcess::Node(name.to_owned()))
     }
 
-    fn load(inner: Arc<dyn Net>, files: Files, roles: Roles, holder: Holder) -> Result<Self, Error> {
-        let material = files.build(files.read()?, (&roles, &holder), None)?;
-        Ok(Self { inner, files, roles, holder, material: Arc::new(ArcSwap::from_pointee(material)) })
+    fn load(inner: Arc<dyn Net>, files: Files, roles: Roles, process: LocalProcess) -> Result<Self, Error> {
+        let material = files.build(files.read()?, (&roles, &process), None)?;
+        Ok(Self { inner, files, roles, process, material: Arc::new(ArcSwap::from_pointee(material)) })
     }
 
     /// This process's identity. The name is empty for a shared node certificate. A client whose certificate lacks the
@@ -129,9 +129,9 @@ impl Tls {
         if before.bytes == bytes {
             return Ok(ReloadOutcome::Unchanged);
         }
-        let next = self.files.build(bytes, (&self.roles, &self.holder), Some(&before))?;
+        let next = self.files.build(bytes, (&self.roles, &self.process), Some(&before))?;
         if let (Some(left), None) = (before.names.built_in(), next.names.built_in())
-            && matches!((&self.holder, &self.roles.built_in), (Holder::Node(_), BuiltIn::OwnTrustDomain))
+            && matches!((&self.process, &self.roles.built_in), (LocalProcess::Node(_), BuiltIn::OwnTrustDomain))
         {
             tracing::warn!(
                 "after a restart, this node will refuse the certificates of trust domain {0}; to keep accepting them, \

@@ -39,7 +39,7 @@ pub enum BuiltIn {
 
 /// What this process is, which decides what its own certificate must say.
 #[derive(Clone, Debug)]
-pub(super) enum Holder {
+pub(super) enum LocalProcess {
     /// Whatever its certificate says, in the built-in form.
     BuiltIn,
     /// The node of this name.
@@ -67,13 +67,13 @@ struct Grant<'a> {
 impl Policy {
     /// `previous` is the trust domain before a reload. It stays, or the first node to get a certificate of another
     /// form would lose contact with the rest.
-    pub(super) fn new((roles, holder): (&Roles, &Holder), own: &Names, previous: Option<Arc<str>>) -> Self {
+    pub(super) fn new((roles, process): (&Roles, &LocalProcess), own: &Names, previous: Option<Arc<str>>) -> Self {
         let trust_domain = match &roles.built_in {
             BuiltIn::OwnTrustDomain => previous.or_else(|| Some(own.built_in()?.trust_domain)),
             BuiltIn::TrustDomain(name) => Some(name.clone()),
             BuiltIn::Off => None,
         };
-        Self { patterns: roles.patterns.clone(), trust_domain, is_client: !matches!(holder, Holder::Node(_)) }
+        Self { patterns: roles.patterns.clone(), trust_domain, is_client: !matches!(process, LocalProcess::Node(_)) }
     }
 
     /// Whether no rule says which certificates are nodes, so that a server must be valid for the host name dialled.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::exit_error;
 use crate::ctl::export::PROGRESS_INTERVAL;
-use crate::recover::recovery_error;
+use crate::disaster_recovery::recovery_error;
 
 pub(super) type Messages<'a> = dyn Iterator<Item = Result<TakeBackupReply, String>> + 'a;
 

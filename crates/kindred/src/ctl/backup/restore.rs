@@ -28,7 +28,7 @@ use serde_json::json;
 
 use super::messages::{self, Progress};
 use super::{Description, SourceArgs, exit_error, sync_parent};
-use crate::recover::recovery_error;
+use crate::disaster_recovery::recovery_error;
 use crate::serve;
 
 /// Holds the backup's name and the new incarnation, until the location has the record of the restore.
@@ -263,7 +263,7 @@ impl Job<'_> {
             self.target.name,
             thousands(*accounts)
         );
-        crate::recover::print_repairs(report);
+        crate::disaster_recovery::print_repairs(report);
         if self.args.no_marker {
             println!("No marker was written, so a later restore needs --after-incarnation {incarnation}.");
         }

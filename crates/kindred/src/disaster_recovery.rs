@@ -23,7 +23,7 @@ use crate::progress::spinner;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     #[command(flatten)]
-    recovery: RecoveryArgs,
+    recovery: DisasterRecoveryArgs,
     /// Output format.
     #[arg(long, value_enum, default_value_t)]
     output: Output,
@@ -31,7 +31,7 @@ pub struct Args {
 
 /// Flags shared with `kindred ctl recover`.
 #[derive(Debug, clap::Args)]
-pub struct RecoveryArgs {
+pub struct DisasterRecoveryArgs {
     /// Configuration file of the surviving node, which must be stopped.
     #[arg(long, value_name = "FILE", env = "KINDRED_CONFIG")]
     config: PathBuf,
@@ -58,7 +58,7 @@ pub fn run(args: &Args) -> anyhow::Result<()> {
     recover(&args.recovery, args.output)
 }
 
-pub fn recover(args: &RecoveryArgs, output: Output) -> anyhow::Result<()> {
+pub fn recover(args: &DisasterRecoveryArgs, output: Output) -> anyhow::Result<()> {
     let config = Config::load_offline(&args.config).map_err(Exit::usage)?;
     let map = ShardMap::initial(&config.cluster.regions, config.cluster.shards_per_region);
     let directories: Vec<_> = std::iter::once(&config.node.data_dir).chain(&args.also).collect();
@@ -245,7 +245,7 @@ impl Report<'_> {
         }
     }
 
-    fn print_command(&self, args: &RecoveryArgs) {
+    fn print_command(&self, args: &DisasterRecoveryArgs) {
         let mut flags: String = args.also.iter().map(|directory| format!(" --also {}", directory.display())).collect();
         if !args.abandon_shards.is_empty() {
             flags += &format!(" --abandon-shards {}", joined(&args.abandon_shards));
