@@ -21,3 +21,9 @@ breaking:
     - FILE_SAME_JAVA_MULTIPLE_FILES
     - FILE_SAME_JAVA_OUTER_CLASSNAME
     - FILE_SAME_JAVA_PACKAGE
+  ignore_only:
+    # The storage schema is internal and only encoded in binary, so its names may change. Its numbers, types,
+    # cardinalities and oneofs may not, and nothing may be deleted. kindred/storage/renames.txt lists the renamed types.
+    ENUM_VALUE_SAME_NAME: [kindred/storage]
+    FIELD_SAME_JSON_NAME: [kindred/storage]
+    FIELD_SAME_NAME: [kindred/storage]

@@ -26,6 +26,8 @@ pub mod conformance;
 pub mod engine;
 pub mod keys;
 pub mod log_writer;
+#[cfg(kindred_mutants)]
+mod mutants;
 mod proto;
 pub mod simulated;
 pub mod state;

@@ -189,8 +189,7 @@ impl Worker {
             return Ok(());
         }
         let durability = Durability::Synced;
-        #[cfg(kindred_mutants)]
-        let durability = if kindred_core::mutants::is("ack-before-sync") { Durability::Buffered } else { durability };
+        kindred_core::mutant!(let durability = crate::mutants::skip_sync(durability));
         let result = self.engine.commit(batch, durability);
         match &result {
             // A full disk is not fatal: nothing was applied, and a smaller write may fit.

@@ -1,374 +1,238 @@
 //! Submissions, queries and their results, as forwarded between nodes.
 
-use std::sync::Arc;
-
 use bytes::Bytes;
+use kindred_core::account::bundle::{Bundle, ExportPage};
+use kindred_core::account::listing::{AccountPage, AccountSummary, Selection};
 use kindred_core::crypto::canonical::DeviceProof;
-use kindred_core::id::{AccountId, SessionId, ShardId};
+use kindred_core::handoff::query::{HandoffsAnswer, Selector};
+use kindred_core::id::{AccountId, Digest, SessionId, Signature, TicketId};
 use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
+use kindred_core::model::RevocationBatch;
+use kindred_core::reconcile::{ClientView, Differences, Set, StoredState, UnexpectedSession, Verdict};
 use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::CommitResult;
-use kindred_core::state_machine::query::{Answer, Query, SessionStatus, SessionStatusSummary, TicketAnswer};
-
-use super::account::{handoff, reconcile, revocations, suspension};
-use super::cluster::recovery;
-use super::convert::{
-    UNIT, account, decode_all, decode_required, encode_all, id, optional_id, raw, raw_account, required, struct_codec,
+use kindred_core::state_machine::query::{
+    Answer, CodeAnswer, Comparison, Query, SessionStatus, SessionStatusSummary, TicketAnswer,
 };
-use super::reply::{reply_from_proto, reply_to_proto};
-use super::{Malformed, QueryResult};
-use crate::proto::shard::v1 as pb;
 
-impl From<&DeviceProof> for pb::DeviceProof {
-    fn from(proof: &DeviceProof) -> Self {
-        Self {
-            account: proof.account.as_ref().map(raw_account),
-            session: proof.session.as_ref().map(raw),
-            request: raw(&proof.request),
-            auth_epoch: proof.auth_epoch,
-            nonce: Bytes::copy_from_slice(&proof.nonce),
-            signature: raw(&proof.signature),
-        }
+use super::{Codec, Decoded, Malformed, QueryResult};
+use crate::proto as pb;
+
+struct_codec! {
+    Submission = Submission { invocation: envelope, proof, possession, reference, propose_within_ms }
+    DeviceProof = DeviceProof { account, session, request, auth_epoch, nonce, signature }
+    CommitResult = Committed { reply, log_index, shard, shard_time_ms, nonce }
+    QueryResult = Observed { answer, age_ms, shard_time_ms, applied_index }
+}
+
+oneof_codec! {
+    Query = query::Query in Query(query), "variant of a query" {
+        Account(account),
+        Session(account, session) = SessionQuery,
+        Sessions(sessions) = SessionsQuery,
+        SessionByKey(account, device_key) = SessionByKeyQuery,
+        Changes(account, from) = ChangesQuery,
+        Ticket(ticket),
+        Directory(account),
+        Outcome(account, ticket) = OutcomeQuery,
+        HasReply(account, request) = HasReplyQuery,
+        Nonce(shard, nonce) = NonceQuery,
+        Code(account),
+        CodeIndex(account, digest) = CodeIndexQuery,
+        Export(after) = ExportQuery,
+        ListAccounts(selection),
+        Reconcile(account, ClientView { set_version, set }) = ReconcileQuery,
+        RegionKeys,
+        Revoked(after),
+        Registry,
+        FindSessions(after, sessions) as Holders = HoldersQuery,
+        Suspensions(account),
+        Handoffs(account, selector) = HandoffsQuery,
+        Map as ShardMap,
+        Sign { key, encrypted: sealed, message } = SignQuery,
     }
 }
 
-impl TryFrom<pb::DeviceProof> for DeviceProof {
-    type Error = Malformed;
-    fn try_from(proof: pb::DeviceProof) -> Result<Self, Malformed> {
-        Ok(Self {
-            account: proof.account.as_ref().map(account).transpose()?,
-            session: optional_id(proof.session.as_ref())?,
-            request: id(&proof.request)?,
-            auth_epoch: proof.auth_epoch,
-            nonce: proof.nonce.into(),
-            signature: id(&proof.signature)?,
-        })
-    }
+/// Refuses a query that names too many sessions.
+pub(super) fn check_query_size(query: &pb::Query) -> Decoded<()> {
+    let sessions = match &query.query {
+        Some(pb::query::Query::Sessions(query)) => query.sessions.len(),
+        Some(pb::query::Query::Holders(query)) => query.sessions.len(),
+        _ => 0,
+    };
+    if sessions > SESSIONS_PER_QUERY_MAX { Err(Malformed("number of sessions in a query")) } else { Ok(()) }
 }
 
-impl From<&Submission> for pb::Submission {
-    fn from(submission: &Submission) -> Self {
-        Self {
-            envelope: Some((&submission.invocation).into()),
-            proof: submission.proof.as_ref().map(Into::into),
-            possession: submission.possession.as_ref().map(Into::into),
-            reference: submission.reference.as_deref().map(Bytes::copy_from_slice),
-            propose_within_ms: submission.propose_within_ms,
-        }
-    }
-}
-
-impl TryFrom<pb::Submission> for Submission {
-    type Error = Malformed;
-    fn try_from(submission: pb::Submission) -> Result<Self, Malformed> {
-        Ok(Self {
-            invocation: decode_required(submission.envelope, "envelope of a submission")?,
-            proof: submission.proof.map(TryInto::try_into).transpose()?,
-            possession: submission.possession.map(TryInto::try_into).transpose()?,
-            reference: submission.reference.map(Into::into),
-            propose_within_ms: submission.propose_within_ms,
-        })
+oneof_codec! {
+    Answer = answer::Answer in Answer(answer), "variant of an answer" {
+        Account(account) = AccountAnswer,
+        Session { status, set_version } = SessionAnswer,
+        Sessions(answers) = SessionsAnswer,
+        Changes { account, changes } = ChangesAnswer,
+        Ticket(ticket),
+        Directory(entry) = DirectoryAnswer,
+        Outcome(outcome) = OutcomeAnswer,
+        HasReply(is_stored),
+        Deleted(deletion),
+        Nonce { is_fresh, next } = NonceAnswer,
+        Code(code),
+        CodeIndex(ticket) = CodeIndexAnswer,
+        Export(page),
+        ListAccounts(page),
+        Reconcile(comparison),
+        RegionKeys(keys),
+        Revoked { last, last_status_index: places, entries } = RevokedAnswer,
+        Registry(registry),
+        FindSessions { found: held, last } as Holders = HoldersAnswer,
+        Suspensions(all),
+        Handoffs(found),
+        Signed(signature) = SignAnswer,
+        Redirect(redirect) as Elsewhere,
+        Map(Some(map)) as ShardMap,
+        Map(None) as NoMap,
+        WrongShard,
     }
 }
 
 struct_codec! {
-    CommitResult = pb::Committed {
-        shard: optional_shard, reply: with(reply_to_proto, reply_from_proto), log_index, shard_time_ms, nonce: bytes
+    (AccountId, SessionId) = SessionQuery(account, session)
+    TicketAnswer = TicketAnswer {
+        ticket, reference, reference_ttl_ms, ticket_ttl_ms, watch_secret, is_keyless: keyless
+    }
+    CodeAnswer = CodeAnswer { ticket, requester, age_ms, ttl_ms, state: standing }
+    ExportPage = ExportAnswer { bundles, deleted, too_large, last }
+    Vec<Bundle> = DeletedAccounts(bundles)
+    AccountSummary = ListedAccount { id, sessions, companions, is_locked, is_moving }
+    (u64, RevocationBatch) = RevokedEntry(log_index, revoked)
+    HandoffsAnswer = HandoffsAnswer { account, handoffs, is_read_only, committed_ms }
+
+    (SessionId, u64) = BelievedSession(session, seq)
+    Comparison = ReconcileAnswer { account, verdict }
+    Differences = Differences { unexpected, missing, digest }
+    UnexpectedSession = Unexpected { session, seq, state: standing }
+    (u64, Digest) = OtherDigest(set_version, digest)
+}
+
+required!(TicketId = Bytes);
+
+/// Declares answers that are `None` if the named field is absent.
+macro_rules! optional_answers {
+    ($($type:ty = $message:ident.$field:ident),+) => {$(
+        value_codec!(
+            Option<Box<$type>> = pb::$message,
+            |answer| answer.as_ref().map(Codec::to_proto).unwrap_or_default(),
+            |answer, what| answer.$field.is_some().then(|| Codec::from_proto(answer, what)).transpose()
+        );
+    )+};
+}
+
+optional_answers!(
+    TicketAnswer = TicketAnswer.ticket,
+    CodeAnswer = CodeAnswer.ticket,
+    Comparison = ReconcileAnswer.account
+);
+
+/// Declares optional values that are stored as no bytes if they are `None`.
+macro_rules! empty_if_none {
+    ($($type:ty),+) => {$(
+        value_codec!(
+            Option<$type> = Bytes,
+            |value| value.as_ref().map(Codec::to_proto).unwrap_or_default(),
+            |bytes, what| (!bytes.is_empty()).then(|| Codec::from_proto(bytes, what)).transpose()
+        );
+    )+};
+}
+
+empty_if_none!(Signature, AccountId);
+
+// A listing always sends its optional ids, and reads an absent one like an empty one.
+impl Codec<pb::ListAccountsQuery> for Selection {
+    fn to_proto(&self) -> pb::ListAccountsQuery {
+        let Self { prefix, after, limit } = self;
+        pb::ListAccountsQuery { prefix: Some(prefix.to_proto()), after: Some(after.to_proto()), limit: *limit }
+    }
+
+    fn from_proto(query: pb::ListAccountsQuery, what: &'static str) -> Decoded<Self> {
+        let prefix = Codec::from_proto(query.prefix.unwrap_or_default(), what)?;
+        Ok(Self { prefix, after: Codec::from_proto(query.after.unwrap_or_default(), what)?, limit: query.limit })
     }
 }
 
-impl From<&Query> for pb::Query {
-    fn from(query: &Query) -> Self {
-        use pb::query::Query as Arm;
-        let query = match query {
-            Query::Account(account) => Arm::Account(raw_account(account)),
-            Query::Session(account, session) => {
-                Arm::Session(pb::SessionQuery { account: raw_account(account), session: raw(session) })
-            }
-            Query::Sessions(sessions) => {
-                Arm::Sessions(pb::SessionsQuery { sessions: sessions.iter().map(session_query_to_proto).collect() })
-            }
-            Query::SessionByKey(account, key) => {
-                Arm::SessionByKey(pb::SessionByKeyQuery { account: raw_account(account), device_key: raw(key) })
-            }
-            Query::Changes(account, from) => {
-                Arm::Changes(pb::ChangesQuery { account: raw_account(account), from: *from })
-            }
-            Query::Ticket(ticket) => Arm::Ticket(raw(ticket)),
-            Query::Directory(account) => Arm::Directory(raw_account(account)),
-            Query::Outcome(account, ticket) => {
-                Arm::Outcome(pb::OutcomeQuery { account: raw_account(account), ticket: raw(ticket) })
-            }
-            Query::Nonce(shard, nonce) => {
-                Arm::Nonce(pb::NonceQuery { shard: shard.0, nonce: Bytes::copy_from_slice(nonce) })
-            }
-            Query::Code(account) => Arm::Code(raw_account(account)),
-            Query::CodeIndex(account, digest) => {
-                Arm::CodeIndex(pb::CodeIndexQuery { account: raw_account(account), digest: raw(digest) })
-            }
-            Query::Export(after) => Arm::Export(pb::ExportQuery { after: after.as_ref().map(raw_account) }),
-            Query::Reconcile(account, view) => Arm::Reconcile(reconcile::query_to_proto(account, view)),
-            Query::ListAccounts(selection) => Arm::ListAccounts(selection.into()),
-            Query::RegionKeys => Arm::RegionKeys(UNIT),
-            Query::Revoked(after) => Arm::Revoked(*after),
-            Query::Registry => Arm::Registry(UNIT),
-            Query::Handoffs(account, selector) => Arm::Handoffs(handoff::query_to_proto(account, selector)),
-            Query::HasReply(account, request) => {
-                Arm::HasReply(pb::HasReplyQuery { account: raw_account(account), request: raw(request) })
-            }
-            Query::Map => Arm::ShardMap(UNIT),
-            Query::FindSessions(after, sessions) => {
-                Arm::Holders(recovery::holders_query_to_proto(after.as_ref(), sessions))
-            }
-            Query::Suspensions(account) => Arm::Suspensions(raw_account(account)),
-            Query::Sign { key, encrypted, message } => Arm::Sign(pb::SignQuery {
-                key: raw(key),
-                sealed: Bytes::copy_from_slice(encrypted),
-                message: Bytes::copy_from_slice(message),
-            }),
-        };
-        Self { query: Some(query) }
+impl Codec<pb::ListAccountsAnswer> for AccountPage {
+    fn to_proto(&self) -> pb::ListAccountsAnswer {
+        let Self { accounts, next, owned } = self;
+        to_message!(ListAccountsAnswer { next: Some(next.to_proto()) }, accounts, owned)
+    }
+
+    fn from_proto(page: pb::ListAccountsAnswer, what: &'static str) -> Decoded<Self> {
+        let next = Codec::from_proto(page.next.unwrap_or_default(), what)?;
+        Ok(from_message!(ListAccountsAnswer, page, Self { accounts, next, owned }, accounts, owned))
     }
 }
 
-impl TryFrom<pb::Query> for Query {
-    type Error = Malformed;
-    fn try_from(query: pb::Query) -> Result<Self, Malformed> {
-        use pb::query::Query as Arm;
-        Ok(match required(query.query, "variant of a query")? {
-            Arm::Account(bytes) => Self::Account(account(&bytes)?),
-            Arm::Session(q) => Self::Session(account(&q.account)?, id(&q.session)?),
-            Arm::Sessions(q) => Self::Sessions(session_queries_from_proto(&q.sessions)?),
-            Arm::SessionByKey(q) => Self::SessionByKey(account(&q.account)?, id(&q.device_key)?),
-            Arm::Changes(q) => Self::Changes(account(&q.account)?, q.from),
-            Arm::Ticket(bytes) => Self::Ticket(id(&bytes)?),
-            Arm::Directory(bytes) => Self::Directory(account(&bytes)?),
-            Arm::Outcome(q) => Self::Outcome(account(&q.account)?, id(&q.ticket)?),
-            Arm::Nonce(q) => Self::Nonce(ShardId(q.shard), q.nonce.into()),
-            Arm::CodeIndex(q) => Self::CodeIndex(account(&q.account)?, id(&q.digest)?),
-            Arm::Code(bytes) => Self::Code(account(&bytes)?),
-            Arm::Export(query) => Self::Export(query.after.as_ref().map(account).transpose()?),
-            Arm::ListAccounts(selection) => Self::ListAccounts(selection.try_into()?),
-            Arm::RegionKeys(_) => Self::RegionKeys,
-            Arm::Revoked(after) => Self::Revoked(after),
-            Arm::Registry(_) => Self::Registry,
-            Arm::Handoffs(query) => handoff::query_from_proto(query)?,
-            Arm::HasReply(q) => Self::HasReply(account(&q.account)?, id(&q.request)?),
-            Arm::ShardMap(_) => Self::Map,
-            Arm::Holders(query) => {
-                let (after, sessions) = recovery::holders_query_from_proto(&query)?;
-                Self::FindSessions(after, sessions)
-            }
-            Arm::Suspensions(bytes) => Self::Suspensions(account(&bytes)?),
-            Arm::Sign(q) => Self::Sign { key: id(&q.key)?, encrypted: q.sealed.into(), message: q.message.into() },
-            Arm::Reconcile(query) => {
-                let (account, view) = reconcile::query_from_proto(query)?;
-                Self::Reconcile(account, view)
-            }
-        })
+oneof_codec! {
+    SessionStatus = session_answer::Status, "status of a session" {
+        Active(session),
+        Ended(tombstone),
+        Unknown,
+        Suspended { session, since_ms } = Suspended,
+        Stub(stub),
     }
 }
 
-impl From<&Answer> for pb::Answer {
-    fn from(answer: &Answer) -> Self {
-        use pb::answer::Answer as Arm;
-        let answer = match answer {
-            Answer::Account(account) => Arm::Account(pb::AccountAnswer { account: account.as_deref().map(Into::into) }),
-            Answer::Session { status, set_version } => {
-                Arm::Session(pb::SessionAnswer { status: Some(status.into()), set_version: *set_version })
-            }
-            Answer::Sessions(answers) => {
-                Arm::Sessions(pb::SessionsAnswer { answers: answers.iter().map(summary_to_proto).collect() })
-            }
-            Answer::Changes { account, changes } => Arm::Changes(pb::ChangesAnswer {
-                account: account.as_deref().map(Into::into),
-                changes: encode_all(changes),
-            }),
-            Answer::Ticket(ticket) => Arm::Ticket(ticket.as_deref().map(Into::into).unwrap_or_default()),
-            Answer::Directory(entry) => Arm::Directory(pb::DirectoryAnswer { entry: entry.as_ref().map(Into::into) }),
-            Answer::Outcome(outcome) => Arm::Outcome(pb::OutcomeAnswer { outcome: outcome.as_ref().map(Into::into) }),
-            Answer::Export(page) => Arm::Export(page.as_ref().into()),
-            Answer::Reconcile(compared) => Arm::Reconcile(compared.as_deref().map(Into::into).unwrap_or_default()),
-            Answer::ListAccounts(page) => Arm::ListAccounts(page.as_ref().into()),
-            Answer::RegionKeys(keys) => Arm::RegionKeys(keys.into()),
-            Answer::Revoked { last, last_status_index, entries } => {
-                Arm::Revoked(revocations::answer_to_proto((*last, *last_status_index), entries))
-            }
-            Answer::Registry(registry) => Arm::Registry(registry.into()),
-            Answer::FindSessions { found, last } => {
-                Arm::Holders(recovery::holders_answer_to_proto(found, last.as_ref()))
-            }
-            Answer::Suspensions(all) => Arm::Suspensions(suspension::list_to_proto(all)),
-            Answer::Deleted(deletion) => Arm::Deleted(deletion.into()),
-            Answer::Redirect(redirect) => Arm::Elsewhere(redirect.into()),
-            Answer::Map(Some(map)) => Arm::ShardMap(map.as_ref().into()),
-            Answer::Map(None) => Arm::NoMap(UNIT),
-            Answer::Handoffs(found) => Arm::Handoffs(found.as_ref().into()),
-            Answer::HasReply(is_stored) => Arm::HasReply(*is_stored),
-            Answer::WrongShard => Arm::WrongShard(UNIT),
-            Answer::Nonce { is_fresh, next } => {
-                Arm::Nonce(pb::NonceAnswer { is_fresh: *is_fresh, next: Bytes::copy_from_slice(next) })
-            }
-            Answer::Code(code) => Arm::Code(code.as_deref().map(Into::into).unwrap_or_default()),
-            Answer::CodeIndex(ticket) => Arm::CodeIndex(pb::CodeIndexAnswer { ticket: ticket.as_ref().map(raw) }),
-            Answer::Signed(signature) => {
-                Arm::Signed(pb::SignAnswer { signature: signature.as_ref().map(raw).unwrap_or_default() })
-            }
-        };
-        Self { answer: Some(answer) }
-    }
-}
+struct_codec! { (SessionStatusSummary, Option<u64>) = BriefAnswer(fields!(status, connection), set_version) }
 
-impl TryFrom<pb::Answer> for Answer {
-    type Error = Malformed;
-    fn try_from(answer: pb::Answer) -> Result<Self, Malformed> {
-        use pb::answer::Answer as Arm;
-        Ok(match required(answer.answer, "variant of an answer")? {
-            Arm::Account(a) => Self::Account(shared(a.account)?),
-            Arm::Session(a) => {
-                Self::Session { status: decode_required(a.status, "status of a session")?, set_version: a.set_version }
-            }
-            Arm::Sessions(a) => {
-                Self::Sessions(a.answers.into_iter().map(summary_from_proto).collect::<Result<_, _>>()?)
-            }
-            Arm::Changes(a) => Self::Changes { account: shared(a.account)?, changes: decode_all(a.changes)? },
-            Arm::Ticket(pb::TicketAnswer { ticket: None, .. }) => Self::Ticket(None),
-            Arm::Ticket(a) => Self::Ticket(Some(Box::new(a.try_into()?))),
-            Arm::Directory(a) => Self::Directory(a.entry.map(TryInto::try_into).transpose()?),
-            Arm::Outcome(a) => Self::Outcome(a.outcome.map(TryInto::try_into).transpose()?),
-            Arm::Export(page) => Self::Export(Box::new(page.try_into()?)),
-            Arm::Reconcile(pb::ReconcileAnswer { account: None, .. }) => Self::Reconcile(None),
-            Arm::Reconcile(compared) => Self::Reconcile(Some(Box::new(compared.try_into()?))),
-            Arm::ListAccounts(page) => Self::ListAccounts(Box::new(page.try_into()?)),
-            Arm::RegionKeys(keys) => Self::RegionKeys(keys.try_into()?),
-            Arm::Revoked(a) => Self::Revoked {
-                last: a.last,
-                last_status_index: a.places,
-                entries: revocations::entries_from_proto(a.entries)?,
-            },
-            Arm::Registry(registry) => Self::Registry(registry.try_into()?),
-            Arm::Holders(answer) => recovery::holders_answer_from_proto(&answer)?,
-            Arm::Suspensions(all) => Self::Suspensions(suspension::list_from_proto(all)?),
-            Arm::Deleted(deletion) => Self::Deleted(deletion.into()),
-            Arm::Elsewhere(redirect) => Self::Redirect(redirect.try_into()?),
-            Arm::ShardMap(map) => Self::Map(Some(map.try_into()?)),
-            Arm::NoMap(_) => Self::Map(None),
-            Arm::Handoffs(found) => Self::Handoffs(Box::new(found.try_into()?)),
-            Arm::HasReply(is_stored) => Self::HasReply(is_stored),
-            Arm::WrongShard(_) => Self::WrongShard,
-            Arm::Nonce(a) => Self::Nonce { is_fresh: a.is_fresh, next: a.next.into() },
-            Arm::Code(pb::CodeAnswer { ticket: None, .. }) => Self::Code(None),
-            Arm::Code(a) => Self::Code(Some(Box::new(a.try_into()?))),
-            Arm::CodeIndex(a) => Self::CodeIndex(optional_id(a.ticket.as_ref())?),
-            Arm::Signed(a) if a.signature.is_empty() => Self::Signed(None),
-            Arm::Signed(a) => Self::Signed(Some(id(&a.signature)?)),
-        })
-    }
-}
-
-fn shared<M, T: TryFrom<M, Error = Malformed>>(message: Option<M>) -> Result<Option<Arc<T>>, Malformed> {
-    message.map(|message| message.try_into().map(Arc::new)).transpose()
-}
-
-impl From<&SessionStatus> for pb::session_answer::Status {
-    fn from(status: &SessionStatus) -> Self {
-        match status {
-            SessionStatus::Active(session) => Self::Active(session.as_ref().into()),
-            SessionStatus::Ended(tombstone) => Self::Ended(tombstone.as_ref().into()),
-            SessionStatus::Unknown => Self::Unknown(UNIT),
-            SessionStatus::Suspended { session, since_ms } => {
-                Self::Suspended(pb::Suspended { session: Some(session.as_ref().into()), since_ms: *since_ms })
-            }
-            SessionStatus::Stub(stub) => Self::Stub(stub.into()),
+impl Codec<(Option<pb::brief_answer::Status>, u64)> for SessionStatusSummary {
+    fn to_proto(&self) -> (Option<pb::brief_answer::Status>, u64) {
+        use pb::brief_answer::Status;
+        match self {
+            Self::Active { connection } => (Some(Status::Active(pb::Unit {})), *connection),
+            Self::Ended(tombstone) => (Some(Status::Ended(tombstone.to_proto())), 0),
+            Self::Unknown => (Some(Status::Unknown(pb::Unit {})), 0),
+            Self::Suspended { since_ms } => (Some(Status::SuspendedSinceMs(*since_ms)), 0),
+            Self::Stub(stub) => (Some(Status::Stub(stub.to_proto())), 0),
         }
     }
-}
 
-impl TryFrom<pb::session_answer::Status> for SessionStatus {
-    type Error = Malformed;
-    fn try_from(status: pb::session_answer::Status) -> Result<Self, Malformed> {
-        use pb::session_answer::Status;
-        Ok(match status {
-            Status::Active(session) => Self::Active(session.try_into()?),
-            Status::Ended(tombstone) => Self::Ended(Box::new(tombstone.try_into()?)),
+    fn from_proto((status, connection): (Option<pb::brief_answer::Status>, u64), what: &'static str) -> Decoded<Self> {
+        use pb::brief_answer::Status;
+        Ok(match status.ok_or(Malformed("status of a session"))? {
+            Status::Active(_) => Self::Active { connection },
+            Status::Ended(tombstone) => Self::Ended(Codec::from_proto(tombstone, what)?),
             Status::Unknown(_) => Self::Unknown,
-            #[cfg(kindred_mutants)]
-            Status::Suspended(s) if kindred_core::mutants::is("suspended-read-as-ended") => {
-                let session: kindred_core::model::Session = decode_required(s.session, "session of a suspension")?;
-                let reason = kindred_core::model::EndReason::AdminRevoked;
-                let (seq, log_index, status_index) = (session.seq, 1, session.status_index);
-                Self::Stub(kindred_core::model::Stub { session: session.id, seq, reason, log_index, status_index })
-            }
-            Status::Suspended(s) => Self::Suspended {
-                session: decode_required(s.session, "session of a suspension")?,
-                since_ms: s.since_ms,
-            },
-            Status::Stub(stub) => Self::Stub(stub.try_into()?),
+            Status::SuspendedSinceMs(since_ms) => Self::Suspended { since_ms },
+            Status::Stub(stub) => Self::Stub(Codec::from_proto(stub, what)?),
         })
     }
 }
 
-fn session_query_to_proto((account, session): &(AccountId, SessionId)) -> pb::SessionQuery {
-    pb::SessionQuery { account: raw_account(account), session: raw(session) }
-}
-
-fn session_queries_from_proto(sessions: &[pb::SessionQuery]) -> Result<Vec<(AccountId, SessionId)>, Malformed> {
-    if sessions.len() > SESSIONS_PER_QUERY_MAX {
-        return Err(Malformed("number of sessions in a query"));
-    }
-    sessions.iter().map(|one| Ok((account(&one.account)?, id(&one.session)?))).collect()
-}
-
-fn summary_to_proto((summary, set_version): &(SessionStatusSummary, Option<u64>)) -> pb::BriefAnswer {
-    use pb::brief_answer::Status;
-    let status = match summary {
-        SessionStatusSummary::Active { .. } => Status::Active(UNIT),
-        SessionStatusSummary::Ended(tombstone) => Status::Ended(tombstone.as_ref().into()),
-        SessionStatusSummary::Unknown => Status::Unknown(UNIT),
-        SessionStatusSummary::Suspended { since_ms } => Status::SuspendedSinceMs(*since_ms),
-        SessionStatusSummary::Stub(stub) => Status::Stub(stub.into()),
-    };
-    let connection = if let SessionStatusSummary::Active { connection } = summary { *connection } else { 0 };
-    pb::BriefAnswer { status: Some(status), set_version: *set_version, connection }
-}
-
-fn summary_from_proto(answer: pb::BriefAnswer) -> Result<(SessionStatusSummary, Option<u64>), Malformed> {
-    use pb::brief_answer::Status;
-    let summary = match required(answer.status, "status of a session")? {
-        Status::Active(_) => SessionStatusSummary::Active { connection: answer.connection },
-        Status::Ended(tombstone) => SessionStatusSummary::Ended(Box::new(tombstone.try_into()?)),
-        Status::Unknown(_) => SessionStatusSummary::Unknown,
-        Status::SuspendedSinceMs(since_ms) => SessionStatusSummary::Suspended { since_ms },
-        Status::Stub(stub) => SessionStatusSummary::Stub(stub.try_into()?),
-    };
-    Ok((summary, answer.set_version))
-}
-
-impl From<&TicketAnswer> for pb::TicketAnswer {
-    fn from(answer: &TicketAnswer) -> Self {
-        Self {
-            ticket: Some(answer.ticket.as_ref().into()),
-            reference: Bytes::copy_from_slice(&answer.reference),
-            reference_ttl_ms: answer.reference_ttl_ms,
-            ticket_ttl_ms: answer.ticket_ttl_ms,
-            watch_secret: raw(&answer.watch_secret),
-            keyless: answer.is_keyless,
-        }
+oneof_codec! {
+    Selector = handoffs_query::Selector, "selector of a handoff query" {
+        To(companion),
+        OpenFor(session),
     }
 }
 
-impl TryFrom<pb::TicketAnswer> for TicketAnswer {
-    type Error = Malformed;
-    fn try_from(answer: pb::TicketAnswer) -> Result<Self, Malformed> {
-        Ok(Self {
-            ticket: Arc::new(decode_required(answer.ticket, "ticket of an answer")?),
-            reference: answer.reference.into(),
-            reference_ttl_ms: answer.reference_ttl_ms,
-            ticket_ttl_ms: answer.ticket_ttl_ms,
-            watch_secret: id(&answer.watch_secret)?,
-            is_keyless: answer.keyless,
-        })
+oneof_codec! {
+    Set = reconcile_query::Set, "set of a view" {
+        Digest(digest),
+        Sessions(sessions) = BelievedSessions,
     }
 }
 
-struct_codec! { QueryResult = pb::Observed { answer: required("answer"), age_ms, shard_time_ms, applied_index } }
+oneof_codec! {
+    Verdict = reconcile_answer::Verdict, "verdict on a view" {
+        InSync,
+        Behind { changes, ended, stubs } = Behind,
+        Diverged(differences),
+    }
+}
+
+oneof_codec! {
+    StoredState = unexpected::Standing, "status of a session" {
+        Ended(tombstone),
+        EndedBefore(stub),
+        OtherSeq(seq),
+        Unknown,
+    }
+}

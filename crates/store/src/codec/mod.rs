@@ -10,29 +10,35 @@
 //!
 //! Decoding never panics: any input yields a value or [`Malformed`]. An unknown enum value, oneof variant or id width
 //! is an error, never a default. No message is recursive, so nesting depth is bounded.
+//!
+//! The other modules declare which message and field holds each domain type. `declare.rs` explains their notation.
+#![allow(unused_parens, non_shorthand_field_patterns, clippy::redundant_field_names, reason = "in macro expansions")]
+
+#[macro_use]
+mod declare;
+#[macro_use]
+mod values;
 
 mod account;
 mod cluster;
-mod convert;
 mod entry;
 mod forwarding;
+mod handoff;
 mod pairing;
 mod reply;
-
-use std::sync::Arc;
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kindred_core::id::SessionId;
 use kindred_core::limits::ENTRY_COMMANDS_MAX;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::{Entry, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, Timer};
 use prost::Message;
 
-use crate::engine;
-use crate::proto::shard::v1 as shard_pb;
-use crate::proto::storage::v1 as pb;
+use self::values::{Codec, Decoded};
+use crate::{engine, proto as pb};
 
 /// The record format that this version writes. Later versions must read all earlier formats.
 pub const FORMAT: u8 = 1;
@@ -143,7 +149,7 @@ pub fn verify_checksum(record: &Bytes) -> Result<(), Malformed> {
 }
 
 pub fn encode_entry(entry: &Entry) -> Bytes {
-    encode_message(&pb::Entry::from(entry))
+    encode::<pb::Entry>(entry)
 }
 
 pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Malformed> {
@@ -151,35 +157,35 @@ pub fn decode_entry(bytes: &Bytes) -> Result<Entry, Malformed> {
     let mut entry = pb::Entry::default();
     entry.commands.reserve((bytes.len() / COMMAND_BYTES_TYPICAL).min(ENTRY_COMMANDS_MAX));
     entry.merge(bytes.clone()).map_err(|_| Malformed("entry"))?;
-    entry.try_into()
+    Entry::from_proto(entry, "entry")
 }
 
 pub fn encode_record(record: &Record) -> Bytes {
     match record {
-        Record::Shard(shard) => wrap_message(Kind::Shard, &pb::Shard::from(shard)),
-        Record::Directory(entry) => wrap_message(Kind::Directory, &pb::DirectoryEntry::from(entry)),
-        Record::Account(account) => account::model::encode_account(account),
-        Record::Tombstone(tombstone) => wrap_message(Kind::Tombstone, &pb::Tombstone::from(tombstone)),
-        Record::Change(change) => wrap_message(Kind::Change, &pb::SetChange::from(change)),
-        Record::Outcome(outcome) => wrap_message(Kind::Outcome, &pb::TicketOutcome::from(outcome)),
-        Record::Ticket(ticket) => wrap_message(Kind::Ticket, &pb::Ticket::from(ticket.as_ref())),
-        Record::Reply(stored) => wrap_message(Kind::Reply, &pb::KeptReply::from(stored)),
-        Record::Timer => wrap_message(Kind::Timer, &pb::Unit {}),
-        Record::Removals(timers) => wrap_message(Kind::Removals, &reply::removals_to_proto(timers)),
-        Record::Outbox(item) => wrap_message(Kind::Outbox, &pb::OutboxItem::from(item)),
+        Record::Shard(shard) => write::<pb::Shard>(Kind::Shard, shard),
+        Record::Directory(entry) => write::<pb::DirectoryEntry>(Kind::Directory, entry),
+        Record::Account(account) => account::encode_account(account),
+        Record::Tombstone(tombstone) => write::<pb::Tombstone>(Kind::Tombstone, tombstone),
+        Record::Change(change) => write::<pb::SetChange>(Kind::Change, change),
+        Record::Outcome(outcome) => write::<pb::TicketOutcome>(Kind::Outcome, outcome),
+        Record::Ticket(ticket) => write::<pb::Ticket>(Kind::Ticket, ticket),
+        Record::Reply(stored) => write::<pb::IdempotencyRecord>(Kind::Reply, stored),
+        Record::Timer => wrap_record(Kind::Timer, &[]),
+        Record::Removals(timers) => write::<pb::Removals>(Kind::Removals, timers),
+        Record::Outbox(item) => write::<pb::OutboxItem>(Kind::Outbox, item),
         Record::KeyIndex(session) => wrap_record(Kind::KeyIndex, session.as_bytes()),
-        Record::Stub(stub) => wrap_message(Kind::Stub, &pb::Stub::from(stub)),
-        Record::Deleted(deletion) => wrap_message(Kind::Deleted, &pb::Deletion::from(deletion)),
-        Record::Codes(codes) => wrap_message(Kind::Codes, &pb::Codes::from(codes)),
-        Record::CodeIndex(entry) => wrap_message(Kind::CodeIndex, &pb::CodeIndex::from(entry)),
-        Record::RegionKeys(keys) => wrap_message(Kind::RegionKeys, &pb::RegionKeys::from(keys)),
-        Record::Revoked(revoked) => wrap_message(Kind::Revoked, &pb::Revoked::from(revoked)),
-        Record::Registry(registry) => wrap_message(Kind::Registry, &pb::Registry::from(registry)),
-        Record::StagedPayload(payload) => wrap_message(Kind::StagedPayload, &pb::Luggage::from(payload.as_ref())),
-        Record::Moved(moved) => wrap_message(Kind::Moved, &pb::Moved::from(moved)),
-        Record::Suspensions(all) => wrap_message(Kind::Suspensions, &account::suspension::list_to_proto(all)),
-        Record::Handoff(handoff) => wrap_message(Kind::Handoff, &pb::Handoff::from(handoff)),
-        Record::Map(map) => wrap_message(Kind::Map, &pb::ShardMap::from(map.as_ref())),
+        Record::Stub(stub) => write::<pb::Stub>(Kind::Stub, stub),
+        Record::Deleted(deletion) => write::<pb::Deletion>(Kind::Deleted, deletion),
+        Record::Codes(codes) => write::<pb::Codes>(Kind::Codes, codes),
+        Record::CodeIndex(entry) => write::<pb::CodeIndex>(Kind::CodeIndex, entry),
+        Record::RegionKeys(keys) => write::<pb::RegionKeys>(Kind::RegionKeys, keys),
+        Record::Revoked(revoked) => write::<pb::RevocationBatch>(Kind::Revoked, revoked),
+        Record::Registry(registry) => write::<pb::Registry>(Kind::Registry, registry),
+        Record::StagedPayload(payload) => write::<pb::AccountPayload>(Kind::StagedPayload, payload),
+        Record::Moved(moved) => write::<pb::ForwardingRecord>(Kind::Moved, moved),
+        Record::Suspensions(all) => write::<pb::Suspensions>(Kind::Suspensions, all),
+        Record::Handoff(handoff) => write::<pb::Handoff>(Kind::Handoff, handoff),
+        Record::Map(map) => write::<pb::ShardMap>(Kind::Map, map),
     }
 }
 
@@ -191,75 +197,75 @@ pub fn decode_record(key: &Key, bytes: &Bytes) -> Result<Record, Malformed> {
         Key::Directory(_) => {
             Record::Directory(read::<pb::DirectoryEntry, _>(Kind::Directory, bytes, "directory entry")?)
         }
-        Key::Account(_) => Record::Account(Arc::new(read::<pb::Account, _>(Kind::Account, bytes, "account")?)),
+        Key::Account(_) => Record::Account(read::<pb::Account, _>(Kind::Account, bytes, "account")?),
         Key::Tombstone(..) => Record::Tombstone(read::<pb::Tombstone, _>(Kind::Tombstone, bytes, "tombstone")?),
         Key::Change(..) => Record::Change(read::<pb::SetChange, _>(Kind::Change, bytes, "change")?),
         Key::Outcome(..) => Record::Outcome(read::<pb::TicketOutcome, _>(Kind::Outcome, bytes, "outcome")?),
-        Key::Ticket(_) => Record::Ticket(Arc::new(read::<pb::Ticket, _>(Kind::Ticket, bytes, "ticket")?)),
+        Key::Ticket(_) => Record::Ticket(read::<pb::Ticket, _>(Kind::Ticket, bytes, "ticket")?),
         Key::AccountReply(..) | Key::TicketReply(..) => {
-            Record::Reply(read::<pb::KeptReply, _>(Kind::Reply, bytes, "idempotency record")?)
+            Record::Reply(read::<pb::IdempotencyRecord, _>(Kind::Reply, bytes, "idempotency record")?)
         }
         Key::Timer(_, Timer::Removals(_)) => {
-            Record::Removals(reply::removals_from_proto(unwrap_message(Kind::Removals, bytes, "removals")?)?)
+            Record::Removals(read::<pb::Removals, _>(Kind::Removals, bytes, "removals")?)
         }
         Key::Timer(..) => {
-            unwrap_message::<pb::Unit>(Kind::Timer, bytes, "timer")?;
+            decode_message::<pb::Unit>(&unwrap_record(Kind::Timer, bytes)?, "timer")?;
             Record::Timer
         }
         Key::Outbox(_) => Record::Outbox(read::<pb::OutboxItem, _>(Kind::Outbox, bytes, "outbox item")?),
         Key::Stub(..) | Key::Replayed(_) => Record::Stub(read::<pb::Stub, _>(Kind::Stub, bytes, "stub")?),
-        Key::Deleted(_) => Record::Deleted(unwrap_message::<pb::Deletion>(Kind::Deleted, bytes, "deletion")?.into()),
+        Key::Deleted(_) => Record::Deleted(read::<pb::Deletion, _>(Kind::Deleted, bytes, "deletion")?),
         Key::KeyIndex(..) => {
-            let session = SessionId::from_slice(&unwrap_record(Kind::KeyIndex, bytes)?);
-            Record::KeyIndex(session.ok_or(Malformed("width of a session id"))?)
+            Record::KeyIndex(SessionId::from_proto(unwrap_record(Kind::KeyIndex, bytes)?, "key index")?)
         }
         Key::Handoff(..) => Record::Handoff(read::<pb::Handoff, _>(Kind::Handoff, bytes, "handoff")?),
         Key::Codes(_) => Record::Codes(read::<pb::Codes, _>(Kind::Codes, bytes, "codes")?),
         Key::CodeIndex(..) => Record::CodeIndex(read::<pb::CodeIndex, _>(Kind::CodeIndex, bytes, "code index")?),
         Key::RegionKeys => Record::RegionKeys(read::<pb::RegionKeys, _>(Kind::RegionKeys, bytes, "region keys")?),
-        Key::Revoked(_) => Record::Revoked(read::<pb::Revoked, _>(Kind::Revoked, bytes, "revoked sessions")?),
+        Key::Revoked(_) => Record::Revoked(read::<pb::RevocationBatch, _>(Kind::Revoked, bytes, "revoked sessions")?),
         Key::Registry => Record::Registry(read::<pb::Registry, _>(Kind::Registry, bytes, "nodes")?),
         Key::StagedPayload(_) => {
-            Record::StagedPayload(Box::new(read::<pb::Luggage, _>(Kind::StagedPayload, bytes, "staged account")?))
+            Record::StagedPayload(read::<pb::AccountPayload, _>(Kind::StagedPayload, bytes, "staged account")?)
         }
-        Key::Moved(_) => Record::Moved(read::<pb::Moved, _>(Kind::Moved, bytes, "forwarding record")?),
+        Key::Moved(_) => Record::Moved(read::<pb::ForwardingRecord, _>(Kind::Moved, bytes, "forwarding record")?),
         Key::Suspensions(_) => {
-            let all = unwrap_message::<pb::Suspensions>(Kind::Suspensions, bytes, "suspended sessions")?;
-            Record::Suspensions(account::suspension::list_from_proto(all)?)
+            Record::Suspensions(read::<pb::Suspensions, _>(Kind::Suspensions, bytes, "suspended sessions")?)
         }
     })
 }
 
 pub fn encode_submission(submission: &Submission) -> Bytes {
-    encode_message(&shard_pb::Submission::from(submission))
+    encode::<pb::Submission>(submission)
 }
 
 pub fn decode_submission(bytes: &Bytes) -> Result<Submission, Malformed> {
-    decode_message::<shard_pb::Submission>(bytes, "submission")?.try_into()
+    decode::<pb::Submission, _>(bytes, "submission")
 }
 
 pub fn encode_committed(committed: &CommitResult) -> Bytes {
-    encode_message(&shard_pb::Committed::from(committed))
+    encode::<pb::Committed>(committed)
 }
 
 pub fn decode_committed(bytes: &Bytes) -> Result<CommitResult, Malformed> {
-    decode_message::<shard_pb::Committed>(bytes, "committed")?.try_into()
+    decode::<pb::Committed, _>(bytes, "committed")
 }
 
 pub fn encode_query(query: &Query) -> Bytes {
-    encode_message(&shard_pb::Query::from(query))
+    encode::<pb::Query>(query)
 }
 
 pub fn decode_query(bytes: &Bytes) -> Result<Query, Malformed> {
-    decode_message::<shard_pb::Query>(bytes, "query")?.try_into()
+    let query = decode_message::<pb::Query>(bytes, "query")?;
+    forwarding::check_query_size(&query)?;
+    Query::from_proto(query, "query")
 }
 
 pub fn encode_answer(answer: &Answer) -> Bytes {
-    encode_message(&shard_pb::Answer::from(answer))
+    encode::<pb::Answer>(answer)
 }
 
 pub fn decode_answer(bytes: &Bytes) -> Result<Answer, Malformed> {
-    decode_message::<shard_pb::Answer>(bytes, "answer")?.try_into()
+    decode::<pb::Answer, _>(bytes, "answer")
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -273,11 +279,13 @@ pub struct QueryResult {
 }
 
 pub fn encode_query_result(result: &QueryResult) -> Bytes {
-    encode_message(&shard_pb::Observed::from(result))
+    encode::<pb::Observed>(result)
 }
 
 pub fn decode_query_result(bytes: &Bytes) -> Result<QueryResult, Malformed> {
-    decode_message::<shard_pb::Observed>(bytes, "query result")?.try_into()
+    let result = decode::<pb::Observed, _>(bytes, "query result");
+    mutant!(let result = result.map(crate::mutants::read_suspended_as_ended));
+    result
 }
 
 fn begin_record(format: u8, kind: Kind, payload: usize) -> BytesMut {
@@ -293,29 +301,26 @@ fn finish_record(mut out: BytesMut) -> Bytes {
     out.freeze()
 }
 
-/// Encodes a message as a checksummed record, without an intermediate copy.
-fn wrap_message(kind: Kind, message: &impl Message) -> Bytes {
+/// Encodes a value as a checksummed record of the message `M`, without an intermediate copy.
+fn write<M: Message>(kind: Kind, value: &impl Codec<M>) -> Bytes {
+    let message = value.to_proto();
     let mut out = begin_record(FORMAT, kind, message.encoded_len());
     message.encode_raw(&mut out);
     finish_record(out)
 }
 
-fn read<M: Message + Default, T: TryFrom<M, Error = Malformed>>(
-    kind: Kind,
-    bytes: &Bytes,
-    what: &'static str,
-) -> Result<T, Malformed> {
-    unwrap_message::<M>(kind, bytes, what)?.try_into()
+fn read<M: Message + Default, T: Codec<M>>(kind: Kind, record: &Bytes, what: &'static str) -> Decoded<T> {
+    decode::<M, T>(&unwrap_record(kind, record)?, what)
 }
 
-fn unwrap_message<M: Message + Default>(kind: Kind, bytes: &Bytes, what: &'static str) -> Result<M, Malformed> {
-    decode_message(&unwrap_record(kind, bytes)?, what)
+fn encode<M: Message>(value: &impl Codec<M>) -> Bytes {
+    value.to_proto().encode_to_vec().into()
 }
 
-fn encode_message(message: &impl Message) -> Bytes {
-    message.encode_to_vec().into()
+fn decode<M: Message + Default, T: Codec<M>>(bytes: &Bytes, what: &'static str) -> Decoded<T> {
+    T::from_proto(decode_message(bytes, what)?, what)
 }
 
-fn decode_message<M: Message + Default>(bytes: &Bytes, what: &'static str) -> Result<M, Malformed> {
+fn decode_message<M: Message + Default>(bytes: &Bytes, what: &'static str) -> Decoded<M> {
     M::decode(bytes.clone()).map_err(|_| Malformed(what))
 }

@@ -32,7 +32,7 @@
 //! | 130 RegionKeys | none | cluster, in the metadata shard | RegionKeys |
 //! | 140 Revoked | log index (u64) | revoking entry, for `REVOCATION_TTL_MS` | sign-outs, suspensions, Tick |
 //! | 143 Registry | none | cluster, in the metadata shard | Registry |
-//! | 190 Replayed | session | revocation lost in a recovery, for `REVOCATION_TTL_MS` | recovery repair, Tick |
+//! | 190 Replayed | session | revocation lost in a disaster recovery, for `REVOCATION_TTL_MS` | Repair, Tick |
 //! | 200 StagedPayload | account | staged incoming account | account migration |
 //! | 201 Moved | account | account that migrated away, permanent | account migration |
 //! | 230 Suspensions | account | remote account with suspensions, for `SUSPENSION_MS_MAX` | Suspend, Lift, Tick |
@@ -277,8 +277,7 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
         Key::Directory(account) => push_fields(out, DIRECTORY, Some(account), &[]),
         Key::Account(account) => push_fields(out, ACCOUNT, Some(account), &[]),
         Key::Tombstone(account, session) => {
-            #[cfg(kindred_mutants)]
-            let session = &mutant_tombstone_key(session);
+            kindred_core::mutant!(let session = &crate::mutants::truncate_tombstone_key(session));
             push_fields(out, TOMBSTONE, Some(account), &[session.as_bytes()]);
         }
         Key::Change(account, version) => push_fields(out, CHANGE, Some(account), &[&version.to_be_bytes()]),
@@ -305,17 +304,6 @@ fn push_record_key(out: &mut Vec<u8>, key: &Key) {
         Key::Revoked(log_index) => push_fields(out, REVOKED, None, &[&log_index.to_be_bytes()]),
         Key::Replayed(session) => push_fields(out, REPLAYED, None, &[session.as_bytes()]),
     }
-}
-
-/// Keeps only four bits, so that keys collide among the ten or so sessions that a simulated account ends.
-#[cfg(kindred_mutants)]
-fn mutant_tombstone_key(session: &SessionId) -> SessionId {
-    if !kindred_core::mutants::is("tombstone-key-truncated") {
-        return *session;
-    }
-    let mut head = [0; SessionId::LEN];
-    head[0] = session.0[0] & 0xF0;
-    SessionId(head)
 }
 
 fn push_timer(out: &mut Vec<u8>, timer: &Timer) {

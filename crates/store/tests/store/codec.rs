@@ -1,9 +1,11 @@
 use std::fmt::Debug;
 
 use bytes::Bytes;
+use kindred_core::limits::SESSIONS_PER_QUERY_MAX;
 use kindred_core::model::Rejection;
 use kindred_core::state_machine::command::{Command, Decision};
 use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::{self, Kind, Malformed, QueryResult};
 
@@ -181,6 +183,18 @@ fn unknown_command_is_malformed() {
     // Tick is field 16; 39 is unassigned.
     let changed = patched(&bytes, &[0x82, 0x01, 0], &[0xBA, 0x02, 0]);
     assert_eq!(codec::decode_entry(&changed), Err(Malformed("variant of a command")));
+}
+
+#[test]
+fn query_with_too_many_sessions_is_malformed() {
+    let refused = Some(Malformed("number of sessions in a query"));
+    for (count, error) in [(SESSIONS_PER_QUERY_MAX, None), (SESSIONS_PER_QUERY_MAX + 1, refused)] {
+        let (account, session) = (samples::account_id(), samples::primary().id);
+        for query in [Query::Sessions(vec![(account, session); count]), Query::FindSessions(None, vec![session; count])]
+        {
+            assert_eq!(codec::decode_query(&codec::encode_query(&query)).err(), error);
+        }
+    }
 }
 
 #[test]

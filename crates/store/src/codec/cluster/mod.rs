@@ -1,7 +1,7 @@
-//! Protobuf conversions for cluster metadata, migrations and recovery.
+//! Cluster metadata, migrations and disaster recovery.
 
-pub(crate) mod account_migration;
-pub(crate) mod recovery;
+mod account_migration;
+mod disaster_recovery;
 mod region_keys;
 mod registry;
 mod rollouts;

@@ -3,38 +3,25 @@
 use kindred_core::id::SessionId;
 use kindred_core::model::Receipt;
 
-use crate::codec::Malformed;
-use crate::codec::convert::{id, ids, raw, raws};
-use crate::proto::storage::v1 as pb;
+use crate::codec::{Codec, Decoded, Malformed};
+use crate::proto as pb;
 
-impl From<&Receipt> for pb::Receipt {
-    fn from(receipt: &Receipt) -> Self {
-        let (sessions_before, sessions_after) = (raws(&receipt.sessions_before), raws(&receipt.sessions_after));
-        Self { sessions_before, sessions_after, ..without_sessions(receipt) }
+impl Codec<pb::Receipt> for Receipt {
+    fn to_proto(&self) -> pb::Receipt {
+        let (sessions_before, sessions_after) = (self.sessions_before.to_proto(), self.sessions_after.to_proto());
+        pb::Receipt { sessions_before, sessions_after, ..without_sessions(self) }
     }
-}
 
-/// Encodes only `sessions_before`, provided that `sessions_after` follows from it.
-pub(super) fn packed_receipt(receipt: &Receipt) -> pb::Receipt {
-    let Receipt { session, sessions_before: before, sessions_after: after, .. } = receipt;
-    let replaced = before.iter().zip(after).position(|(before, after)| before != after);
-    if !sessions_after(before, replaced, *session).eq(after.iter().copied()) {
-        return receipt.into();
-    }
-    let mut packed = Vec::with_capacity(before.len() * SessionId::LEN);
-    before.iter().for_each(|session| packed.extend_from_slice(session.as_bytes()));
-    let replaced_position = replaced.map(|position| u32::try_from(position).unwrap_or(u32::MAX));
-    pb::Receipt { packed_before: Some(packed.into()), replaced_position, ..without_sessions(receipt) }
-}
-
-impl TryFrom<pb::Receipt> for Receipt {
-    type Error = Malformed;
-    fn try_from(receipt: pb::Receipt) -> Result<Self, Malformed> {
-        let session = id(&receipt.session)?;
+    fn from_proto(receipt: pb::Receipt, what: &'static str) -> Decoded<Self> {
+        let pb::Receipt { seq, version_before, version_after, log_index, .. } = receipt;
+        let (session, digest_after) =
+            (Codec::from_proto(receipt.session, what)?, Codec::from_proto(receipt.digest_after, what)?);
         let replaced = receipt.replaced_position.map(|position| usize::try_from(position).unwrap_or(usize::MAX));
         let has_lists = !receipt.sessions_before.is_empty() || !receipt.sessions_after.is_empty();
         let (sessions_before, sessions_after) = match receipt.packed_before.as_deref().map(<[u8]>::as_chunks) {
-            None if replaced.is_none() => (ids(&receipt.sessions_before)?, ids(&receipt.sessions_after)?),
+            None if replaced.is_none() => {
+                (Codec::from_proto(receipt.sessions_before, what)?, Codec::from_proto(receipt.sessions_after, what)?)
+            }
             Some((packed, [])) if !has_lists && replaced.is_none_or(|position| position < packed.len()) => {
                 let before: Vec<_> = packed.iter().copied().map(SessionId).collect();
                 let after = sessions_after(&before, replaced, session).collect();
@@ -42,8 +29,6 @@ impl TryFrom<pb::Receipt> for Receipt {
             }
             _ => return Err(Malformed("sessions of a receipt")),
         };
-        let (digest_after, pb::Receipt { seq, version_before, version_after, log_index, .. }) =
-            (id(&receipt.digest_after)?, receipt);
         Ok(Self {
             session,
             seq,
@@ -57,6 +42,21 @@ impl TryFrom<pb::Receipt> for Receipt {
     }
 }
 
+required!(Receipt = pb::Receipt);
+
+/// Encodes only `sessions_before`, provided that `sessions_after` follows from it.
+pub(super) fn packed_receipt(receipt: &Receipt) -> pb::Receipt {
+    let Receipt { session, sessions_before: before, sessions_after: after, .. } = receipt;
+    let replaced = before.iter().zip(after).position(|(before, after)| before != after);
+    if !sessions_after(before, replaced, *session).eq(after.iter().copied()) {
+        return receipt.to_proto();
+    }
+    let mut packed = Vec::with_capacity(before.len() * SessionId::LEN);
+    before.iter().for_each(|session| packed.extend_from_slice(session.as_bytes()));
+    let replaced_position = replaced.map(|position| u32::try_from(position).unwrap_or(u32::MAX));
+    pb::Receipt { packed_before: Some(packed.into()), replaced_position, ..without_sessions(receipt) }
+}
+
 fn sessions_after(before: &[SessionId], replaced: Option<usize>, new: SessionId) -> impl Iterator<Item = SessionId> {
     let kept = before.iter().enumerate().filter(move |(position, _)| Some(*position) != replaced);
     kept.map(|(_, session)| *session).chain([new])
@@ -64,6 +64,6 @@ fn sessions_after(before: &[SessionId], replaced: Option<usize>, new: SessionId)
 
 fn without_sessions(receipt: &Receipt) -> pb::Receipt {
     let Receipt { seq, version_before, version_after, log_index, .. } = *receipt;
-    let (session, digest_after) = (raw(&receipt.session), raw(&receipt.digest_after));
+    let (session, digest_after) = (receipt.session.to_proto(), receipt.digest_after.to_proto());
     pb::Receipt { session, seq, version_before, version_after, digest_after, log_index, ..pb::Receipt::default() }
 }

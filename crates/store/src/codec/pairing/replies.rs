@@ -5,29 +5,26 @@ use kindred_core::id::{RequestId, ShardId};
 use kindred_core::limits::TICKET_REPLIES_MAX;
 use kindred_core::model::{InlineReply, TicketReplies};
 
-use crate::codec::Malformed;
-use crate::proto::storage::v1 as pb;
+use crate::codec::{Codec, Decoded, Malformed};
+use crate::proto as pb;
 
 const REPLY_BYTES: usize = 44;
 /// Stands for the ticket's own shard. No shard has this id.
 const OWN_SHARD: u32 = crate::keys::NODE.0;
 
-impl From<&TicketReplies> for pb::TicketReplies {
-    fn from(replies: &TicketReplies) -> Self {
-        let mut inline = Vec::with_capacity(replies.inline.len() * REPLY_BYTES);
-        for reply in &replies.inline {
+impl Codec<pb::TicketReplies> for TicketReplies {
+    fn to_proto(&self) -> pb::TicketReplies {
+        let mut inline = Vec::with_capacity(self.inline.len() * REPLY_BYTES);
+        for reply in &self.inline {
             inline.put_slice(reply.request.as_bytes());
             inline.put_slice(&reply.command_hash);
             inline.put_u64(reply.log_index);
             inline.put_u32(reply.shard.map_or(OWN_SHARD, |shard| shard.0));
         }
-        Self { inline: inline.into(), has_overflow: replies.has_overflow }
+        pb::TicketReplies { inline: inline.into(), has_overflow: self.has_overflow }
     }
-}
 
-impl TryFrom<pb::TicketReplies> for TicketReplies {
-    type Error = Malformed;
-    fn try_from(replies: pb::TicketReplies) -> Result<Self, Malformed> {
+    fn from_proto(replies: pb::TicketReplies, _: &'static str) -> Decoded<Self> {
         match replies.inline.as_chunks() {
             (all, []) if all.len() <= TICKET_REPLIES_MAX => {
                 Ok(Self { inline: all.iter().map(read_reply).collect(), has_overflow: replies.has_overflow })

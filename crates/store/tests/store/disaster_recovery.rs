@@ -1,4 +1,4 @@
-//! Round-trip and golden tests for post-recovery repair.
+//! Round-trip and golden tests for the repair after a disaster recovery.
 
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::id::{PublicKey, SessionId, ShardId};
