@@ -13,26 +13,30 @@
 //! - The frontend decides nothing about a session. It relays the shards' decisions.
 //! - A shard that fails to answer never results in a claim about a session's state.
 //!
-//! Start with `context`, which all services share, then `pairing::approve` and `session::validate`. Each gRPC package
-//! has a folder: `account`, `pairing`, `session`, `handoff`, `status`, `edge` and `admin`. `middleware` wraps them all,
-//! and `admission` decides which calls run under load.
+//! Start with `pairing::approve` and `session::validate`. Each service is one struct in the folder of its subject, and
+//! its fields are the subsystems that it calls. `routing` reaches the shards, `request` checks proofs and builds
+//! submissions, and `admission` decides which calls run under load. `middleware` wraps all services.
 
 mod account;
 mod admin;
 mod admission;
-mod context;
-pub mod edge;
+mod disaster_recovery;
 mod handoff;
 mod linking;
 pub mod log_limiter;
 pub mod metrics;
 pub mod middleware;
+#[cfg(kindred_mutants)]
+mod mutants;
 mod pairing;
-mod principal;
-mod recovery;
 pub mod reflection;
+mod request;
+mod revocations;
+mod routing;
 mod session;
 mod status;
+mod subsystems;
+pub mod tokens;
 
 use std::sync::{Arc, LazyLock};
 
@@ -58,10 +62,26 @@ use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
 use tonic::codec::CompressionEncoding::Gzip;
 use tower::ServiceExt as _;
 
+use crate::account::AccountService;
 use crate::account::account_recovery::AccountRecoveryService;
-use crate::edge::signing::{NoVault, TokenSigner};
+use crate::admin::AdminService;
+use crate::admin::backups::BackupsService;
+use crate::admin::bootstrap::BootstrapService;
+use crate::admin::listing::AccountsService;
+use crate::admin::placement::PlacementService;
+use crate::handoff::HandoffService;
+use crate::linking::LinkingService;
+use crate::linking::controller::RolloutController;
 use crate::middleware::operator_log::Logged;
 use crate::middleware::router::Services;
+use crate::pairing::PairingService;
+use crate::revocations::RevocationsService;
+use crate::session::SessionService;
+use crate::session::nonces::NoncesService;
+use crate::status::StatusService;
+use crate::subsystems::Subsystems;
+use crate::tokens::keys::KeysService;
+use crate::tokens::signing::{NoVault, TokenSigner};
 
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -115,30 +135,34 @@ pub fn services_and_controller(
     limits: ServiceLimits,
 ) -> (Services, BoxFuture<'static, ()>) {
     metrics::describe();
-    let ctx = context::ServiceContext::new(shards, failpoints, env, signing, &limits);
-    let (logged, bytes_max) = (Logged(ctx.clone()), limits.request_bytes_max);
-    let recovery = AccountRecoveryService { ctx: ctx.clone(), wait: limits.account_recovery_wait };
-    let handoff = handoff::HandoffService::new(ctx.clone());
-    let controller = Box::pin(linking::controller::run(ctx.clone()));
-    // tonic applies the size limit both before and after decompression.
+    let shared = &Subsystems::new(shards, failpoints, env, signing, &limits);
+    // tonic applies the size limit both before and after decompression. Its servers have no common trait for this.
+    macro_rules! server {
+        ($server:ident, $service:expr) => {
+            server!($server, $service, limits.request_bytes_max)
+        };
+        ($server:ident, $service:expr, $bytes_max:expr) => {
+            $server::new(Logged($service)).accept_compressed(Gzip).max_decoding_message_size($bytes_max)
+        };
+    }
     let services = REFLECTION
         .clone()
-        .with(AdminServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(IMPORT_BYTES_MAX))
-        .with(AccountsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(BootstrapServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(BackupsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(LinkingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(PlacementServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(AccountServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(AccountRecoveryServer::new(Logged(recovery)).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(SessionServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(RevocationsServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(PairingServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(NoncesServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(StatusServer::new(logged.clone()).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(HandoffServer::new(Logged(handoff)).accept_compressed(Gzip).max_decoding_message_size(bytes_max))
-        .with(KeysServer::new(logged).accept_compressed(Gzip).max_decoding_message_size(bytes_max));
-    (services.public(limits.call_timeout), controller)
+        .with(server!(AdminServer, AdminService::new(shared), IMPORT_BYTES_MAX))
+        .with(server!(AccountsServer, AccountsService::new(shared)))
+        .with(server!(BootstrapServer, BootstrapService::new(shared)))
+        .with(server!(BackupsServer, BackupsService::new(shared)))
+        .with(server!(LinkingServer, LinkingService::new(shared)))
+        .with(server!(PlacementServer, PlacementService::new(shared)))
+        .with(server!(AccountServer, AccountService::new(shared)))
+        .with(server!(AccountRecoveryServer, AccountRecoveryService::new(shared, limits.account_recovery_wait)))
+        .with(server!(SessionServer, SessionService::new(shared)))
+        .with(server!(RevocationsServer, RevocationsService::new(shared)))
+        .with(server!(PairingServer, PairingService::new(shared, limits.call_timeout)))
+        .with(server!(NoncesServer, NoncesService::new(shared)))
+        .with(server!(StatusServer, StatusService::new(shared)))
+        .with(server!(HandoffServer, HandoffService::new(shared)))
+        .with(server!(KeysServer, KeysService::new(shared)));
+    (services.public(limits.call_timeout), Box::pin(RolloutController::new(shared).run()))
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.

@@ -9,8 +9,8 @@ use axum::response::{IntoResponse as _, Response};
 use axum::routing::post;
 use http::{HeaderMap, Method, StatusCode, Uri, header};
 use kindred_core::env::Env;
-use kindred_frontend::edge::keys::TOKEN_PATH;
-use kindred_frontend::edge::signing::TokenSigner;
+use kindred_frontend::tokens::keys::TOKEN_PATH;
+use kindred_frontend::tokens::signing::TokenSigner;
 use kindred_wire::net::{Listener, Net};
 
 pub struct Options {

@@ -1,5 +1,6 @@
 //! The `kindred.account.v1.AccountRecovery` service. The caller, a gateway, has verified who owns the account.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::account::account_recovery::{
@@ -18,17 +19,26 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::{Failure, WHY};
 use tonic::{Request, Response, Status};
 
-use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid, reply, unexpected};
-use crate::linking::incident::Confirmation;
+use crate::linking::incident::{Confirmation, Incidents};
+use crate::request::proofs::Proofs;
+use crate::request::reply::{NonceResult, invalid, reply, unexpected};
+use crate::request::submission::SignedRequest;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
 
 /// Attempts at completing a recovery while the sessions that it ends keep changing.
 const COMPLETE_ATTEMPTS_MAX: u32 = 3;
 
-#[derive(Clone)]
 pub(crate) struct AccountRecoveryService {
-    pub(crate) ctx: ServiceContext,
+    router: Arc<ShardRouter>,
+    versions: Arc<VersionChecks>,
+    accounts: Arc<AccountRouter>,
+    proofs: Arc<Proofs>,
+    incidents: Incidents,
     /// The waiting period; `None` if account recovery is disabled.
-    pub(crate) wait: Option<Duration>,
+    wait: Option<Duration>,
 }
 
 #[tonic::async_trait]
@@ -58,6 +68,17 @@ impl pb::account_recovery_server::AccountRecovery for AccountRecoveryService {
 }
 
 impl AccountRecoveryService {
+    pub(crate) fn new(shared: &Subsystems, wait: Option<Duration>) -> Self {
+        Self {
+            router: shared.router.clone(),
+            versions: shared.versions.clone(),
+            accounts: shared.accounts.clone(),
+            proofs: shared.proofs.clone(),
+            incidents: Incidents::new(shared),
+            wait,
+        }
+    }
+
     async fn start(&self, request: pb::StartRecoveryRequest) -> NonceResult<pb::StartRecoveryReply> {
         let device = convert::decode_device(request.device)?;
         let (signed, account, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
@@ -65,7 +86,7 @@ impl AccountRecoveryService {
         let wait_ms = u64::try_from(self.enabled_wait()?.as_millis()).unwrap_or(u64::MAX);
         let step = AccountRecoveryStep::Start { device_key, device, end_companions: request.end_companions, wait_ms };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
-        match self.ctx.submit_account(&account, &request.home_region, submission).await? {
+        match self.accounts.submit(&account, &request.home_region, submission).await? {
             (Outcome::AccountRecovery(Some(recovery)), committed) => {
                 let recovery = Some(to_proto(&recovery, committed.shard_time_ms));
                 Ok((pb::StartRecoveryReply { recovery }, committed.nonce))
@@ -82,15 +103,15 @@ impl AccountRecoveryService {
     ) -> NonceResult<Progress> {
         let (signed, id, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
         self.check_version().await?;
-        if !self.ctx.is_valid_proof(&device_key, METHOD_COMPLETE, &signed.proof, &complete_hash(&id, &device_key)) {
+        if !self.proofs.is_valid(&device_key, METHOD_COMPLETE, &signed.proof, &complete_hash(&id, &device_key)) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         for _ in 0..COMPLETE_ATTEMPTS_MAX {
-            let (home, account, read) = self.ctx.account(&id, &request.home_region).await?;
-            let home_region = self.ctx.region_name(home);
+            let (home, account, read) = self.accounts.read(&id, &request.home_region).await?;
+            let home_region = self.router.region_name(home);
             let progress = match account.recovery_status(&device_key, read.shard_time_ms) {
                 RecoveryStatus::Ready(recovery) => {
-                    self.ctx.require_confirmation(confirmation, (&id, home), signed.proof.request).await?;
+                    self.incidents.require_confirmation(confirmation, &id, home, signed.proof.request).await?;
                     match self.replace_primary(&signed, &account, recovery, &home_region).await {
                         Err(failure) if failure.reason == Reason::SetVersionConflict => continue,
                         result => return result,
@@ -103,7 +124,7 @@ impl AccountRecoveryService {
                 RecoveryStatus::Absent => Ok(unfinished(None, read.shard_time_ms)),
                 RecoveryStatus::KeyLinked(session) => Err(Rejection::DeviceKeyAlreadyLinked { session }),
             };
-            let nonce = self.ctx.check_nonce(read.shard, &signed.proof.nonce).await?;
+            let nonce = self.proofs.check_nonce(read.shard, &signed.proof.nonce).await?;
             return Ok((progress.map_err(|rejection| Failure::from(&rejection))?, nonce));
         }
         let failure = Failure::new(Reason::Overloaded).with(kindred_wire::status::SCOPE, "account");
@@ -122,7 +143,7 @@ impl AccountRecoveryService {
         let ends = recovery.sessions_to_end(account).iter().map(|session| session.id).collect();
         let step = AccountRecoveryStep::Complete { device_key: recovery.device_key, ends };
         let submission = signed.submission(Command::AccountRecovery { account: account.id.clone(), step });
-        let (outcome, committed) = self.ctx.submit_account(&account.id, home_region, submission).await?;
+        let (outcome, committed) = self.accounts.submit(&account.id, home_region, submission).await?;
         let progress = match outcome {
             Outcome::Replaced { session, auth_epoch, .. } => recovered(session, auth_epoch, home_region),
             Outcome::AccountRecovery(recovery) => unfinished(recovery.as_deref(), committed.shard_time_ms),
@@ -141,7 +162,7 @@ impl AccountRecoveryService {
         self.check_version().await?;
         let step = AccountRecoveryStep::Cancel { recovery };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
-        match self.ctx.submit_account(&account, &request.home_region, submission).await? {
+        match self.accounts.submit(&account, &request.home_region, submission).await? {
             (Outcome::AccountRecovery(objected), committed) => {
                 Ok((pb::CancelRecoveryReply { cancelled: objected.is_some() }, committed.nonce))
             }
@@ -150,7 +171,7 @@ impl AccountRecoveryService {
     }
 
     async fn check_version(&self) -> Result<(), Failure> {
-        self.ctx.require_version(ClusterVersion::ACCOUNT_RECOVERY, "account recovery").await
+        self.versions.require(ClusterVersion::ACCOUNT_RECOVERY, "account recovery").await
     }
 
     fn enabled_wait(&self) -> Result<Duration, Failure> {

@@ -1,5 +1,7 @@
 //! Account management: companion limit, lock, pin, key rotation, primary replacement and deletion.
 
+use std::sync::Arc;
+
 use http::Extensions;
 use kindred_core::limits::{COMPANION_LIMIT_MAX, COMPANION_LIMIT_MIN};
 use kindred_core::model::Role;
@@ -11,11 +13,25 @@ use kindred_wire::pb::session::v1 as session;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
-use crate::context::{NonceResult, ServiceContext, SignedRequest, feed_position, invalid, unexpected};
-use crate::linking::incident::Confirmation;
-use crate::principal::{RequestPrincipal, possession_proof};
+use crate::linking::incident::{Confirmation, Incidents};
+use crate::request::principal::{RequestPrincipal, possession_proof};
+use crate::request::reply::{NonceResult, feed_position, invalid, unexpected};
+use crate::request::submission::SignedRequest;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::subsystems::Subsystems;
 
-impl ServiceContext {
+pub(crate) struct AccountManager {
+    router: Arc<ShardRouter>,
+    accounts: Arc<AccountRouter>,
+    incidents: Incidents,
+}
+
+impl AccountManager {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self { router: shared.router.clone(), accounts: shared.accounts.clone(), incidents: Incidents::new(shared) }
+    }
+
     pub(crate) async fn change_limit(
         &self,
         extensions: &Extensions,
@@ -28,7 +44,7 @@ impl ServiceContext {
         }
         let command = Command::SetLimit { account: principal.account().clone(), limit: request.limit };
         let (_, committed) =
-            self.submit_account(principal.account(), &request.home_region, principal.submission(command)).await?;
+            self.accounts.submit(principal.account(), &request.home_region, principal.submission(command)).await?;
         Ok((account::SetLimitReply { log_index: committed.log_index }, committed.nonce))
     }
 
@@ -36,13 +52,14 @@ impl ServiceContext {
     pub(crate) async fn lock_account(
         &self,
         extensions: &Extensions,
-        (id, request_id): (&[u8], &[u8]),
+        id: &[u8],
+        request_id: &[u8],
         home_region: &str,
         locked: bool,
     ) -> Result<(u64, u64, u64), Failure> {
         let principal = RequestPrincipal::from_request(extensions, None, id, request_id)?;
         let command = Command::Lock { account: principal.account().clone(), locked };
-        match self.submit_account(principal.account(), home_region, principal.submission(command)).await? {
+        match self.accounts.submit(principal.account(), home_region, principal.submission(command)).await? {
             (Outcome::Locked { auth_epoch, set_version, .. }, committed) => {
                 Ok((auth_epoch, set_version, committed.log_index))
             }
@@ -69,16 +86,16 @@ impl ServiceContext {
         }
         let caller = principal.session();
         let (home, found, _) =
-            self.account_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
-        self.require_confirmation(confirmation, (principal.account(), home), principal.request()).await?;
+            self.accounts.read_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
+        self.incidents.require_confirmation(confirmation, principal.account(), home, principal.request()).await?;
         let to_end = found.sessions.iter().filter(|s| s.role == Role::Primary || !keep_companions);
         let ends = to_end.map(|s| s.id).collect();
         let account = principal.account().clone();
         let command = Command::ReplacePrimary { account, device_key, device, keep_companions, ends };
         let mut submission = principal.submission(command);
         submission.possession = Some(possession);
-        let home_region = self.region_name(home);
-        match self.submit_account(principal.account(), &home_region, submission).await? {
+        let home_region = self.router.region_name(home);
+        match self.accounts.submit(principal.account(), &home_region, submission).await? {
             (Outcome::Replaced { session, tombstones, set_version, auth_epoch }, committed) => {
                 let reply = account::ReplacePrimaryReply {
                     session: convert::raw(session.as_bytes()),
@@ -104,13 +121,13 @@ impl ServiceContext {
     ) -> NonceResult<account::DeleteReply> {
         let principal =
             RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
-        let set_version = match self.account(principal.account(), &request.home_region).await {
+        let set_version = match self.accounts.read(principal.account(), &request.home_region).await {
             Ok((_, found, _)) => found.set_version,
             Err(failure) if failure.reason == Reason::AccountNotFound => 0,
             Err(failure) => return Err(failure),
         };
         let command = Command::Delete { account: principal.account().clone(), set_version };
-        match self.submit_account(principal.account(), &request.home_region, principal.submission(command)).await? {
+        match self.accounts.submit(principal.account(), &request.home_region, principal.submission(command)).await? {
             (Outcome::Deleted { stubs, set_version }, committed) => {
                 let (stubs, log_index) = (stubs.iter().map(convert::stub).collect(), committed.log_index);
                 let position = feed_position(&committed);
@@ -130,7 +147,7 @@ impl ServiceContext {
         let session = convert::session_id(&request.session, "session")?;
         let command = Command::Pin { account: principal.account().clone(), session, pinned: request.pinned };
         let result =
-            self.submit_account(principal.account(), &request.home_region, principal.submission(command)).await?;
+            self.accounts.submit(principal.account(), &request.home_region, principal.submission(command)).await?;
         let (session, set_version, committed) = changed_session(result)?;
         let reply = session::PinReply { session: Some(session), log_index: committed.log_index, set_version };
         Ok((reply, committed.nonce))
@@ -147,7 +164,7 @@ impl ServiceContext {
         let command = Command::RotateDeviceKey { account: account.clone(), session, device_key };
         let mut submission = signed.submission(command);
         submission.possession = Some(possession);
-        let result = self.submit_account(&account, &request.home_region, submission).await?;
+        let result = self.accounts.submit(&account, &request.home_region, submission).await?;
         let (session, set_version, committed) = changed_session(result)?;
         let (session, log_index) = (Some(session), committed.log_index);
         Ok((session::RotateDeviceKeyReply { session, log_index, set_version }, committed.nonce))

@@ -1,19 +1,33 @@
 //! The `kindred.admin.v1.Backups` service. Only operators are authorized to call it.
 
+use std::sync::Arc;
+
 use futures::TryStreamExt as _;
+use kindred_core::env::Env;
 use kindred_wire::pb::admin::v1 as pb;
-use kindred_wire::shards::BackupMessages;
+use kindred_wire::shards::{BackupMessages, NodeControl};
 use tonic::{Request, Response, Status};
 
-use crate::context::ServiceContext;
+use crate::subsystems::Subsystems;
+
+pub(crate) struct BackupsService {
+    env: Env,
+    node: Arc<dyn NodeControl>,
+}
+
+impl BackupsService {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self { env: shared.env.clone(), node: shared.shards.clone() }
+    }
+}
 
 #[tonic::async_trait]
-impl pb::backups_server::Backups for ServiceContext {
+impl pb::backups_server::Backups for BackupsService {
     type TakeBackupStream = BackupMessages;
 
     async fn take_backup(&self, _: Request<pb::TakeBackupRequest>) -> Result<Response<BackupMessages>, Status> {
-        let clock = self.env().clock.clone();
-        let messages = self.shards().backup().await?.inspect_ok(move |message| {
+        let clock = self.env.clock.clone();
+        let messages = self.node.backup().await?.inspect_ok(move |message| {
             if matches!(message.part, Some(pb::take_backup_reply::Part::Trailer(_))) {
                 ::metrics::gauge!(crate::metrics::BACKUP_TIMESTAMP).set(clock.wall_ms() as f64 / 1_000.0);
             }

@@ -5,6 +5,7 @@
 //! **Invariant:** a page has every account that exists throughout the call, from its `after` to its `next`.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use futures::{StreamExt as _, TryStreamExt as _};
 use kindred_core::account::listing::{AccountPage, Selection};
@@ -20,7 +21,10 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use crate::context::{ServiceContext, invalid, unexpected};
+use crate::request::reply::{invalid, unexpected};
+use crate::routing::ShardRouter;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
 
 const PAGE_SIZE_DEFAULT: usize = 100;
 /// How many shards are read concurrently.
@@ -36,8 +40,13 @@ struct Merged {
     complete_to: Option<AccountId>,
 }
 
+pub(crate) struct AccountsService {
+    router: Arc<ShardRouter>,
+    versions: Arc<VersionChecks>,
+}
+
 #[tonic::async_trait]
-impl pb::accounts_server::Accounts for ServiceContext {
+impl pb::accounts_server::Accounts for AccountsService {
     async fn list_accounts(
         &self,
         request: Request<pb::ListAccountsRequest>,
@@ -46,7 +55,11 @@ impl pb::accounts_server::Accounts for ServiceContext {
     }
 }
 
-impl ServiceContext {
+impl AccountsService {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self { router: shared.router.clone(), versions: shared.versions.clone() }
+    }
+
     async fn account_page(&self, request: pb::ListAccountsRequest) -> Result<pb::ListAccountsReply, Failure> {
         let (prefix, after) = (optional_id(&request.prefix, "prefix")?, optional_id(&request.after, "after")?);
         let size = match usize::try_from(request.page_size) {
@@ -54,9 +67,10 @@ impl ServiceContext {
             Ok(size) if size <= ACCOUNTS_SCANNED_MAX => size,
             _ => return Err(invalid("page_size")),
         };
-        let region = (!request.region.is_empty()).then(|| self.known_region(&request.region, "region")).transpose()?;
-        self.require_version(ClusterVersion::ACCOUNT_LISTING, "listing accounts").await?;
-        let map = self.shards().map();
+        let region =
+            (!request.region.is_empty()).then(|| self.router.known_region(&request.region, "region")).transpose()?;
+        self.versions.require(ClusterVersion::ACCOUNT_LISTING, "listing accounts").await?;
+        let map = self.router.shards().map();
         let shards = map.shards().into_iter().filter_map(|(shard, home)| Some((shard, home?, map.slots(shard))));
         let shards = shards.filter(|(_, home, slots)| !slots.is_empty() && region.is_none_or(|only| only == *home));
         let shards: Vec<_> = shards.collect();
@@ -85,7 +99,7 @@ impl ServiceContext {
         for ((shard, home, slots), page) in shards.iter().zip(pages) {
             let all = covered.entry(*home).or_default();
             *all = all.with(&page.owned.unwrap_or(*slots));
-            merged.add(page, *shard, &self.region_name(*home));
+            merged.add(page, *shard, &self.router.region_name(*home));
         }
         // Slots changed owner between two reads, or this node's shard map is out of date.
         if covered.values().any(|slots| slots.count() < u32::from(Slot::COUNT)) {
@@ -95,7 +109,7 @@ impl ServiceContext {
     }
 
     async fn read_shard(&self, shard: ShardId, selection: Selection) -> Result<AccountPage, Failure> {
-        match self.query(shard, Query::ListAccounts(selection), Consistency::Linearizable).await?.answer {
+        match self.router.query(shard, Query::ListAccounts(selection), Consistency::Linearizable).await?.answer {
             Answer::ListAccounts(page) => Ok(*page),
             _ => Err(unexpected()),
         }

@@ -1,6 +1,7 @@
 //! The `kindred.admin.v1.Placement` service, and the part of the topology that describes assignments and balance.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kindred_core::cluster::assignment::{Assignment, ReplicaPolicy};
 use kindred_core::cluster::balance::{Cluster, NodeHealth, is_needed};
@@ -11,28 +12,52 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_core::limits::LEARNERS_MAX;
 use kindred_core::state_machine::command::Command;
-use kindred_wire::pb::admin::v1::{self as pb, placement_server};
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::pb::admin::v1::placement_server;
 use kindred_wire::shards::LocalView;
 use tonic::{Request, Response, Status};
 
-use crate::context::{ServiceContext, invalid};
-use crate::principal::require_operator;
+use super::slot_migration::SlotMigrations;
+use crate::request::principal::require_operator;
+use crate::request::reply::invalid;
+use crate::routing::ShardRouter;
+use crate::routing::metadata::Metadata;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
+
+pub(crate) struct PlacementService {
+    router: Arc<ShardRouter>,
+    metadata: Arc<Metadata>,
+    versions: Arc<VersionChecks>,
+    slot_migrations: SlotMigrations,
+}
+
+impl PlacementService {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self {
+            router: shared.router.clone(),
+            metadata: shared.metadata.clone(),
+            versions: shared.versions.clone(),
+            slot_migrations: SlotMigrations::new(shared),
+        }
+    }
+}
 
 #[tonic::async_trait]
-impl placement_server::Placement for ServiceContext {
+impl placement_server::Placement for PlacementService {
     async fn set_replica_policy(
         &self,
         request: Request<pb::SetReplicaPolicyRequest>,
     ) -> Result<Response<pb::SetReplicaPolicyReply>, Status> {
         let operator = require_operator(request.extensions())?;
         let pb::SetReplicaPolicyRequest { region, learners, is_confined } = request.get_ref();
-        let region = self.known_region(region, "region")?;
+        let region = self.router.known_region(region, "region")?;
         let learners = learners.map(|count| {
             u8::try_from(count).ok().filter(|count| *count <= LEARNERS_MAX).ok_or_else(|| invalid("learners"))
         });
         let policy = ReplicaPolicy { learners: learners.transpose()?, is_confined: *is_confined };
-        self.require_version(ClusterVersion::PARTIAL_PLACEMENT, "a replica policy").await?;
-        self.submit_directory(&operator, Command::Registry(RegistryStep::ReplicaPolicy { region, policy })).await?;
+        self.versions.require(ClusterVersion::PARTIAL_PLACEMENT, "a replica policy").await?;
+        self.metadata.submit(&operator, Command::Registry(RegistryStep::ReplicaPolicy { region, policy })).await?;
         Ok(Response::new(pb::SetReplicaPolicyReply {}))
     }
 
@@ -41,7 +66,7 @@ impl placement_server::Placement for ServiceContext {
         request: Request<pb::AbortSlotTransferRequest>,
     ) -> Result<Response<pb::AbortSlotTransferReply>, Status> {
         require_operator(request.extensions())?;
-        self.abort_slot_migration(request.get_ref().map_epoch).await?;
+        self.slot_migrations.abort(request.get_ref().map_epoch).await?;
         Ok(Response::new(pb::AbortSlotTransferReply {}))
     }
 }

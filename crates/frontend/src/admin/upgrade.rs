@@ -1,27 +1,44 @@
 //! Operator RPCs for the cluster's status, its version and the settings that its nodes share.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
-use kindred_core::cluster::settings::{self, Settings};
+use kindred_core::cluster::settings;
+use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::id::RequestId;
-use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::mutant;
+use kindred_core::state_machine::command::Command;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::shards::{LocalView, NodeInfo};
 use kindred_wire::status::Failure;
 use kindred_wire::token::{ISSUER_BYTES_MAX, is_valid_issuer};
 
-use crate::context::{ServiceContext, invalid, trusted_submission};
+use super::topology::Topology;
+use crate::request::reply::invalid;
+use crate::request::submission::cluster_submission;
+use crate::routing::ShardRouter;
+use crate::routing::metadata::Metadata;
+use crate::subsystems::Subsystems;
 
-impl ServiceContext {
+pub(super) struct Upgrades {
+    router: Arc<ShardRouter>,
+    metadata: Arc<Metadata>,
+    topology: Topology,
+}
+
+impl Upgrades {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), topology: Topology::new(shared) }
+    }
+
     pub(super) async fn cluster_status(&self) -> Result<pb::GetClusterStatusReply, Failure> {
-        let current = futures::future::try_join(self.registry(), self.authoritative_map()).await.ok();
-        let (view, is_stale) = (self.shards().local_view(), current.is_none());
-        let (registry, map) = current.unwrap_or_else(|| (Registry::clone(&view.registry), self.shards().map()));
+        let current = futures::future::try_join(self.metadata.registry(), self.metadata.map()).await.ok();
+        let (view, is_stale) = (self.router.shards().local_view(), current.is_none());
+        let (registry, map) = current.unwrap_or_else(|| (Registry::clone(&view.registry), self.router.shards().map()));
         let is_pending = registry.cluster_version < ClusterVersion::LATEST;
         Ok(pb::GetClusterStatusReply {
-            topology: Some(self.describe_topology(&registry, &map, &view.members).await),
+            topology: Some(self.topology.describe(&registry, &map, &view.members).await),
             is_stale,
             cluster_version: registry.cluster_version.0,
             target_version: ClusterVersion::LATEST.0,
@@ -33,15 +50,15 @@ impl ServiceContext {
 
     /// Raises the cluster version to the latest that this build supports, and returns it.
     pub(super) async fn finalize(&self) -> Result<ClusterVersion, Failure> {
-        let (registry, version) = (self.registry().await?, ClusterVersion::LATEST);
+        let (registry, version) = (self.metadata.registry().await?, ClusterVersion::LATEST);
         if registry.cluster_version >= version {
             return Ok(registry.cluster_version);
         }
-        let checked = check_members(&registry, &self.shards().local_view());
+        let checked = check_members(&registry, &self.router.shards().local_view());
         let settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
         let command = Command::Registry(RegistryStep::Finalize { version, settings });
-        let submission = trusted_submission(RequestId([0; 16]), Principal::Cluster, command);
-        let committed = self.submit(self.directory_shard()?, submission).await?;
+        let submission = cluster_submission(command);
+        let committed = self.router.submit(self.metadata.shard()?, submission).await?;
         committed.reply.map(|_| version).map_err(|rejection| Failure::from(&rejection))
     }
 
@@ -52,11 +69,11 @@ impl ServiceContext {
     ) -> Result<(), Failure> {
         check_setting(&key, &value)?;
         let command = Command::Registry(RegistryStep::SetSetting { key, value });
-        if self.registry().await?.cluster_version < command.required_version() {
+        if self.metadata.registry().await?.cluster_version < command.required_version() {
             let why = "the cluster records settings only after `kindred ctl upgrade finalize`";
             return Err(invalid("key").with("why", why));
         }
-        self.submit_directory(operator, command).await
+        self.metadata.submit(operator, command).await
     }
 }
 
@@ -80,12 +97,9 @@ fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<
     let members: BTreeSet<_> = registered.chain(view.members.values().flatten().map(|member| &member.node)).collect();
     let (mut blockers, mut agreed) = (Vec::new(), None);
     for name in members {
+        mutant! { if crate::mutants::ignores_old_build(view.nodes.get(name)) { continue } }
         match view.nodes.get(name) {
             None => blockers.push(format!("node {name} is unreachable; start or decommission it")),
-            #[cfg(kindred_mutants)]
-            Some(node)
-                if node.build.supports < ClusterVersion::LATEST
-                    && kindred_core::mutants::is("finalize-ignores-versions") => {}
             Some(node) if node.build.supports < ClusterVersion::LATEST => {
                 blockers.push(format!("node {name} supports only cluster version {}; upgrade it", node.build.supports));
             }

@@ -2,14 +2,13 @@
 //!
 //! **Invariant:** `Validate`, `WhySignedOut` and unlinks never wait here, and no budget applies to `RenewToken` (I17).
 
-mod open;
-mod scan;
+pub(crate) mod open;
+pub(crate) mod scan;
 
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use ::metrics::{Gauge, Histogram};
-use http::Extensions;
 use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
 use kindred_admission::{
     Budgets, Call, Clock, Config, Flow, Gate, Permit, Priority, RateLimit, Refusal, RefusalDelays, Scope,
@@ -19,20 +18,19 @@ use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, ShardId};
 use kindred_core::model::{Ticket, TicketState};
+use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::ShardError;
+use kindred_wire::shards::{ShardError, Shards};
 use kindred_wire::status::{Failure, SCOPE, WHY};
 use tokio::time::Instant;
 
-pub(crate) use self::open::{Applicant, Origin};
-use crate::context::ServiceContext;
 use crate::metrics;
 use crate::middleware::deadline;
-use crate::principal::require_operator;
 
-pub(crate) struct Admission {
+/// The queue and the limits of a node that has admission control turned on.
+struct Controls {
     gate: Gate,
     budgets: Budgets,
     refusal_delays: RefusalDelays,
@@ -42,19 +40,18 @@ pub(crate) struct Admission {
     gauges: OnceLock<(Gauge, Gauge)>,
 }
 
-impl Admission {
-    /// `None` if admission control is turned off.
-    pub(crate) fn new(config: &Config, env: &Env) -> Option<Self> {
+impl Controls {
+    fn new(config: &Config, env: &Env) -> Self {
         let clock = env.clock.clone();
         let clock = Clock::new(move || clock.monotonic_ms());
-        config.enabled.then(|| Self {
+        Self {
             gate: Gate::new(config, clock.clone()),
             diagnoses: RateLimit::with_burst(Scope::Node, DIAGNOSES_PER_SECOND, DIAGNOSES_BURST, &clock),
             budgets: Budgets::new(config, clock),
             refusal_delays: RefusalDelays::default(),
             waits: Default::default(),
             gauges: OnceLock::new(),
-        })
+        }
     }
 
     async fn enter(&self, shard: ShardId, priority: Priority, flow: Flow) -> Result<Permit<'_>, Refusal> {
@@ -67,7 +64,7 @@ impl Admission {
 }
 
 /// Sets the gauges when a call leaves the queue, even if it is cancelled.
-struct GaugeUpdate<'a>(&'a Admission);
+struct GaugeUpdate<'a>(&'a Controls);
 
 impl Drop for GaugeUpdate<'_> {
     fn drop(&mut self) {
@@ -94,7 +91,7 @@ fn refuse(refusal: Refusal, priority: Priority) -> Failure {
     failure(refusal)
 }
 
-fn failure(Refusal { scope, retry_after }: Refusal) -> Failure {
+pub(crate) fn failure(Refusal { scope, retry_after }: Refusal) -> Failure {
     let reason = if scope.is_overload() { Reason::Overloaded } else { Reason::RateLimited };
     let failure = Failure::new(reason).with(SCOPE, scope.name()).after(millis(retry_after));
     let why = match scope {
@@ -117,7 +114,17 @@ fn session_flow(account: &AccountId, session: Option<&SessionId>) -> Flow {
     Flow::new(account.as_bytes(), session.map_or(&[][..], SessionId::as_bytes))
 }
 
-impl ServiceContext {
+pub(crate) struct Admission {
+    shards: Arc<dyn Shards>,
+    /// `None` if admission control is turned off.
+    controls: Option<Controls>,
+}
+
+impl Admission {
+    pub(crate) fn new(shards: &Arc<dyn Shards>, config: &Config, env: &Env) -> Self {
+        Self { shards: shards.clone(), controls: config.enabled.then(|| Controls::new(config, env)) }
+    }
+
     /// Submits a command to a shard and measures its latency. No leader proposes it once the caller has given up.
     pub(crate) async fn submit_measured(
         &self,
@@ -127,22 +134,22 @@ impl ServiceContext {
         if let Some(left) = deadline::remaining() {
             submission.propose_within_ms = submission.propose_within_ms.min(millis(left));
         }
-        let Some(admission) = self.admission() else { return self.shards().submit(shard, submission).await };
+        let Some(controls) = &self.controls else { return self.shards.submit(shard, submission).await };
         let _permit = match submission.invocation.command {
             Command::Unlink { .. } | Command::UnlinkOthers { .. } | Command::Revoke { .. } => {
-                admission.enter(shard, Priority::Unlink, Flow::default()).await.ok()
+                controls.enter(shard, Priority::Unlink, Flow::default()).await.ok()
             }
             _ => None,
         };
         let log_index = |result: &Result<CommitResult, ShardError>| result.as_ref().map_or(0, |done| done.log_index);
-        admission.gate.measure(shard.0, self.shards().submit(shard, submission), log_index).await
+        controls.gate.measure(shard.0, self.shards.submit(shard, submission), log_index).await
     }
 
     /// Verifies a proof before its budget is charged. A leader on this node reuses the result.
-    async fn is_chargeable(&self, key: &PublicKey, proof: &DeviceProof, (method, arguments): (&str, &Digest)) -> bool {
-        let Some(cluster) = self.shards().cluster() else { return false };
+    async fn is_chargeable(&self, key: &PublicKey, proof: &DeviceProof, method: &str, arguments: &Digest) -> bool {
+        let Some(cluster) = self.shards.cluster() else { return false };
         let message = proof_bytes(&cluster, method, proof, arguments);
-        self.shards().verify_proof(SignedMessage { key: *key, message, signature: proof.signature }).await
+        self.shards.verify_proof(SignedMessage { key: *key, message, signature: proof.signature }).await
     }
 
     /// Admits a command for a ticket that was issued. A new ticket already has its place.
@@ -152,73 +159,62 @@ impl ServiceContext {
         submission: &Submission,
     ) -> Result<Option<Permit<'_>>, Failure> {
         let is_new = matches!(submission.invocation.command, Command::Open { .. });
-        let Some(admission) = self.admission().filter(|_| !is_new) else { return Ok(None) };
-        #[cfg(kindred_mutants)]
-        if let Command::Approve { approval, .. } = &submission.invocation.command
-            && kindred_core::mutants::is("budget-blocks-approval")
-        {
-            let keys = kindred_admission::ScanKeys { account: approval.account.as_bytes(), request: [0; 32] };
-            admission.budgets.check_scan(&keys).map_err(failure)?;
-        }
+        let Some(controls) = self.controls.as_ref().filter(|_| !is_new) else { return Ok(None) };
+        mutant!(crate::mutants::block_approval(&controls.budgets, submission)?);
         let proof = submission.proof.as_ref();
         let account = proof.and_then(|proof| Some(session_flow(proof.account.as_ref()?, proof.session.as_ref())));
-        let permit = admission.enter(shard, Priority::InProgress, account.unwrap_or_default()).await;
+        let permit = controls.enter(shard, Priority::InProgress, account.unwrap_or_default()).await;
         permit.map(Some).map_err(|refusal| refuse(refusal, Priority::InProgress))
-    }
-
-    pub(crate) async fn admit_renewal(
-        &self,
-        (account, session): (&AccountId, &SessionId),
-        hint: &str,
-    ) -> Result<Option<Permit<'_>>, Failure> {
-        #[cfg(kindred_mutants)]
-        if let Some(admission) = self.admission().filter(|_| kindred_core::mutants::is("budget-blocks-renewal")) {
-            let keys = kindred_admission::ScanKeys { account: account.as_bytes(), request: [0; 32] };
-            admission.budgets.check_scan(&keys).map_err(failure)?;
-        }
-        self.admit_read(Priority::Renew, (account, Some(session)), hint).await
     }
 
     /// Admits the analysis of one snapshot, which takes processor time from validations.
     pub(crate) fn admit_diagnosis(&self) -> Result<(), Failure> {
-        self.admission().map_or(Ok(()), |admission| admission.diagnoses.charge(&[]).map_err(failure))
+        self.controls.as_ref().map_or(Ok(()), |controls| controls.diagnoses.charge(&[]).map_err(failure))
     }
 
-    /// Operators are exempt, because they need listings most during an overload.
+    /// Updates the known app versions and the open tickets from a ticket that a shard returned.
+    pub(crate) fn note_ticket(&self, ticket: &Ticket) {
+        let Some(controls) = &self.controls else { return };
+        match ticket.state {
+            TicketState::Scanned(_) => controls.gate.observe_version(ticket.requester.device.app_version.as_bytes()),
+            // Not a cancelled ticket: a stranger could open and cancel without bound, and each takes disk space.
+            TicketState::Approved { .. } | TicketState::Linked { .. } => controls.budgets.close_ticket(&ticket.id.0),
+            _ => {}
+        }
+    }
+
+    /// `likely` is the account's shard, if its home region is known.
+    pub(crate) async fn admit_renewal(
+        &self,
+        account: &AccountId,
+        session: &SessionId,
+        likely: Option<ShardId>,
+    ) -> Result<Option<Permit<'_>>, Failure> {
+        mutant!(crate::mutants::block_renewal(self.controls.as_ref().map(|controls| &controls.budgets), account)?);
+        self.admit_read(Priority::Renew, account, Some(session), likely).await
+    }
+
+    /// `likely` is the account's shard, if its home region is known.
     pub(crate) async fn admit_listing(
         &self,
-        extensions: &Extensions,
-        account: &[u8],
-        hint: &str,
+        account: &AccountId,
+        likely: Option<ShardId>,
     ) -> Result<Option<Permit<'_>>, Failure> {
-        match AccountId::new(account).filter(|_| require_operator(extensions).is_err()) {
-            Some(account) => self.admit_read(Priority::Listing, (&account, None), hint).await,
-            None => Ok(None),
-        }
+        self.admit_read(Priority::Listing, account, None, likely).await
     }
 
     async fn admit_read(
         &self,
         priority: Priority,
-        (account, session): (&AccountId, Option<&SessionId>),
-        hint: &str,
+        account: &AccountId,
+        session: Option<&SessionId>,
+        likely: Option<ShardId>,
     ) -> Result<Option<Permit<'_>>, Failure> {
-        let Some(admission) = self.admission() else { return Ok(None) };
+        let Some(controls) = &self.controls else { return Ok(None) };
         // Finding the home region would cost a shard call, and most accounts are at home here.
-        let local = || self.shards().map().account(self.shards().region(), account);
-        let Some(shard) = self.likely_shard(account, hint).or_else(local) else { return Ok(None) };
-        let permit = admission.enter(shard, priority, session_flow(account, session)).await;
+        let local = || self.shards.map().account(self.shards.region(), account);
+        let Some(shard) = likely.or_else(local) else { return Ok(None) };
+        let permit = controls.enter(shard, priority, session_flow(account, session)).await;
         permit.map(Some).map_err(|refusal| refuse(refusal, priority))
-    }
-
-    /// Updates the known app versions and the open tickets from a ticket that a shard returned.
-    pub(crate) fn note_ticket_for_admission(&self, ticket: &Ticket) {
-        let Some(admission) = self.admission() else { return };
-        match ticket.state {
-            TicketState::Scanned(_) => admission.gate.observe_version(ticket.requester.device.app_version.as_bytes()),
-            // Not a cancelled ticket: a stranger could open and cancel without bound, and each takes disk space.
-            TicketState::Approved { .. } | TicketState::Linked { .. } => admission.budgets.close_ticket(&ticket.id.0),
-            _ => {}
-        }
     }
 }

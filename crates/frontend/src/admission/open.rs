@@ -7,18 +7,17 @@ use kindred_admission::{AddressPrefix, ConnectionLoad, Flow, OpenKeys, Permit, P
 use kindred_core::crypto::request_hash;
 use kindred_core::id::{PublicKey, TicketId};
 use kindred_core::limits::CODE_TICKET_TTL_MS;
-use kindred_core::model::Ticket;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Submission};
-use kindred_core::state_machine::outcome::CommitResult;
 use kindred_wire::caller::{CLIENT_ADDRESS_METADATA, Caller};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tokio::time::Instant;
 use tonic::Request;
 
-use super::{Admission, count_refusal, failure, wait_deadline};
-use crate::context::{ServiceContext, invalid};
+use super::{Admission, Controls, count_refusal, failure, wait_deadline};
 use crate::metrics;
+use crate::request::reply::invalid;
 
 /// Where a call came from.
 pub(crate) struct Origin {
@@ -73,114 +72,98 @@ impl Applicant {
 
 /// An applicant's place among the running calls.
 pub(crate) struct Place<'a> {
-    applicant: Applicant,
+    admission: &'a Admission,
+    applicant: &'a Applicant,
     permit: Option<Permit<'a>>,
     /// Whether it had to compete with other new pairings.
     was_contested: bool,
-    #[cfg(kindred_mutants)]
-    mutant_refusal: Option<Failure>,
 }
 
-impl Admission {
-    async fn refuse_open(&self, refusal: Refusal, origin: &Origin, times: (Instant, Instant)) -> Failure {
-        count_refusal(&refusal, Priority::NewPairing);
-        failure(self.refusal_delays.delay(refusal, times, origin.connection.as_ref()).await)
+impl<'a> Place<'a> {
+    /// A place that does not count against the limit on concurrent calls.
+    pub(crate) fn without_permit(admission: &'a Admission, applicant: &'a Applicant) -> Self {
+        Self { admission, applicant, permit: None, was_contested: false }
     }
-}
 
-impl ServiceContext {
-    pub(crate) async fn admit_open(&self, applicant: Applicant, app_version: &str) -> Result<Place<'_>, Failure> {
-        let mut place = Place {
-            applicant,
-            permit: None,
-            was_contested: false,
-            #[cfg(kindred_mutants)]
-            mutant_refusal: None,
+    /// Checks the budgets and waits for the applicant's turn.
+    pub(crate) async fn admit(
+        admission: &'a Admission,
+        applicant: &'a Applicant,
+        app_version: &str,
+    ) -> Result<Self, Failure> {
+        let Admission { shards, controls: Some(controls) } = admission else {
+            return Ok(Self::without_permit(admission, applicant));
         };
-        let Some(admission) = self.admission() else { return Ok(place) };
-        let (applicant, times) = (&place.applicant, (Instant::now(), wait_deadline()));
-        let shard = self.ticket_shard(&applicant.ticket)?;
-        let registry = self.shards().registry();
-        let incident = registry.linking.incident(self.shards().region());
-        admission.gate.set_incident_rate(incident.and_then(|incident| NonZeroU32::new(incident.tickets_per_second)));
+        let times = (Instant::now(), wait_deadline());
+        let shard = shards.map().ticket(&applicant.ticket).ok_or_else(|| Failure::new(Reason::TicketNotFound))?;
+        let registry = shards.registry();
+        let incident = registry.linking.incident(shards.region());
+        controls.gate.set_incident_rate(incident.and_then(|incident| NonZeroU32::new(incident.tickets_per_second)));
         drop(registry);
 
-        let is_returning = admission.gate.take_pass(applicant.device_key.as_bytes())
-            || admission.budgets.is_issued(&applicant.ticket.0);
+        let is_returning =
+            controls.gate.take_pass(applicant.device_key.as_bytes()) || controls.budgets.is_issued(&applicant.ticket.0);
         let priority = if is_returning { Priority::InProgress } else { Priority::NewPairing };
-        let entered = match admission.budgets.check_open(&applicant.keys(0)) {
+        let entered = match controls.budgets.check_open(&applicant.keys(0)) {
             Ok(()) => {
                 let _queued = applicant.origin.connection.as_ref().map(ConnectionLoad::enter);
-                admission.enter(shard, priority, applicant.flow(app_version)).await
+                controls.enter(shard, priority, applicant.flow(app_version)).await
             }
             Err(refusal) => Err(refusal),
         };
+        mutant!(crate::mutants::refuse_open_at_once(&entered)?);
         match entered {
-            Ok(permit) => (place.permit, place.was_contested) = (Some(permit), !is_returning),
-            #[cfg(kindred_mutants)]
-            Err(refusal) if kindred_core::mutants::is("refused-open-commits") => {
-                place.mutant_refusal = Some(failure(refusal));
-            }
-            Err(refusal) => return Err(admission.refuse_open(refusal, &applicant.origin, times).await),
+            Ok(permit) => Ok(Self { admission, applicant, permit: Some(permit), was_contested: !is_returning }),
+            Err(refusal) => Err(refuse_open(controls, refusal, &applicant.origin, times).await),
         }
-        Ok(place)
     }
 
-    /// Charges the budgets and submits the `Open` command. Only a ticket that is issued stays paid for.
-    pub(crate) async fn submit_open(
-        &self,
-        place: Place<'_>,
+    /// Charges the budgets and passes the `Open` command to `submit`. Only a ticket that is issued stays paid for.
+    pub(crate) async fn run<T, F>(
+        self,
         submission: Submission,
-    ) -> Result<(Arc<Ticket>, CommitResult), Failure> {
-        let applicant = &place.applicant;
-        let Some(admission) = self.admission() else { return self.submit_ticket(&applicant.ticket, submission).await };
-        #[cfg(kindred_mutants)]
-        if let Some(refusal) = place.mutant_refusal {
-            return self.submit_ticket(&applicant.ticket, submission).await.and(Err(refusal));
-        }
-        #[cfg(kindred_mutants)]
-        self.mutant_charge_named_account(admission, &submission);
-        let is_chargeable =
-            admission.budgets.limits_tickets() && self.could_open(&applicant.device_key, &submission).await;
-        let charge = match is_chargeable.then(|| admission.budgets.charge_open(applicant.keys(ttl_ms(&submission)))) {
+        submit: impl FnOnce(Submission) -> F,
+    ) -> Result<T, Failure>
+    where
+        F: Future<Output = Result<T, Failure>>,
+    {
+        let applicant = self.applicant;
+        let Some(controls) = &self.admission.controls else { return submit(submission).await };
+        mutant!(crate::mutants::charge_named_account(&controls.budgets, &submission));
+        let is_chargeable = controls.budgets.limits_tickets() && self.could_open(&submission).await;
+        let charge = match is_chargeable.then(|| controls.budgets.charge_open(applicant.keys(ttl_ms(&submission)))) {
             Some(Ok(charge)) => charge,
             None => None,
             Some(Err(refusal)) => {
-                drop(place.permit);
-                return Err(admission.refuse_open(refusal, &applicant.origin, (Instant::now(), wait_deadline())).await);
+                drop(self.permit);
+                return Err(refuse_open(controls, refusal, &applicant.origin, (Instant::now(), wait_deadline())).await);
             }
         };
-        let result = self.submit_ticket(&applicant.ticket, submission).await;
+        let result = submit(submission).await;
         let reason = result.as_ref().err().map(|failure| failure.reason);
         if let Some((charge, reason)) = charge.zip(reason) {
             charge.refund(reason == Reason::OutcomeUnknown);
         }
-        if place.was_contested && reason == Some(Reason::NonceStale) {
-            admission.gate.give_pass(applicant.device_key.as_bytes());
+        if self.was_contested && reason == Some(Reason::NonceStale) {
+            controls.gate.give_pass(applicant.device_key.as_bytes());
         }
-        ::metrics::gauge!(metrics::OPEN_TICKETS).set(admission.budgets.open_tickets() as f64);
+        ::metrics::gauge!(metrics::OPEN_TICKETS).set(controls.budgets.open_tickets() as f64);
         result
     }
 
     /// False if the leader will open no ticket for this submission, because it lacks a nonce or a valid proof.
-    async fn could_open(&self, device_key: &PublicKey, submission: &Submission) -> bool {
+    async fn could_open(&self, submission: &Submission) -> bool {
         let Some(proof) = submission.proof.as_ref().filter(|proof| !proof.nonce.is_empty()) else { return false };
         let signed = request_hash::of_command(&submission.invocation.command, submission.reference.as_deref());
         let Some((method, arguments)) = signed else { return false };
-        self.is_chargeable(device_key, proof, (method, &arguments)).await
+        self.admission.is_chargeable(&self.applicant.device_key, proof, method, &arguments).await
     }
+}
 
-    /// Mutant: a request for a typed code is charged to the account that it names.
-    #[cfg(kindred_mutants)]
-    fn mutant_charge_named_account(&self, admission: &Admission, submission: &Submission) {
-        if let Command::Open { method: kindred_core::model::Method::Code { account, .. }, ticket, .. } =
-            &submission.invocation.command
-            && kindred_core::mutants::is("stranger-spends-budget")
-        {
-            let request = kindred_core::crypto::canonical::sha256(&[&ticket.0]).0;
-            drop(admission.budgets.charge_scan(kindred_admission::ScanKeys { account: account.as_bytes(), request }));
-        }
-    }
+/// `times` are the call's arrival and the latest time for its answer.
+async fn refuse_open(controls: &Controls, refusal: Refusal, origin: &Origin, times: (Instant, Instant)) -> Failure {
+    count_refusal(&refusal, Priority::NewPairing);
+    failure(controls.refusal_delays.delay(refusal, times, origin.connection.as_ref()).await)
 }
 
 fn ttl_ms(submission: &Submission) -> u64 {

@@ -5,15 +5,16 @@ use kindred_admission::{Priority, ScanKeys};
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::crypto::request_hash::METHOD_SCAN;
 use kindred_core::id::{AccountId, Digest, PublicKey};
+use kindred_core::mutant;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
-use super::refuse;
-use crate::context::{ServiceContext, SignedRequest};
+use super::{Admission, refuse};
+use crate::request::submission::SignedRequest;
 
 /// A scan that the account's budget has room for.
 pub(crate) struct ScanAttempt<'a> {
-    ctx: &'a ServiceContext,
+    admission: &'a Admission,
     signed: &'a SignedRequest,
     account: AccountId,
     arguments: Digest,
@@ -21,28 +22,23 @@ pub(crate) struct ScanAttempt<'a> {
     may_count: bool,
 }
 
-impl ServiceContext {
+impl<'a> ScanAttempt<'a> {
     /// Fails if the account's budget is used up. `arguments` is the hash that the proof signs.
-    pub(crate) fn admit_scan<'a>(
-        &'a self,
+    pub(crate) fn admit(
+        admission: &'a Admission,
         signed: &'a SignedRequest,
         arguments: Digest,
         is_typed: bool,
-    ) -> Result<ScanAttempt<'a>, Failure> {
+    ) -> Result<Self, Failure> {
         let may_count = is_typed || !signed.proof.nonce.is_empty();
-        let attempt = ScanAttempt { ctx: self, signed, account: signed.account()?, arguments, may_count };
-        if let Some(admission) = self.admission() {
-            admission.budgets.check_scan(&attempt.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?;
-            #[cfg(kindred_mutants)]
-            if kindred_core::mutants::is("stranger-spends-budget") {
-                drop(admission.budgets.charge_scan(attempt.keys()));
-            }
+        let attempt = Self { admission, signed, account: signed.account()?, arguments, may_count };
+        if let Some(controls) = &admission.controls {
+            controls.budgets.check_scan(&attempt.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?;
+            mutant!(crate::mutants::charge_unverified_scan(&controls.budgets, attempt.keys()));
         }
         Ok(attempt)
     }
-}
 
-impl ScanAttempt<'_> {
     fn keys(&self) -> ScanKeys<'_> {
         let request = sha256(&[&self.signed.proof.request.0, &self.arguments.0, self.account.as_bytes()]).0;
         ScanKeys { account: self.account.as_bytes(), request }
@@ -54,10 +50,13 @@ impl ScanAttempt<'_> {
         session_key: &PublicKey,
         scan: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let budgets = self.ctx.admission().map(|admission| &admission.budgets);
+        let budgets = self.admission.controls.as_ref().map(|controls| &controls.budgets);
         let charge = match budgets.filter(|budgets| budgets.limits_scans() && self.may_count) {
             Some(budgets)
-                if self.ctx.is_chargeable(session_key, &self.signed.proof, (METHOD_SCAN, &self.arguments)).await =>
+                if self
+                    .admission
+                    .is_chargeable(session_key, &self.signed.proof, METHOD_SCAN, &self.arguments)
+                    .await =>
             {
                 budgets.charge_scan(self.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?
             }

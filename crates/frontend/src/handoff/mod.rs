@@ -18,28 +18,37 @@ mod watch;
 
 use std::sync::Arc;
 
+use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::handoff::query::Selector;
-use kindred_core::handoff::request_hash::{self, METHOD_ACK, METHOD_HEARTBEAT, METHOD_RESUME};
-use kindred_core::handoff::{HandoffStep, Report, Side};
+use kindred_core::handoff::request_hash::{METHOD_ACK, METHOD_HEARTBEAT, METHOD_RESUME};
+use kindred_core::handoff::{HandoffStep, Report, Side, request_hash};
 use kindred_core::id::SessionId;
 use kindred_core::state_machine::command::Command;
-use kindred_wire::convert::{self, handoff::decode_manifest, handoff::decode_timeouts};
-use kindred_wire::pb::handoff::v1::{self as pb, HandoffStatus};
+use kindred_wire::convert;
+use kindred_wire::convert::handoff::{decode_manifest, decode_timeouts};
+use kindred_wire::pb::handoff::v1 as pb;
+use kindred_wire::pb::handoff::v1::HandoffStatus;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use self::buffer::ReportBuffer;
-use self::reading::{Call, Caller, after_write};
-use crate::context::{NonceResult, ServiceContext, invalid, reply};
-
-#[derive(Clone)]
-pub(crate) struct HandoffService {
-    ctx: ServiceContext,
-    buffer: Arc<ReportBuffer>,
-}
+use self::reading::{Call, Caller, Reader, after_write};
+use self::reports::ReportWriter;
+use self::watch::HandoffWatcher;
+use crate::request::reply::{NonceResult, invalid, reply};
+use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
 
 type RpcResult<T> = Result<Response<T>, Status>;
+
+pub(crate) struct HandoffService {
+    versions: Arc<VersionChecks>,
+    accounts: Arc<AccountRouter>,
+    reader: Reader,
+    watcher: Arc<HandoffWatcher>,
+    writer: Arc<ReportWriter>,
+}
 
 #[tonic::async_trait]
 impl pb::handoff_server::Handoff for HandoffService {
@@ -63,7 +72,7 @@ impl pb::handoff_server::Handoff for HandoffService {
         if companion == caller.session && chunks_sent != 0 {
             return Err(invalid("chunks_sent").into());
         }
-        let (status, nonce) = self.progress(caller, METHOD_HEARTBEAT, companion, (attempt, chunks_sent)).await?;
+        let (status, nonce) = self.progress(caller, METHOD_HEARTBEAT, companion, attempt, chunks_sent).await?;
         reply(Ok((pb::HeartbeatReply { status: Some(status) }, nonce)))
     }
 
@@ -71,7 +80,7 @@ impl pb::handoff_server::Handoff for HandoffService {
         let pb::AckChunksRequest { proof, attempt, chunks_acked, home_region } = request.into_inner();
         let caller = Caller::decode(proof, home_region)?;
         let companion = caller.session;
-        let (status, nonce) = self.progress(caller, METHOD_ACK, companion, (attempt, chunks_acked)).await?;
+        let (status, nonce) = self.progress(caller, METHOD_ACK, companion, attempt, chunks_acked).await?;
         reply(Ok((pb::AckChunksReply { status: Some(status) }, nonce)))
     }
 
@@ -98,13 +107,22 @@ impl pb::handoff_server::Handoff for HandoffService {
     async fn watch_handoff(&self, request: Request<pb::WatchHandoffRequest>) -> RpcResult<watch::StatusStream> {
         let pb::WatchHandoffRequest { proof, companion, home_region } = request.into_inner();
         let (caller, companion) = (Caller::decode(proof, home_region)?, companion_id(&companion)?);
-        reply(watch::start(self.clone(), caller, companion).await)
+        self.check_version().await?;
+        reply(self.watcher.clone().watch(caller, companion).await)
     }
 }
 
 impl HandoffService {
-    pub(crate) fn new(ctx: ServiceContext) -> Self {
-        Self { ctx, buffer: Arc::default() }
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        let buffer = Arc::default();
+        let writer = Arc::new(ReportWriter::new(shared, &buffer));
+        Self {
+            versions: shared.versions.clone(),
+            accounts: shared.accounts.clone(),
+            reader: Reader::new(shared, &buffer),
+            watcher: Arc::new(HandoffWatcher::new(shared, &buffer, &writer)),
+            writer,
+        }
     }
 
     /// Commits a signed command and returns the status after it.
@@ -116,11 +134,11 @@ impl HandoffService {
         let (method, arguments) = request_hash::of_step(&caller.account, &companion, &step);
         let submission =
             caller.signed.submission(Command::Handoff { account: caller.account.clone(), companion, step });
-        self.ctx.submit_account(&caller.account, &caller.hint, submission).await?;
+        self.accounts.submit(&caller.account, &caller.hint, submission).await?;
         // A leader returns a stored reply without verifying the proof, so verify it before revealing the status.
         let call = Call { caller, method, arguments, selector: Selector::To(companion) };
-        let (reading, nonce) = self.authenticate(&call).await.map_err(after_write)?;
-        Ok((self.confirm_stalls(&call, reading).await.status(&companion)?, nonce))
+        let (reading, nonce) = self.reader.authenticate(&call).await.map_err(after_write)?;
+        Ok((self.writer.confirm_stalls(&call, reading).await.status(&companion)?, nonce))
     }
 
     /// Handles Heartbeat and AckChunks. `chunks` is the progress of the caller's side.
@@ -129,12 +147,13 @@ impl HandoffService {
         caller: Caller,
         method: &'static str,
         companion: SessionId,
-        (attempt, chunks): (u64, u32),
+        attempt: u64,
+        chunks: u32,
     ) -> NonceResult<HandoffStatus> {
         self.check_version().await?;
         let arguments = request_hash::progress(&caller.account, &companion, attempt, chunks);
         let call = Call { caller, method, arguments, selector: Selector::To(companion) };
-        let (mut reading, nonce) = self.authenticate(&call).await?;
+        let (mut reading, nonce) = self.reader.authenticate(&call).await?;
         if let Some(handoff) = reading.stored.iter().find(|handoff| handoff.accepts(attempt)) {
             let side = handoff.side_of(&call.caller.session).ok_or_else(|| Failure::new(Reason::CallerNotAllowed))?;
             let mut report = Report::heartbeat(&call.caller.account, handoff, side, reading.now_ms);
@@ -148,9 +167,9 @@ impl HandoffService {
                 );
             }
             *progress = chunks;
-            reading = self.record(&call, reading, vec![(side, report)]).await?;
+            reading = self.writer.record(&call, reading, vec![(side, report)]).await?;
         }
-        let mut status = self.confirm_stalls(&call, reading).await.status(&companion)?;
+        let mut status = self.writer.confirm_stalls(&call, reading).await.status(&companion)?;
         if let Some(manifest) = &mut status.manifest {
             manifest.references.clear();
         }
@@ -161,16 +180,20 @@ impl HandoffService {
         self.check_version().await?;
         let (arguments, session) = (request_hash::of_session(&caller.account, &caller.session), caller.session);
         let call = Call { caller, method: METHOD_RESUME, arguments, selector: Selector::OpenFor(session) };
-        let (reading, nonce) = self.authenticate(&call).await?;
+        let (reading, nonce) = self.reader.authenticate(&call).await?;
         let heartbeats = reading.stored.iter().filter_map(|handoff| {
             let side = handoff.side_of(&session)?;
             Some((side, Report::heartbeat(&call.caller.account, handoff, side, reading.now_ms)))
         });
         let heartbeats = heartbeats.collect();
-        let reading = self.record(&call, reading, heartbeats).await?;
-        let reading = self.confirm_stalls(&call, reading).await;
+        let reading = self.writer.record(&call, reading, heartbeats).await?;
+        let reading = self.writer.confirm_stalls(&call, reading).await;
         let handoffs = reading.stored.iter().map(|handoff| reading.status(&handoff.companion));
         Ok((pb::ResumeHandoffsReply { handoffs: handoffs.collect::<Result<_, _>>()? }, nonce))
+    }
+
+    async fn check_version(&self) -> Result<(), Failure> {
+        self.versions.require(ClusterVersion::HANDOFFS, "history handoff").await
     }
 }
 

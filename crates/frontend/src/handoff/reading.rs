@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::handoff::query::{HandoffsAnswer, Selector};
 use kindred_core::handoff::{Handoff, Report};
 use kindred_core::id::{AccountId, Digest, RegionIndex, SessionId, ShardId};
@@ -14,8 +13,13 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
-use super::HandoffService;
-use crate::context::{NonceResult, SignedRequest, unexpected};
+use super::buffer::ReportBuffer;
+use crate::request::proofs::Proofs;
+use crate::request::reply::{NonceResult, unexpected};
+use crate::request::submission::SignedRequest;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::subsystems::Subsystems;
 
 /// The session that a request claims to come from.
 pub(super) struct Caller {
@@ -63,9 +67,21 @@ pub(super) struct Reading {
     pub(super) is_writable: bool,
 }
 
-impl HandoffService {
-    pub(super) async fn check_version(&self) -> Result<(), Failure> {
-        self.ctx.require_version(ClusterVersion::HANDOFFS, "history handoff").await
+pub(super) struct Reader {
+    router: Arc<ShardRouter>,
+    accounts: Arc<AccountRouter>,
+    proofs: Arc<Proofs>,
+    buffer: Arc<ReportBuffer>,
+}
+
+impl Reader {
+    pub(super) fn new(shared: &Subsystems, buffer: &Arc<ReportBuffer>) -> Self {
+        Self {
+            router: shared.router.clone(),
+            accounts: shared.accounts.clone(),
+            proofs: shared.proofs.clone(),
+            buffer: buffer.clone(),
+        }
     }
 
     /// Reads the call's handoffs, and checks its proof and nonce like `RenewToken`.
@@ -74,7 +90,7 @@ impl HandoffService {
         if !self.is_signed(call, &reading.account) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
-        let nonce = self.ctx.check_nonce(reading.shard, &call.caller.signed.proof.nonce).await?;
+        let nonce = self.proofs.check_nonce(reading.shard, &call.caller.signed.proof.nonce).await?;
         Ok((unless_locked(reading)?, nonce))
     }
 
@@ -89,14 +105,14 @@ impl HandoffService {
     pub(super) async fn authenticate_locally(&self, call: &Call, outage: Failure) -> Result<Vec<u8>, Failure> {
         let Caller { account, hint, signed, .. } = &call.caller;
         let query = Query::Account(account.clone());
-        let Ok((_, read)) = self.ctx.query_account(account, hint, query, Consistency::Local).await else {
+        let Ok((_, read)) = self.accounts.query(account, hint, query, Consistency::Local).await else {
             return Err(outage);
         };
         if !matches!(&read.answer, Answer::Account(Some(found)) if self.is_signed(call, found)) {
             return Err(outage);
         }
         let query = Query::Nonce(read.shard, signed.proof.nonce.clone());
-        match self.ctx.query(read.shard, query, Consistency::Local).await.map(|read| read.answer) {
+        match self.router.query(read.shard, query, Consistency::Local).await.map(|read| read.answer) {
             Ok(Answer::Nonce { is_fresh: true, next }) => Ok(next),
             Ok(Answer::Nonce { next, .. }) if !next.is_empty() => Err(nonce::stale(&next)),
             _ => Err(outage),
@@ -105,9 +121,8 @@ impl HandoffService {
 
     fn is_signed(&self, Call { caller, method, arguments, .. }: &Call, account: &Account) -> bool {
         let session = caller.live_in(account);
-        session.is_some_and(|session| {
-            self.ctx.is_valid_proof(&session.device_key, method, &caller.signed.proof, arguments)
-        })
+        session
+            .is_some_and(|session| self.proofs.is_valid(&session.device_key, method, &caller.signed.proof, arguments))
     }
 
     async fn read_as_live(&self, call: &Call) -> Result<Reading, Failure> {
@@ -115,10 +130,10 @@ impl HandoffService {
         // Before the read: a report that leaves the buffer in between would otherwise be in neither.
         let buffered = self.buffer.reports_of(id);
         let query = Query::Handoffs(id.clone(), call.selector);
-        let (home, read) = match self.ctx.query_account(id, hint, query, Consistency::Linearizable).await {
+        let (home, read) = match self.accounts.query(id, hint, query, Consistency::Linearizable).await {
             Ok(found) => found,
             Err(failure) => {
-                let shard = self.ctx.likely_shard(id, "").or_else(|| self.ctx.likely_shard(id, hint));
+                let shard = self.accounts.likely_shard(id, "").or_else(|| self.accounts.likely_shard(id, hint));
                 if let Some(shard) = shard.filter(|_| is_outage(&failure)) {
                     self.buffer.note_outage(shard);
                 }
@@ -129,11 +144,11 @@ impl HandoffService {
         let HandoffsAnswer { account, handoffs: stored, is_read_only, committed_ms } = match read.answer {
             Answer::Handoffs(found) => *found,
             Answer::Account(None) => return Err(missing),
-            Answer::Deleted(_) => return Err(self.ctx.or_signed_out(missing.deleted(), id, Some(session)).await),
+            Answer::Deleted(_) => return Err(self.accounts.or_signed_out(missing.deleted(), id, Some(session)).await),
             _ => return Err(unexpected()),
         };
         if call.caller.live_in(&account).is_none() {
-            return Err(self.ctx.not_live_failure(home, signed, call.method, &call.arguments).await);
+            return Err(self.proofs.not_live_failure(home, signed, call.method, &call.arguments).await);
         }
         let (shard, now_ms, is_writable) = (read.shard, read.shard_time_ms, !is_read_only);
         let recovered_ms = self.buffer.note_answer(shard, now_ms);

@@ -1,42 +1,21 @@
 //! Builds a handoff's status from a reading, and attributes its stall.
 
-use kindred_core::handoff::query::Selector;
 use kindred_core::handoff::{Handoff, Side, Stall, State, stall_before_begin};
 use kindred_core::id::SessionId;
 use kindred_core::limits::{HANDOFF_FIRST_HEARTBEAT_MS, SHARD_TIME_STEP_MS_MAX};
 use kindred_core::model::Session;
-use kindred_wire::convert::{self, raw};
-use kindred_wire::pb::handoff::v1::{self as pb, HandoffStatus, NextStep, Party};
+use kindred_core::mutant;
+use kindred_wire::convert;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::handoff::v1 as pb;
+use kindred_wire::pb::handoff::v1::{HandoffStatus, NextStep, Party};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
-use super::HandoffService;
-use super::reading::{Call, Reading};
+use super::reading::Reading;
 
 /// Silence that an outage excuses. Shard time stops without a leader, but may take a step on either side of the gap.
 const OUTAGE_EXCUSES_MS: u64 = 2 * SHARD_TIME_STEP_MS_MAX;
-
-impl HandoffService {
-    /// Stalls are reported by committed shard time, because a new leader's estimate includes the election. If the
-    /// estimate shows a new one, this commits an entry, which also proves that heartbeats could have been recorded.
-    pub(super) async fn confirm_stalls(&self, call: &Call, reading: Reading) -> Reading {
-        let companions = match call.selector {
-            Selector::To(companion) => vec![companion],
-            Selector::OpenFor(_) => reading.stored.iter().map(|handoff| handoff.companion).collect(),
-        };
-        let owner = |companion, at_ms| reading.stall_at(companion, at_ms).map(|stall| stall.owner);
-        let is_confirmed = |companion| owner(companion, reading.now_ms) == owner(companion, reading.committed_ms);
-        if !reading.is_writable || companions.iter().all(is_confirmed) {
-            return reading;
-        }
-        if self.submit_reports(reading.shard, Vec::new()).await == Ok(true)
-            && let Ok(fresh) = self.read(call).await
-        {
-            return fresh;
-        }
-        Reading { is_writable: false, ..reading }
-    }
-}
 
 impl Reading {
     /// The status of the handoff to `companion`. Fails if there is neither a handoff nor such a live session.
@@ -77,7 +56,7 @@ impl Reading {
         Some(side_stall(Stall { silent_ms: stall.silent_ms + self.now_ms.saturating_sub(self.committed_ms), ..stall }))
     }
 
-    fn stall_at(&self, companion: &SessionId, at_ms: u64) -> Option<Stall> {
+    pub(super) fn stall_at(&self, companion: &SessionId, at_ms: u64) -> Option<Stall> {
         match self.current(companion) {
             Some(handoff) => handoff.stall(at_ms),
             None => stall_before_begin(self.session(companion)?, at_ms),
@@ -144,10 +123,7 @@ fn side_stall(Stall { owner, silent_ms }: Stall) -> pb::Stall {
 }
 
 pub(super) fn server_stall(silent_ms: u64) -> pb::Stall {
-    #[cfg(kindred_mutants)]
-    if kindred_core::mutants::is("outage-blamed-on-source") {
-        return side_stall(Stall { owner: Side::Source, silent_ms });
-    }
+    mutant! { if crate::mutants::blames_source() { return side_stall(Stall { owner: Side::Source, silent_ms }) } }
     let advice = "the service is unavailable; wait, and do not link the device again".into();
     pb::Stall { owner: Party::Server.into(), silent_ms, next_step: NextStep::WaitForServer.into(), advice }
 }

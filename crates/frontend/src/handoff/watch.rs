@@ -1,22 +1,28 @@
 //! `WatchHandoff`: streams a handoff's status until it ends, with a SERVER stall while the shard does not answer.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::BoxStream;
+use kindred_core::env::Env;
 use kindred_core::handoff::query::Selector;
-use kindred_core::handoff::request_hash::{self, METHOD_WATCH};
+use kindred_core::handoff::request_hash;
+use kindred_core::handoff::request_hash::METHOD_WATCH;
 use kindred_core::id::{SessionId, ShardId};
 use kindred_core::state_machine::outcome::Aggregate;
-use kindred_wire::pb::handoff::v1::{self as pb, HandoffStatus, State};
+use kindred_wire::pb::handoff::v1 as pb;
+use kindred_wire::pb::handoff::v1::{HandoffStatus, State};
 use kindred_wire::status::Failure;
 use tonic::Status;
 
-use super::HandoffService;
-use super::buffer::Subscription;
-use super::reading::{Call, Caller, Reading};
+use super::buffer::{ReportBuffer, Subscription};
+use super::reading::{Call, Caller, Reader, Reading};
+use super::reports::ReportWriter;
 use super::status::{server_stall, unknown_status};
-use crate::context::NonceResult;
+use crate::request::reply::NonceResult;
+use crate::routing::ShardRouter;
+use crate::subsystems::Subsystems;
 
 pub(crate) type StatusStream = BoxStream<'static, Result<pb::WatchHandoffReply, Status>>;
 
@@ -30,7 +36,7 @@ const REPEAT_MS: u64 = 10_000;
 const OUTAGE_MS_MAX: u64 = 30_000;
 
 struct HandoffWatch {
-    service: HandoffService,
+    watcher: Arc<HandoffWatcher>,
     call: Call,
     companion: SessionId,
     subscription: Subscription,
@@ -43,44 +49,64 @@ struct HandoffWatch {
     answered_ms: u64,
 }
 
-pub(super) async fn start(service: HandoffService, caller: Caller, companion: SessionId) -> NonceResult<StatusStream> {
-    service.check_version().await?;
-    let (arguments, now_ms) =
-        (request_hash::of_session(&caller.account, &companion), service.ctx.env().clock.monotonic_ms());
-    let subscription = service.buffer.subscribe(&caller.account, companion);
-    let call = Call { caller, method: METHOD_WATCH, arguments, selector: Selector::To(companion) };
-    let status = HandoffStatus { stall: Some(server_stall(0)), ..unknown_status(&companion) };
-    let mut watch = HandoffWatch {
-        service,
-        call,
-        companion,
-        subscription,
-        shard: None,
-        status,
-        sent_ms: now_ms,
-        answered_ms: now_ms,
-    };
-    let nonce = match watch.service.authenticate(&watch.call).await {
-        Ok((reading, nonce)) => {
-            watch.status = watch.accept(reading).await?.0;
-            nonce
+/// Starts watches, and holds what they share.
+pub(super) struct HandoffWatcher {
+    env: Env,
+    router: Arc<ShardRouter>,
+    buffer: Arc<ReportBuffer>,
+    reader: Reader,
+    writer: Arc<ReportWriter>,
+}
+
+impl HandoffWatcher {
+    pub(super) fn new(shared: &Subsystems, buffer: &Arc<ReportBuffer>, writer: &Arc<ReportWriter>) -> Self {
+        Self {
+            env: shared.env.clone(),
+            router: shared.router.clone(),
+            buffer: buffer.clone(),
+            reader: Reader::new(shared, buffer),
+            writer: writer.clone(),
         }
-        Err(outage) if outage.retry_after_ms.is_some() => {
-            watch.service.authenticate_locally(&watch.call, outage).await?
-        }
-        Err(failure) => return Err(failure),
-    };
-    let first = futures::stream::iter([Ok::<_, Failure>(watch.status.clone())]);
-    let rest = futures::stream::try_unfold(watch, |mut watch| async move {
-        if matches!(watch.status.state(), State::Completed | State::Skipped | State::Failed | State::Expired) {
-            return Ok::<_, Failure>(None);
-        }
-        watch.status = watch.next().await?;
-        watch.sent_ms = watch.now_ms();
-        Ok(Some((watch.status.clone(), watch)))
-    });
-    let reply = |status| pb::WatchHandoffReply { status: Some(status) };
-    Ok((first.chain(rest).map(move |status| status.map(reply).map_err(Status::from)).boxed(), nonce))
+    }
+
+    pub(super) async fn watch(self: Arc<Self>, caller: Caller, companion: SessionId) -> NonceResult<StatusStream> {
+        let (arguments, now_ms) =
+            (request_hash::of_session(&caller.account, &companion), self.env.clock.monotonic_ms());
+        let subscription = self.buffer.subscribe(&caller.account, companion);
+        let call = Call { caller, method: METHOD_WATCH, arguments, selector: Selector::To(companion) };
+        let status = HandoffStatus { stall: Some(server_stall(0)), ..unknown_status(&companion) };
+        let mut watch = HandoffWatch {
+            watcher: self,
+            call,
+            companion,
+            subscription,
+            shard: None,
+            status,
+            sent_ms: now_ms,
+            answered_ms: now_ms,
+        };
+        let nonce = match watch.watcher.reader.authenticate(&watch.call).await {
+            Ok((reading, nonce)) => {
+                watch.status = watch.accept(reading).await?.0;
+                nonce
+            }
+            Err(outage) if outage.retry_after_ms.is_some() => {
+                watch.watcher.reader.authenticate_locally(&watch.call, outage).await?
+            }
+            Err(failure) => return Err(failure),
+        };
+        let first = futures::stream::iter([Ok::<_, Failure>(watch.status.clone())]);
+        let rest = futures::stream::try_unfold(watch, |mut watch| async move {
+            if matches!(watch.status.state(), State::Completed | State::Skipped | State::Failed | State::Expired) {
+                return Ok::<_, Failure>(None);
+            }
+            watch.status = watch.next().await?;
+            watch.sent_ms = watch.now_ms();
+            Ok(Some((watch.status.clone(), watch)))
+        });
+        let reply = |status| pb::WatchHandoffReply { status: Some(status) };
+        Ok((first.chain(rest).map(move |status| status.map(reply).map_err(Status::from)).boxed(), nonce))
+    }
 }
 
 impl HandoffWatch {
@@ -89,7 +115,8 @@ impl HandoffWatch {
         loop {
             // Subscribe before reading, or a change in between would be missed.
             let aggregate = Aggregate::Account(self.call.caller.account.clone());
-            let changed = self.shard.map(|shard| self.service.ctx.shards().changed(shard, aggregate, POLL_INTERVAL_MS));
+            let changed =
+                self.shard.map(|shard| self.watcher.router.shards().changed(shard, aggregate, POLL_INTERVAL_MS));
             let (status, wait_ms) = match self.read().await {
                 Ok(reading) => self.accept(reading).await?,
                 Err(failure) => {
@@ -115,15 +142,15 @@ impl HandoffWatch {
 
     async fn read(&self) -> Result<Reading, Failure> {
         match self.shard {
-            Some(_) => self.service.read(&self.call).await,
-            None => Ok(self.service.authenticate(&self.call).await?.0),
+            Some(_) => self.watcher.reader.read(&self.call).await,
+            None => Ok(self.watcher.reader.authenticate(&self.call).await?.0),
         }
     }
 
     /// Returns the status in `reading`, and how long it can stay the same without a notification.
     async fn accept(&mut self, reading: Reading) -> Result<(HandoffStatus, u64), Failure> {
-        self.call.caller.hint = self.service.ctx.region_name(reading.home);
-        let reading = self.service.confirm_stalls(&self.call, reading).await;
+        self.call.caller.hint = self.watcher.router.region_name(reading.home);
+        let reading = self.watcher.writer.confirm_stalls(&self.call, reading).await;
         (self.shard, self.answered_ms) = (Some(reading.shard), self.now_ms());
         let stalls_ms =
             reading.current(&self.companion).and_then(|handoff| handoff.next_stall_ms(reading.committed_ms));
@@ -137,7 +164,7 @@ impl HandoffWatch {
     }
 
     fn now_ms(&self) -> u64 {
-        self.service.ctx.env().clock.monotonic_ms()
+        self.watcher.env.clock.monotonic_ms()
     }
 }
 

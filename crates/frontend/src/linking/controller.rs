@@ -3,57 +3,61 @@
 //! Every node runs it, and the metadata shard's leader acts. It keeps no state: a step names the rollout and stage
 //! that were measured, so a step from a former leader is harmless.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::cluster::registry::RegistryStep;
-use kindred_core::id::RequestId;
 use kindred_core::linking::{EventKind, Linking, LinkingStep};
-use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::state_machine::command::Command;
 use kindred_wire::pb::admin::v1::RolloutProgress;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
-use super::progress::Decision;
-use crate::context::{ServiceContext, trusted_submission};
+use super::progress::{Decision, assess_rollout};
 use crate::metrics;
+use crate::request::submission::cluster_submission;
+use crate::routing::ShardRouter;
+use crate::routing::metadata::Metadata;
+use crate::status::cluster::ClusterHealth;
+use crate::subsystems::Subsystems;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
-pub(crate) async fn run(ctx: ServiceContext) {
-    for action in ["advance", "rollback"] {
-        ::metrics::counter!(metrics::ROLLOUT_STEPS, "action" => action).increment(0);
-    }
-    let mut reported = None;
-    loop {
-        let registry = ctx.shards().registry();
-        if reported != Some(registry.version) {
-            export_gauges(&registry.linking);
-            reported = Some(registry.version);
-        }
-        if registry.linking.rollout().is_some()
-            && ctx.directory_shard().is_ok_and(|shard| ctx.shards().is_leader(shard))
-            && let Err(failure) = ctx.drive_rollout().await
-        {
-            tracing::debug!(reason = failure.reason.name(), "failed to evaluate or change the rollout; will retry");
-        }
-        tokio::time::sleep(INTERVAL).await;
-    }
+pub(crate) struct RolloutController {
+    router: Arc<ShardRouter>,
+    metadata: Arc<Metadata>,
+    health: ClusterHealth,
 }
 
-fn export_gauges(linking: &Linking) {
-    let is_aborted = linking.rollouts.last().and_then(|rollout| rollout.events.last());
-    let is_aborted = is_aborted.is_some_and(|event| event.kind == EventKind::RolledBack && event.operator.is_none());
-    let percent = linking.rollout().and_then(|rollout| rollout.current_stage()).map_or(0, |stage| stage.percent);
-    ::metrics::gauge!(metrics::POLICY_VERSION).set(linking.active.version as f64);
-    ::metrics::gauge!(metrics::ROLLOUT_PERCENT).set(f64::from(percent));
-    ::metrics::gauge!(metrics::ROLLOUT_ABORTED).set(f64::from(u8::from(is_aborted)));
-    ::metrics::gauge!(metrics::INCIDENTS_OPEN).set(linking.open_incidents().count() as f64);
-}
+impl RolloutController {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), health: ClusterHealth::new(shared) }
+    }
 
-impl ServiceContext {
+    pub(crate) async fn run(self) {
+        for action in ["advance", "rollback"] {
+            ::metrics::counter!(metrics::ROLLOUT_STEPS, "action" => action).increment(0);
+        }
+        let mut reported = None;
+        loop {
+            let registry = self.router.shards().registry();
+            if reported != Some(registry.version) {
+                export_gauges(&registry.linking);
+                reported = Some(registry.version);
+            }
+            if registry.linking.rollout().is_some()
+                && self.metadata.shard().is_ok_and(|shard| self.router.shards().is_leader(shard))
+                && let Err(failure) = self.drive_rollout().await
+            {
+                tracing::debug!(reason = failure.reason.name(), "failed to evaluate or change the rollout; will retry");
+            }
+            tokio::time::sleep(INTERVAL).await;
+        }
+    }
+
     async fn drive_rollout(&self) -> Result<(), Failure> {
-        let (linking, now_ms) = self.read_linking(Consistency::Linearizable).await?;
-        let Some((progress, decision)) = self.assess_rollout(&linking, now_ms).await else { return Ok(()) };
+        let (linking, now_ms) = self.metadata.linking(Consistency::Linearizable).await?;
+        let Some((progress, decision)) = assess_rollout(&self.health, &linking, now_ms).await else { return Ok(()) };
         let Some((rollout, stage)) = linking.rollout().map(|now| (now.version(), now.stage)) else { return Ok(()) };
         let figures = figures(stage, &progress);
         let (step, action) = match decision {
@@ -62,8 +66,8 @@ impl ServiceContext {
             Decision::RollBack => (LinkingStep::Abort { rollout, stage, note: figures.clone() }, "rollback"),
         };
         let command = Command::Registry(RegistryStep::Linking(step));
-        let submission = trusted_submission(RequestId([0; RequestId::LEN]), Principal::Cluster, command);
-        self.submit(self.directory_shard()?, submission).await?.reply.map_err(|rejection| Failure::from(&rejection))?;
+        let committed = self.router.submit(self.metadata.shard()?, cluster_submission(command)).await?;
+        committed.reply.map_err(|rejection| Failure::from(&rejection))?;
         ::metrics::counter!(metrics::ROLLOUT_STEPS, "action" => action).increment(1);
         if matches!(decision, Decision::RollBack) {
             tracing::warn!(policy_version = rollout, figures, "guardrail breached; rolled back the linking policy");
@@ -87,6 +91,16 @@ fn figures(stage: u8, progress: &RolloutProgress) -> String {
         number(progress.e_value),
         number(progress.e_value_threshold),
     )
+}
+
+fn export_gauges(linking: &Linking) {
+    let is_aborted = linking.rollouts.last().and_then(|rollout| rollout.events.last());
+    let is_aborted = is_aborted.is_some_and(|event| event.kind == EventKind::RolledBack && event.operator.is_none());
+    let percent = linking.rollout().and_then(|rollout| rollout.current_stage()).map_or(0, |stage| stage.percent);
+    ::metrics::gauge!(metrics::POLICY_VERSION).set(linking.active.version as f64);
+    ::metrics::gauge!(metrics::ROLLOUT_PERCENT).set(f64::from(percent));
+    ::metrics::gauge!(metrics::ROLLOUT_ABORTED).set(f64::from(u8::from(is_aborted)));
+    ::metrics::gauge!(metrics::INCIDENTS_OPEN).set(linking.open_incidents().count() as f64);
 }
 
 #[cfg(test)]

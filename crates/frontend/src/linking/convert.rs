@@ -11,7 +11,8 @@ use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{FIELD, Failure, WHY};
 
-use crate::context::{ServiceContext, invalid};
+use crate::request::reply::invalid;
+use crate::routing::ShardRouter;
 
 /// Characters of an unknown name that an error repeats.
 const NAME_CHARS_MAX: usize = 64;
@@ -126,44 +127,42 @@ fn event_to_proto(event: &Event) -> pb::LinkingEvent {
     }
 }
 
-impl ServiceContext {
-    pub(super) fn rollout_to_proto(&self, rollout: &Rollout) -> pb::Rollout {
-        let stages = rollout.plan.stages.iter().map(|stage| pb::RolloutStage {
-            regions: stage.regions.iter().map(|region| self.region_name(*region)).collect(),
-            platforms: stage.platforms.clone(),
-            min_app_version: stage.min_app_version.clone().unwrap_or_default(),
-            max_app_version: stage.max_app_version.clone().unwrap_or_default(),
-            percent: stage.percent,
-            bake_ms: stage.bake_ms,
-            min_attempts: stage.min_attempts,
-        });
-        let plan = pb::RolloutPlan {
-            policy: Some(policy_to_proto(&rollout.plan.policy)),
-            stages: stages.collect(),
-            expected_reasons: rollout.plan.expected_reasons.clone(),
-        };
-        let state = match rollout.state {
-            RolloutState::Running => pb::RolloutState::Running,
-            RolloutState::Halted => pb::RolloutState::Halted,
-            RolloutState::Completed => pb::RolloutState::Completed,
-            RolloutState::RolledBack => pb::RolloutState::RolledBack,
-        };
-        pb::Rollout {
-            plan: Some(plan),
-            state: state.into(),
-            stage: rollout.stage.into(),
-            events: rollout.events.iter().map(event_to_proto).collect(),
-        }
+pub(super) fn rollout_to_proto(router: &ShardRouter, rollout: &Rollout) -> pb::Rollout {
+    let stages = rollout.plan.stages.iter().map(|stage| pb::RolloutStage {
+        regions: stage.regions.iter().map(|region| router.region_name(*region)).collect(),
+        platforms: stage.platforms.clone(),
+        min_app_version: stage.min_app_version.clone().unwrap_or_default(),
+        max_app_version: stage.max_app_version.clone().unwrap_or_default(),
+        percent: stage.percent,
+        bake_ms: stage.bake_ms,
+        min_attempts: stage.min_attempts,
+    });
+    let plan = pb::RolloutPlan {
+        policy: Some(policy_to_proto(&rollout.plan.policy)),
+        stages: stages.collect(),
+        expected_reasons: rollout.plan.expected_reasons.clone(),
+    };
+    let state = match rollout.state {
+        RolloutState::Running => pb::RolloutState::Running,
+        RolloutState::Halted => pb::RolloutState::Halted,
+        RolloutState::Completed => pb::RolloutState::Completed,
+        RolloutState::RolledBack => pb::RolloutState::RolledBack,
+    };
+    pb::Rollout {
+        plan: Some(plan),
+        state: state.into(),
+        stage: rollout.stage.into(),
+        events: rollout.events.iter().map(event_to_proto).collect(),
     }
+}
 
-    pub(super) fn incident_to_proto(&self, incident: &Incident) -> pb::Incident {
-        pb::Incident {
-            id: incident.id,
-            region: incident.region.map(|region| self.region_name(region)).unwrap_or_default(),
-            message: incident.message.clone(),
-            tickets_per_second: incident.tickets_per_second,
-            opened: Some(event_to_proto(&incident.opened)),
-            closed: incident.closed.as_ref().map(event_to_proto),
-        }
+pub(super) fn incident_to_proto(router: &ShardRouter, incident: &Incident) -> pb::Incident {
+    pb::Incident {
+        id: incident.id,
+        region: incident.region.map(|region| router.region_name(region)).unwrap_or_default(),
+        message: incident.message.clone(),
+        tickets_per_second: incident.tickets_per_second,
+        opened: Some(event_to_proto(&incident.opened)),
+        closed: incident.closed.as_ref().map(event_to_proto),
     }
 }

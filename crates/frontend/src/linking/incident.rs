@@ -3,6 +3,8 @@
 //!
 //! The checks read this node's copy of the registry, so they work while the metadata shard has no leader.
 
+use std::sync::Arc;
+
 use kindred_core::id::{AccountId, RegionIndex, RequestId};
 use kindred_core::linking::Incident;
 use kindred_core::state_machine::query::{Answer, Query};
@@ -12,7 +14,10 @@ use kindred_wire::shards::Consistency;
 use kindred_wire::status::{Failure, INCIDENT, INCIDENT_MESSAGE, WHY};
 use tonic::metadata::MetadataMap;
 
-use crate::context::{ServiceContext, unexpected};
+use crate::request::reply::unexpected;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::subsystems::Subsystems;
 
 /// The incident that a call confirms, if any. A value that is not a number confirms none.
 #[derive(Clone, Copy)]
@@ -32,22 +37,38 @@ fn frozen(incident: &Incident, consequence: &str) -> Failure {
         .with(WHY, format!("incident {id} is open ({message}); {consequence}"))
 }
 
-impl ServiceContext {
+pub(crate) struct Incidents {
+    router: Arc<ShardRouter>,
+    accounts: Arc<AccountRouter>,
+}
+
+impl Incidents {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self { router: shared.router.clone(), accounts: shared.accounts.clone() }
+    }
+
     /// Fails if an incident affects `home`, unless the call confirms it or retries a request that was already decided.
     pub(crate) async fn require_confirmation(
         &self,
         Confirmation(confirmed): Confirmation,
-        (account, home): (&AccountId, RegionIndex),
+        account: &AccountId,
+        home: RegionIndex,
         request: RequestId,
     ) -> Result<(), Failure> {
-        let registry = self.shards().registry();
+        let registry = self.router.shards().registry();
         let Some(incident) = registry.linking.incident(home) else { return Ok(()) };
         if registry.linking.open_incidents().any(|open| open.affects(home) && Some(open.id) == confirmed) {
             return Ok(());
         }
         // A refusal says that nothing happened, which would be false if an earlier attempt has committed.
         let query = Query::HasReply(account.clone(), request);
-        match self.query_account(account, &self.region_name(home), query, Consistency::Linearizable).await?.1.answer {
+        match self
+            .accounts
+            .query(account, &self.router.region_name(home), query, Consistency::Linearizable)
+            .await?
+            .1
+            .answer
+        {
             Answer::HasReply(true) => Ok(()),
             Answer::HasReply(false) => {
                 let id = incident.id;
@@ -59,7 +80,7 @@ impl ServiceContext {
 
     /// Fails if an incident pauses the idle sweep for accounts of this home region.
     pub(crate) fn check_sweep(&self, home: RegionIndex) -> Result<(), Failure> {
-        let registry = self.shards().registry();
+        let registry = self.router.shards().registry();
         let incident = registry.linking.incident(home);
         incident.map_or(Ok(()), |incident| Err(frozen(incident, "idle sweeps are paused until it is closed")))
     }

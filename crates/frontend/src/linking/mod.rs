@@ -6,19 +6,18 @@
 pub(crate) mod controller;
 mod convert;
 pub(crate) mod incident;
-#[cfg(kindred_mutants)]
-mod mutants;
 mod progress;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::cluster::registry::RegistryStep;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::env::Env;
 use kindred_core::id::RequestId;
 use kindred_core::linking::limits::INCIDENT_TICKETS_PER_SECOND_DEFAULT;
 use kindred_core::linking::{Event, Linking, LinkingStep, StepContext};
 use kindred_core::state_machine::command::Command;
-use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert::request_id;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
@@ -27,27 +26,45 @@ use kindred_wire::status::Failure;
 use tokio::time::{sleep, timeout};
 use tonic::{Request, Response, Status};
 
-use self::convert::{decode_action, decode_plan, policy_to_proto, refusal};
-use crate::context::{ServiceContext, unexpected};
-use crate::principal::require_operator;
+use self::convert::{decode_action, decode_plan, incident_to_proto, policy_to_proto, refusal, rollout_to_proto};
+use self::progress::assess_rollout;
+use crate::request::principal::require_operator;
+use crate::routing::ShardRouter;
+use crate::routing::metadata::Metadata;
+use crate::routing::version_checks::VersionChecks;
+use crate::status::cluster::ClusterHealth;
+use crate::subsystems::Subsystems;
 
 /// How long GetLinking waits for the metadata shard before it answers from an older copy.
 const READ_TIMEOUT: Duration = Duration::from_secs(2);
 
+pub(crate) struct LinkingService {
+    env: Env,
+    router: Arc<ShardRouter>,
+    metadata: Arc<Metadata>,
+    versions: Arc<VersionChecks>,
+    health: ClusterHealth,
+}
+
 #[tonic::async_trait]
-impl pb::linking_server::Linking for ServiceContext {
+impl pb::linking_server::Linking for LinkingService {
     async fn get_linking(&self, _: Request<pb::GetLinkingRequest>) -> Result<Response<pb::GetLinkingReply>, Status> {
-        let read = |level| async move { timeout(READ_TIMEOUT, self.read_linking(level)).await.ok()?.ok() };
+        let read = |level| async move { timeout(READ_TIMEOUT, self.metadata.linking(level)).await.ok()?.ok() };
         let current = read(Consistency::Linearizable).await;
         let is_stale = current.is_none();
         let known = if is_stale { read(Consistency::Local).await } else { current };
-        let (linking, now_ms) = known.unwrap_or_else(|| (self.shards().registry().linking.clone(), 0));
-        let progress = self.assess_rollout(&linking, now_ms).await.map(|(progress, _)| progress);
+        let (linking, now_ms) = known.unwrap_or_else(|| (self.router.shards().registry().linking.clone(), 0));
+        let progress = assess_rollout(&self.health, &linking, now_ms).await.map(|(progress, _)| progress);
         Ok(Response::new(pb::GetLinkingReply {
             active: Some(policy_to_proto(&linking.active)),
-            rollouts: linking.rollouts.iter().rev().map(|rollout| self.rollout_to_proto(rollout)).collect(),
+            rollouts: linking.rollouts.iter().rev().map(|rollout| rollout_to_proto(&self.router, rollout)).collect(),
             progress,
-            incidents: linking.incidents.iter().rev().map(|incident| self.incident_to_proto(incident)).collect(),
+            incidents: linking
+                .incidents
+                .iter()
+                .rev()
+                .map(|incident| incident_to_proto(&self.router, incident))
+                .collect(),
             is_stale,
         }))
     }
@@ -70,7 +87,9 @@ impl pb::linking_server::Linking for ServiceContext {
         let step = LinkingStep::Change { request, rollout: policy_version, action, note };
         let linking = self.commit_step(&operator, step).await?;
         let rollout = linking.rollouts.iter().find(|rollout| rollout.version() == policy_version);
-        Ok(Response::new(pb::ChangeRolloutReply { rollout: rollout.map(|rollout| self.rollout_to_proto(rollout)) }))
+        Ok(Response::new(pb::ChangeRolloutReply {
+            rollout: rollout.map(|rollout| rollout_to_proto(&self.router, rollout)),
+        }))
     }
 
     async fn open_incident(
@@ -81,12 +100,14 @@ impl pb::linking_server::Linking for ServiceContext {
         let pb::OpenIncidentRequest { request_id: id, region, message, tickets_per_second: rate } =
             request.into_inner();
         let request = decode_request_id(&id)?;
-        let region = (!region.is_empty()).then(|| self.known_region(&region, "region")).transpose()?;
+        let region = (!region.is_empty()).then(|| self.router.known_region(&region, "region")).transpose()?;
         let tickets_per_second = if rate == 0 { INCIDENT_TICKETS_PER_SECOND_DEFAULT } else { rate };
         let step = LinkingStep::OpenIncident { request, region, message, tickets_per_second };
         let linking = self.commit_step(&operator, step).await?;
         let incident = linking.incidents.iter().find(|incident| incident.opened.request == Some(request));
-        Ok(Response::new(pb::OpenIncidentReply { incident: incident.map(|incident| self.incident_to_proto(incident)) }))
+        Ok(Response::new(pb::OpenIncidentReply {
+            incident: incident.map(|incident| incident_to_proto(&self.router, incident)),
+        }))
     }
 
     async fn close_incident(
@@ -98,7 +119,7 @@ impl pb::linking_server::Linking for ServiceContext {
         let step = LinkingStep::CloseIncident { request: decode_request_id(&request)?, id, note };
         let linking = self.commit_step(&operator, step).await?;
         let incident = linking.incidents.iter().find(|incident| incident.id == id);
-        let incident = incident.map(|incident| self.incident_to_proto(incident));
+        let incident = incident.map(|incident| incident_to_proto(&self.router, incident));
         Ok(Response::new(pb::CloseIncidentReply { incident }))
     }
 }
@@ -107,13 +128,14 @@ fn decode_request_id(bytes: &[u8]) -> Result<RequestId, Failure> {
     Ok(request_id(bytes, "request_id")?)
 }
 
-impl ServiceContext {
-    /// Returns the linking state and the metadata shard's time.
-    async fn read_linking(&self, level: Consistency) -> Result<(Linking, u64), Failure> {
-        let read = self.query(self.directory_shard()?, Query::Registry, level).await?;
-        match read.answer {
-            Answer::Registry(registry) => Ok((registry.linking, read.shard_time_ms)),
-            _ => Err(unexpected()),
+impl LinkingService {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self {
+            env: shared.env.clone(),
+            router: shared.router.clone(),
+            metadata: shared.metadata.clone(),
+            versions: shared.versions.clone(),
+            health: ClusterHealth::new(shared),
         }
     }
 
@@ -124,8 +146,8 @@ impl ServiceContext {
     ) -> Result<pb::StartRolloutReply, Failure> {
         let is_anonymous_dry_run = dry_run && request_id.is_empty();
         let request =
-            if is_anonymous_dry_run { RequestId(self.env().random()) } else { decode_request_id(&request_id)? };
-        let plan = decode_plan(plan, &self.shards().map()).map_err(refusal)?;
+            if is_anonymous_dry_run { self.router.random_request_id() } else { decode_request_id(&request_id)? };
+        let plan = decode_plan(plan, &self.router.shards().map()).map_err(refusal)?;
         let step = LinkingStep::Start { request, plan: Box::new(plan) };
         let linking = if dry_run {
             self.preview_step(operator, &step).await?.1
@@ -134,14 +156,14 @@ impl ServiceContext {
         };
         let is_ours = |event: &Event| event.request == Some(request);
         let rollout = linking.rollouts.iter().find(|rollout| rollout.events.iter().any(is_ours));
-        Ok(pb::StartRolloutReply { rollout: rollout.map(|rollout| self.rollout_to_proto(rollout)) })
+        Ok(pb::StartRolloutReply { rollout: rollout.map(|rollout| rollout_to_proto(&self.router, rollout)) })
     }
 
     /// Applies an operator's step to a copy of the current state. Returns the state before and after.
     async fn preview_step(&self, operator: &str, step: &LinkingStep) -> Result<(Linking, Linking), Failure> {
-        self.require_version(ClusterVersion::LINKING_POLICY, "changing rollouts and incidents").await?;
-        let (before, now_ms) = self.read_linking(Consistency::Linearizable).await?;
-        let context = StepContext { operator: Some(operator), now_ms, wall_ms: self.env().clock.wall_ms() };
+        self.versions.require(ClusterVersion::LINKING_POLICY, "changing rollouts and incidents").await?;
+        let (before, now_ms) = self.metadata.linking(Consistency::Linearizable).await?;
+        let context = StepContext { operator: Some(operator), now_ms, wall_ms: self.env.clock.wall_ms() };
         let after = before.after(step, &context).map_err(refusal)?;
         Ok((before, after))
     }
@@ -152,7 +174,7 @@ impl ServiceContext {
         if before == after {
             return Ok(after);
         }
-        match self.submit_directory(operator, Command::Registry(RegistryStep::Linking(step.clone()))).await {
+        match self.metadata.submit(operator, Command::Registry(RegistryStep::Linking(step.clone()))).await {
             // The state changed after the preview, and a second one says how. If it passes, the state changed again.
             Err(failure) if failure.reason == Reason::InvalidRequest => {
                 self.preview_step(operator, &step).await?;
@@ -160,10 +182,10 @@ impl ServiceContext {
             }
             result => result?,
         }
-        let read = self.read_linking(Consistency::Linearizable).await;
+        let read = self.metadata.linking(Consistency::Linearizable).await;
         let (linking, _) = read.map_err(|_| Failure::new(Reason::OutcomeUnknown))?;
         // The operator's next call should meet the change, whichever node serves it.
-        sleep(self.shards().registry_lag()).await;
+        sleep(self.router.shards().registry_lag()).await;
         Ok(linking)
     }
 }

@@ -2,41 +2,73 @@
 //! the outcome once, and its outbox settles the ticket. If this frontend dies, the leader of the ticket's shard
 //! completes the saga, so no state here needs to be durable.
 
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use kindred_core::env::Env;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::ENVELOPE_BYTES_MAX;
 use kindred_core::model::{Receipt, Ticket, TicketOutcome, TicketState};
+use kindred_core::mutant;
 use kindred_core::state_machine::apply::link_command;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_wire::convert;
 use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::ShardError;
+use kindred_wire::shards::{FailpointHook, ShardError};
 use kindred_wire::status::Failure;
 
-use crate::context::{NonceResult, ServiceContext, SignedRequest, invalid, unexpected};
+use super::annotations::Annotator;
+use super::tickets::Tickets;
 use crate::metrics;
+use crate::request::reply::{NonceResult, invalid, unexpected};
+use crate::request::submission::SignedRequest;
+use crate::routing::accounts::AccountRouter;
+use crate::status::calls::TrackedCall;
+use crate::status::monitor::Monitor;
+use crate::subsystems::Subsystems;
 
 /// The failpoint reached after a ticket is approved and before the new session is committed.
-pub(crate) const FAILPOINT_APPROVED: &str = "ticket.approved";
+pub(super) const FAILPOINT_APPROVED: &str = "ticket.approved";
 /// The failpoint reached after the new session is committed and before the ticket records that outcome.
-pub(crate) const FAILPOINT_LINKED: &str = "link.committed";
+pub(super) const FAILPOINT_LINKED: &str = "link.committed";
 /// The failpoint reached after the ticket records its outcome and before the companion is notified.
-pub(crate) const FAILPOINT_SETTLED: &str = "ticket.settled";
+pub(super) const FAILPOINT_SETTLED: &str = "ticket.settled";
 
 /// How long the `Link` command is retried. Only the caller's wait is bounded; the cluster completes the link anyway.
 const LINK_TIMEOUT: Duration = Duration::from_secs(10);
 
-impl ServiceContext {
-    pub(crate) async fn approve(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
-        let call = self.track_approve(&request);
+pub(super) struct ApprovalSaga {
+    env: Env,
+    failpoints: Arc<dyn FailpointHook>,
+    accounts: Arc<AccountRouter>,
+    monitor: Arc<Monitor>,
+    tickets: Tickets,
+    pub(super) annotator: Annotator,
+    link_seconds: OnceLock<::metrics::Histogram>,
+}
+
+impl ApprovalSaga {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self {
+            env: shared.env.clone(),
+            failpoints: shared.failpoints.clone(),
+            accounts: shared.accounts.clone(),
+            monitor: shared.monitor.clone(),
+            tickets: Tickets::new(shared),
+            annotator: Annotator::new(shared),
+            link_seconds: OnceLock::new(),
+        }
+    }
+
+    pub(super) async fn approve(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
+        let call = TrackedCall::approve(&self.monitor, &request);
         call.finish(self.run_approval(request).await)
     }
 
     async fn run_approval(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
-        let started_ms = self.env().clock.monotonic_ms();
+        let started_ms = self.env.clock.monotonic_ms();
         let (proof, key) = convert::decode_proof(request.proof)?;
         let approval = convert::decode_approval_by(key.key_type(), request.approval)?;
         if request.envelope.len() > ENVELOPE_BYTES_MAX {
@@ -49,13 +81,13 @@ impl ServiceContext {
         }
         let number = convert::decode_match_number(&request.number)?;
         let command = Command::Approve { ticket: id, approval, envelope: request.envelope.to_vec(), number };
-        let (ticket, committed) = self.submit_step(&id, signed.submission(command)).await?;
-        let receipt = self.complete_approval(&ticket, (&account, &caller), committed.log_index).await;
-        let receipt = receipt.map_err(|failure| self.annotate_ticket(failure, &ticket))?;
-        #[cfg(kindred_mutants)]
-        self.mutant_end_on_rollback(ticket.policy_version(), &account, receipt.session);
-        let elapsed_ms = self.env().clock.monotonic_ms().saturating_sub(started_ms);
-        self.link_seconds().record(metrics::seconds(elapsed_ms));
+        let (ticket, committed) = self.tickets.submit_step(&id, signed.submission(command)).await?;
+        let receipt = self.complete_approval(&ticket, &account, &caller, committed.log_index).await;
+        let receipt = receipt.map_err(|failure| self.annotator.annotate_ticket(failure, &ticket))?;
+        mutant!(crate::mutants::end_on_rollback(&self.accounts, ticket.policy_version(), &account, receipt.session));
+        let elapsed_ms = self.env.clock.monotonic_ms().saturating_sub(started_ms);
+        let link_seconds = self.link_seconds.get_or_init(|| ::metrics::histogram!(metrics::LINK_SECONDS));
+        link_seconds.record(metrics::seconds(elapsed_ms));
         Ok((pb::ApproveTicketReply { receipt: Some(receipt_message(&ticket, &receipt)) }, committed.nonce))
     }
 
@@ -63,27 +95,28 @@ impl ServiceContext {
     async fn complete_approval(
         &self,
         ticket: &Ticket,
-        (account, caller): (&AccountId, &SessionId),
+        account: &AccountId,
+        caller: &SessionId,
         log_index: u64,
     ) -> Result<Receipt, Failure> {
         match &ticket.state {
             TicketState::Approved { .. } => {
-                self.failpoint(FAILPOINT_APPROVED, account, log_index).await;
+                self.failpoints.reach(FAILPOINT_APPROVED, account, log_index).await;
                 let (receipt, log_index) = match Box::pin(self.link(ticket, caller)).await {
                     Ok(linked) => linked,
-                    Err(failure) => return Err(self.or_signed_out(failure, account, Some(caller)).await),
+                    Err(failure) => return Err(self.accounts.or_signed_out(failure, account, Some(caller)).await),
                 };
-                self.failpoint(FAILPOINT_LINKED, account, log_index).await;
+                self.failpoints.reach(FAILPOINT_LINKED, account, log_index).await;
                 Ok(receipt)
             }
             // This is a retry, or the leader completed the saga first.
             TicketState::Linked { receipt, .. } => {
-                self.failpoint(FAILPOINT_SETTLED, account, log_index).await;
+                self.failpoints.reach(FAILPOINT_SETTLED, account, log_index).await;
                 Ok(receipt.clone())
             }
             TicketState::Refused { reason, .. } => {
                 let failure = Failure::rejected(reason, Some(caller));
-                Err(self.or_signed_out(failure, account, Some(caller)).await)
+                Err(self.accounts.or_signed_out(failure, account, Some(caller)).await)
             }
             TicketState::Expired => Err(Failure::new(Reason::TicketExpired)),
             TicketState::Denied => Err(Failure::new(Reason::TicketDenied)),
@@ -100,7 +133,7 @@ impl ServiceContext {
         let invocation = link_command(ticket).ok_or_else(unexpected)?;
         let attempts = tokio::time::timeout(LINK_TIMEOUT, async {
             loop {
-                let backoff_ms = match self.submit_home(&scan.account, scan.home, invocation.clone()).await {
+                let backoff_ms = match self.accounts.submit_home(&scan.account, scan.home, invocation.clone()).await {
                     Ok(committed) => return committed,
                     Err(ShardError::Unavailable { retry_after_ms } | ShardError::Overloaded { retry_after_ms }) => {
                         retry_after_ms
@@ -122,7 +155,7 @@ impl ServiceContext {
     }
 }
 
-pub(crate) fn outcome_to_result(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Result<Receipt, Failure> {
+pub(super) fn outcome_to_result(outcome: &TicketOutcome, caller: Option<&SessionId>) -> Result<Receipt, Failure> {
     match outcome {
         TicketOutcome::Linked(receipt) => Ok(receipt.clone()),
         TicketOutcome::Refused(reason) => Err(Failure::rejected(reason, caller)),
@@ -137,7 +170,7 @@ fn receipt_message(ticket: &Ticket, receipt: &Receipt) -> pb::Receipt {
 
 /// Builds the `Linked` message, which tells a companion its new session. Pass `envelope` (the approver's payload for
 /// the companion) only for a caller that has proved possession of the device key.
-pub(crate) fn linked_message(
+pub(super) fn linked_message(
     ticket: &Ticket,
     account: &AccountId,
     receipt: &Receipt,

@@ -4,9 +4,12 @@
 //!
 //! **Invariant:** each approval gets the result that `ApproveTicket` would return, independently of the others.
 
-use futures::StreamExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+
 use futures::future::BoxFuture;
-use futures::stream::{self, BoxStream, Fuse, FuturesUnordered};
+use futures::stream::{BoxStream, Fuse, FuturesUnordered};
+use futures::{StreamExt as _, stream};
 use kindred_core::limits::APPROVALS_MAX;
 use kindred_wire::convert::approvals::encode_answer;
 use kindred_wire::pb::pairing::v1 as pb;
@@ -15,8 +18,9 @@ use kindred_wire::status::Failure;
 use tokio::time::{Instant, timeout_at};
 use tonic::{Status, Streaming};
 
-use crate::context::{NonceResult, ServiceContext, invalid};
+use super::approve::ApprovalSaga;
 use crate::metrics;
+use crate::request::reply::{NonceResult, invalid};
 
 /// Maximum approvals in flight per stream. At the limit, the stream stops reading requests.
 const IN_FLIGHT_MAX: usize = 1_024;
@@ -29,9 +33,14 @@ const APPROVAL_BYTES: usize = 1_024;
 pub(crate) type ReplyStream = BoxStream<'static, Result<pb::ApproveStreamReply, Status>>;
 
 /// Runs the approvals in `messages`. Each reply holds all the answers that are ready.
-pub(crate) fn replies(ctx: ServiceContext, messages: Streaming<pb::ApproveStreamRequest>) -> ReplyStream {
+pub(super) fn replies(
+    saga: Arc<ApprovalSaga>,
+    call_timeout: Duration,
+    messages: Streaming<pb::ApproveStreamRequest>,
+) -> ReplyStream {
     let state = StreamState {
-        ctx,
+        saga,
+        call_timeout,
         messages: messages.fuse(),
         error: None,
         in_flight_bytes: 0,
@@ -65,7 +74,8 @@ fn pack_answers(
 type SizedAnswer = (pb::ApprovalAnswer, usize);
 
 struct StreamState {
-    ctx: ServiceContext,
+    saga: Arc<ApprovalSaga>,
+    call_timeout: Duration,
     messages: Fuse<Streaming<pb::ApproveStreamRequest>>,
     /// The error that stopped reading. Returned after all approvals in flight have been answered.
     error: Option<Status>,
@@ -97,17 +107,17 @@ impl StreamState {
             return Err(invalid("approvals"));
         }
         // Each approval gets the same deadline as a unary call.
-        let deadline = Instant::now() + self.ctx.call_timeout();
+        let deadline = Instant::now() + self.call_timeout;
         for approval in message.approvals {
             let bytes = APPROVAL_BYTES + approval.request.as_ref().map_or(0, |request| request.envelope.len());
             self.in_flight_bytes += bytes;
-            let (ctx, number) = (self.ctx.clone(), approval.number);
+            let (saga, number) = (self.saga.clone(), approval.number);
             self.answers.push(Box::pin(async move {
-                let result = ctx.approve(approval.request.map(|request| *request).unwrap_or_default());
+                let result = saga.approve(approval.request.map(|request| *request).unwrap_or_default());
                 // The cluster continues the saga after a timeout.
                 let timed_out = |_| Err(Failure::new(Reason::OutcomeUnknown));
                 let result = timeout_at(deadline, result).await.unwrap_or_else(timed_out);
-                (count_and_encode(number, result.map_err(|failure| ctx.annotate(failure))), bytes)
+                (count_and_encode(number, result.map_err(|failure| saga.annotator.annotate(failure))), bytes)
             }));
         }
         Ok(())

@@ -6,6 +6,7 @@
 //! **Invariant:** no event is older than an earlier one of the watch, or than the version that its caller has seen.
 
 use std::pin::Pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
@@ -13,6 +14,7 @@ use kindred_core::crypto::request_hash::{METHOD_WATCH, watch as watch_arguments}
 use kindred_core::id::{ShardId, TicketId, hex};
 use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
 use kindred_core::model::{Rejection, TicketState};
+use kindred_core::mutant;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::query::TicketAnswer;
 use kindred_wire::caller::TICKET_VERSION_METADATA;
@@ -21,16 +23,23 @@ use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::BoxFuture;
+use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::status::Failure;
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use crate::context::{NonceResult, ServiceContext, invalid};
-use crate::pairing::approve::{FAILPOINT_SETTLED, linked_message};
-use crate::pairing::ticket_read::TicketRead;
+use super::annotations::Annotator;
+use super::approve::{FAILPOINT_SETTLED, linked_message};
+use super::offer::ticket_offer;
+use super::region_outage::RegionOutages;
+use super::tickets::{TicketRead, Tickets};
+use crate::request::proofs::Proofs;
+use crate::request::reply::{NonceResult, invalid};
+use crate::routing::ShardRouter;
+use crate::subsystems::Subsystems;
+use crate::tokens::issuer::TokenIssuer;
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
@@ -57,7 +66,7 @@ enum SentState {
 }
 
 struct TicketWatch {
-    ctx: ServiceContext,
+    watcher: Arc<TicketWatcher>,
     ticket: TicketId,
     policy_version: u64,
     by_device: bool,
@@ -82,97 +91,103 @@ pub(super) fn seen_version(metadata: &MetadataMap) -> Result<Option<u64>, Failur
     version.transpose()
 }
 
-/// Starts from the nearest replica, if it has caught up with the caller. Every refusal is left to a linearizable read.
-async fn start_nearby(ctx: &ServiceContext, shard: ShardId, id: &TicketId, seen: Option<u64>) -> Option<TicketRead> {
-    let seen_version = seen?;
-    let read = ctx.applied_ticket(shard, id).await?;
-    let answer = &read.answer;
-    let is_usable = match answer.ticket.state {
-        // This replica's clock lags a little, so another node may already have shown the next reference.
-        TicketState::Open => answer.reference_ttl_ms > SHARD_TIME_STEP_MS_MAX,
-        TicketState::Scanned(_) | TicketState::Approved { .. } | TicketState::Linked { .. } => true,
-        _ => false,
-    };
-    (is_usable && !answer.reference.is_empty() && answer.ticket.version >= seen_version).then_some(read)
+/// Starts watches, and holds what they share.
+pub(super) struct TicketWatcher {
+    failpoints: Arc<dyn FailpointHook>,
+    router: Arc<ShardRouter>,
+    proofs: Arc<Proofs>,
+    tickets: Tickets,
+    annotator: Annotator,
+    outages: RegionOutages,
+    issuer: TokenIssuer,
 }
 
-/// Checks the caller's credential. Returns the nonce of its proof, or `None` for a watch secret.
-fn authenticate(
-    ctx: &ServiceContext,
-    access: Option<&Access>,
-    answer: &TicketAnswer,
-) -> Result<Option<Vec<u8>>, Failure> {
-    let (is_valid, nonce) = match access.ok_or_else(|| invalid("access"))? {
-        // Without the ticket key the watch secret cannot be checked. The device can still use a proof.
-        Access::WatchSecret(secret) => {
-            (!answer.is_keyless && bool::from(answer.watch_secret.as_bytes().ct_eq(secret)), None)
+impl TicketWatcher {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self {
+            failpoints: shared.failpoints.clone(),
+            router: shared.router.clone(),
+            proofs: shared.proofs.clone(),
+            tickets: Tickets::new(shared),
+            annotator: Annotator::new(shared),
+            outages: RegionOutages::new(shared),
+            issuer: TokenIssuer::new(shared),
         }
-        Access::Proof(proof) => {
-            let (proof, _) = convert::decode_proof(Some(proof.clone()))?;
-            let names_account = proof.account.is_some() || proof.session.is_some();
-            let (key, arguments) = (&answer.ticket.device_key, watch_arguments(&answer.ticket.id));
-            (!names_account && ctx.is_valid_proof(key, METHOD_WATCH, &proof, &arguments), Some(proof.nonce))
-        }
-    };
-    if is_valid { Ok(nonce) } else { Err(Failure::new(Reason::ProofInvalid)) }
-}
-
-pub(crate) async fn watch(
-    ctx: ServiceContext,
-    request: pb::WatchTicketRequest,
-    seen_version: Option<u64>,
-) -> NonceResult<EventStream> {
-    let ticket = convert::ticket_id(&request.ticket, "ticket")?;
-    let shard = ctx.ticket_shard(&ticket)?;
-    #[cfg(kindred_mutants)]
-    mutant_trust_local_absence(&ctx, shard, &ticket).await?;
-    // Subscribe before reading, or a change in between would be missed.
-    let changed = ctx.shards().changed(shard, Aggregate::Ticket(ticket), POLL_INTERVAL_MS);
-    let read = match start_nearby(&ctx, shard, &ticket, seen_version).await {
-        Some(read) => read,
-        None => Box::pin(ctx.read_ticket_unless_outage(&ticket)).await?,
-    };
-    // The ticket's id determines its device key and watch secret, so no later state would judge them differently.
-    let nonce = authenticate(&ctx, request.access.as_ref(), &read.answer)?;
-    // A proof unlocks the envelope and token, so check the nonce to prevent a replay.
-    let next = match &nonce {
-        Some(nonce) => match ctx.accept_recent_nonce(read.shard, nonce).await {
-            Some(next) => next,
-            None => Box::pin(ctx.check_nonce(read.shard, nonce)).await?,
-        },
-        None => Vec::new(),
-    };
-    let watch = TicketWatch {
-        ctx,
-        ticket,
-        policy_version: read.answer.ticket.policy_version(),
-        by_device: nonce.is_some(),
-        sent: SentState::Nothing,
-        sent_contested: false,
-        position: (read.shard, read.applied_index),
-        changed: (read.shard == shard).then_some(changed),
-        first_read: Some(read),
-        poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
-        polls: 0,
-    };
-    let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
-        let event = watch.next().await?;
-        Some((event, watch))
-    }));
-    Ok((events, next))
-}
-
-/// Mutant: a ticket that the local replica lacks is reported as missing.
-#[cfg(kindred_mutants)]
-async fn mutant_trust_local_absence(ctx: &ServiceContext, shard: ShardId, id: &TicketId) -> Result<(), Failure> {
-    use kindred_core::state_machine::query::{Answer, Query};
-    if !kindred_core::mutants::is("watch-trusts-local-absence") {
-        return Ok(());
     }
-    let read = crate::context::nearby::query_nearest(ctx.shards(), shard, Query::Ticket(*id)).await;
-    match read.map(|read| read.answer) {
-        Some(Answer::Ticket(None)) => Err(Failure::new(Reason::TicketNotFound)),
-        _ => Ok(()),
+
+    pub(super) async fn watch(
+        self: Arc<Self>,
+        request: pb::WatchTicketRequest,
+        seen_version: Option<u64>,
+    ) -> NonceResult<EventStream> {
+        let ticket = convert::ticket_id(&request.ticket, "ticket")?;
+        let shard = self.router.ticket_shard(&ticket)?;
+        mutant!(crate::mutants::trust_local_absence(&self.router, shard, &ticket).await?);
+        // Subscribe before reading, or a change in between would be missed.
+        let changed = self.router.shards().changed(shard, Aggregate::Ticket(ticket), POLL_INTERVAL_MS);
+        let read = match self.start_nearby(shard, &ticket, seen_version).await {
+            Some(read) => read,
+            None => Box::pin(self.outages.read_ticket_unless_outage(&ticket)).await?,
+        };
+        // The ticket's id determines its device key and watch secret, so no later state would judge them differently.
+        let nonce = self.authenticate(request.access.as_ref(), &read.answer)?;
+        // A proof unlocks the envelope and token, so check the nonce to prevent a replay.
+        let next = match &nonce {
+            Some(nonce) => match self.proofs.accept_recent_nonce(read.shard, nonce).await {
+                Some(next) => next,
+                None => Box::pin(self.proofs.check_nonce(read.shard, nonce)).await?,
+            },
+            None => Vec::new(),
+        };
+        let watch = TicketWatch {
+            watcher: self,
+            ticket,
+            policy_version: read.answer.ticket.policy_version(),
+            by_device: nonce.is_some(),
+            sent: SentState::Nothing,
+            sent_contested: false,
+            position: (read.shard, read.applied_index),
+            changed: (read.shard == shard).then_some(changed),
+            first_read: Some(read),
+            poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
+            polls: 0,
+        };
+        let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
+            let event = watch.next().await?;
+            Some((event, watch))
+        }));
+        Ok((events, next))
+    }
+
+    /// Starts from the nearest replica, if it has caught up with the caller. Only a linearizable read refuses a call.
+    async fn start_nearby(&self, shard: ShardId, id: &TicketId, seen: Option<u64>) -> Option<TicketRead> {
+        let seen_version = seen?;
+        let read = self.tickets.read_applied(shard, id).await?;
+        let answer = &read.answer;
+        let is_usable = match answer.ticket.state {
+            // This replica's clock lags a little, so another node may already have shown the next reference.
+            TicketState::Open => answer.reference_ttl_ms > SHARD_TIME_STEP_MS_MAX,
+            TicketState::Scanned(_) | TicketState::Approved { .. } | TicketState::Linked { .. } => true,
+            _ => false,
+        };
+        (is_usable && !answer.reference.is_empty() && answer.ticket.version >= seen_version).then_some(read)
+    }
+
+    /// Checks the caller's credential. Returns the nonce of its proof, or `None` for a watch secret.
+    fn authenticate(&self, access: Option<&Access>, answer: &TicketAnswer) -> Result<Option<Vec<u8>>, Failure> {
+        let (is_valid, nonce) = match access.ok_or_else(|| invalid("access"))? {
+            // Without the ticket key the watch secret cannot be checked. The device can still use a proof.
+            Access::WatchSecret(secret) => {
+                (!answer.is_keyless && bool::from(answer.watch_secret.as_bytes().ct_eq(secret)), None)
+            }
+            Access::Proof(proof) => {
+                let (proof, _) = convert::decode_proof(Some(proof.clone()))?;
+                let names_account = proof.account.is_some() || proof.session.is_some();
+                let (key, arguments) = (&answer.ticket.device_key, watch_arguments(&answer.ticket.id));
+                (!names_account && self.proofs.is_valid(key, METHOD_WATCH, &proof, &arguments), Some(proof.nonce))
+            }
+        };
+        if is_valid { Ok(nonce) } else { Err(Failure::new(Reason::ProofInvalid)) }
     }
 }
 
@@ -190,7 +205,7 @@ impl TicketWatch {
     }
 
     fn annotate(&self, failure: Failure) -> Failure {
-        self.ctx.annotate_for(failure, Some(self.policy_version), self.ticket.region())
+        self.watcher.annotator.annotate_for(failure, Some(self.policy_version), self.ticket.region())
     }
 
     fn refused(&self, failure: Failure) -> (SentState, Event) {
@@ -229,10 +244,11 @@ impl TicketWatch {
             if let Some(changed) = self.changed.take() {
                 let _ = tokio::time::timeout_at(self.poll_at, changed).await;
             }
-            let shard = self.ctx.ticket_shard(&self.ticket)?;
-            self.changed = Some(self.ctx.shards().changed(shard, Aggregate::Ticket(self.ticket), POLL_INTERVAL_MS));
+            let shard = self.watcher.router.ticket_shard(&self.ticket)?;
+            self.changed =
+                Some(self.watcher.router.shards().changed(shard, Aggregate::Ticket(self.ticket), POLL_INTERVAL_MS));
             let may_follow = Instant::now() < self.poll_at && shard == self.position.0;
-            let read = if may_follow { self.ctx.applied_ticket(shard, &self.ticket).await } else { None };
+            let read = if may_follow { self.watcher.tickets.read_applied(shard, &self.ticket).await } else { None };
             match read {
                 // An open ticket changes only with time, and this replica's clock could bring back an old reference.
                 Some(read) if read.answer.ticket.state == TicketState::Open => {}
@@ -253,9 +269,9 @@ impl TicketWatch {
         }
         let mut failures = 0;
         loop {
-            match self.ctx.read_ticket_unless_outage(&self.ticket).await {
+            match self.watcher.outages.read_ticket_unless_outage(&self.ticket).await {
                 Err(outage) if outage.reason == Reason::NewTicket => {
-                    return self.ctx.linked_despite_outage(&self.ticket).await.ok_or(outage);
+                    return self.watcher.outages.linked_despite_outage(&self.ticket).await.ok_or(outage);
                 }
                 Err(failure) if failure.retry_after_ms.is_some() && failures < FAILURES_MAX => {
                     failures += 1;
@@ -273,21 +289,22 @@ impl TicketWatch {
         let (state, event) = match &answer.ticket.state {
             // The ticket key is gone, so the ticket can no longer be scanned.
             TicketState::Open if answer.is_keyless => self.refused(Failure::new(Reason::NewTicket)),
-            TicketState::Open => {
-                (SentState::Reference(answer.reference.clone()), Event::Offered(self.ctx.ticket_offer(read)))
-            }
+            TicketState::Open => (
+                SentState::Reference(answer.reference.clone()),
+                Event::Offered(ticket_offer(&self.watcher.router, read)),
+            ),
             TicketState::Scanned(_) => {
                 let number_match = answer.ticket.needs_number_match();
                 (SentState::Scanned { number_match }, Event::Scanned(pb::Scanned { number_match }))
             }
             TicketState::Approved { .. } => (SentState::Approved, Event::Approved(pb::Approved {})),
             TicketState::Linked { account, receipt, envelope } => {
-                self.ctx.failpoint(FAILPOINT_SETTLED, account, applied_index).await;
+                self.watcher.failpoints.reach(FAILPOINT_SETTLED, account, applied_index).await;
                 let envelope = self.by_device.then_some(envelope.as_slice());
                 let token = match self.by_device {
                     // Best effort: LINKED must be delivered, and the device can get a token from `RenewToken`.
                     true => {
-                        let token = Box::pin(self.ctx.first_token(account, &receipt.session));
+                        let token = Box::pin(self.watcher.issuer.first_token(account, &receipt.session));
                         tokio::time::timeout(TOKEN_TIMEOUT, token).await.ok().flatten()
                     }
                     false => None,
@@ -308,13 +325,7 @@ impl TicketWatch {
             TicketState::Cancelled => self.refused(Failure::new(Reason::TicketCancelled)),
             TicketState::Locked => self.refused(Failure::new(Reason::TicketLocked)),
         };
-        #[cfg(kindred_mutants)]
-        if matches!(event, Event::Refused(_))
-            && self.sent != SentState::Nothing
-            && kindred_core::mutants::is("watch-withholds-refusal")
-        {
-            return None;
-        }
+        mutant! { if crate::mutants::withholds_refusal(&event, self.sent != SentState::Nothing) { return None } }
         if self.sent == state {
             let newly_contested = answer.ticket.contested && !self.sent_contested;
             self.sent_contested |= newly_contested;

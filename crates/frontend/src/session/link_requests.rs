@@ -1,6 +1,8 @@
 //! The `WatchAccount` events for requests to link by code. They change no session and are best effort: they come from
 //! the nearest replica, a failed read is not retried, and membership changes are sent first.
 
+use std::sync::Arc;
+
 use kindred_core::code::CodeState;
 use kindred_core::id::{AccountId, ShardId, TicketId};
 use kindred_core::state_machine::query::{Answer, CodeAnswer, Query};
@@ -9,18 +11,18 @@ use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::shards::Consistency;
 
-use crate::context::ServiceContext;
+use crate::routing::ShardRouter;
 
 pub(crate) struct LinkRequests {
-    ctx: ServiceContext,
+    router: Arc<ShardRouter>,
     account: AccountId,
     shard: ShardId,
     announced: Option<TicketId>,
 }
 
 impl LinkRequests {
-    pub(crate) fn new(ctx: ServiceContext, account: AccountId, shard: ShardId) -> Self {
-        Self { ctx, account, shard, announced: None }
+    pub(crate) fn new(router: Arc<ShardRouter>, account: AccountId, shard: ShardId) -> Self {
+        Self { router, account, shard, announced: None }
     }
 
     pub(crate) fn set_shard(&mut self, shard: ShardId) {
@@ -31,7 +33,7 @@ impl LinkRequests {
     pub(crate) async fn next_event(&mut self) -> Option<Event> {
         // A local read suffices, because this replica woke the watcher.
         let query = Query::Code(self.account.clone());
-        let code = match self.ctx.query(self.shard, query, Consistency::Local).await {
+        let code = match self.router.query(self.shard, query, Consistency::Local).await {
             Ok(read) => match read.answer {
                 Answer::Code(code) => code.filter(|code| code.state != CodeState::Over),
                 _ => return None,

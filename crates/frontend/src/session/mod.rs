@@ -1,19 +1,25 @@
 //! The `kindred.session.v1.Session` service.
 
-mod activity;
+pub(crate) mod activity;
+mod activity_tracker;
 mod link_requests;
-mod nonces;
+pub(crate) mod nonces;
 mod reconcile;
 mod renew;
 pub(crate) mod suspensions;
 mod validate;
-mod validate_token;
+mod validate_stream;
 mod watch_account;
 
+use std::sync::Arc;
+
 use http::Extensions;
+use kindred_admission::Permit;
 use kindred_core::crypto::canonical::Canonical;
-use kindred_core::id::RequestId;
+use kindred_core::env::Env;
+use kindred_core::id::{AccountId, RequestId, SessionId};
 use kindred_core::limits::LABEL_BYTES_MAX;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
@@ -24,39 +30,69 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
+use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::unverified_ids;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::reconcile::Reconciler;
+use self::renew::Renewer;
+use self::suspensions::{Suspensions, UnlinkResult, without_request};
+use self::validate::Validator;
+use self::validate_stream::BatchValidator;
+use self::watch_account::AccountWatcher;
 use crate::account::account_recovery::pending_recovery;
-use crate::context::{NonceResult, ServiceContext, feed_position, invalid, reply, unexpected};
-use crate::linking::incident::Confirmation;
-use crate::principal::RequestPrincipal;
-use crate::session::suspensions::{UnlinkResult, without_request};
+use crate::account::manage::AccountManager;
+use crate::admission::Admission;
+use crate::linking::incident::{Confirmation, Incidents};
+use crate::request::principal::{RequestPrincipal, require_operator};
+use crate::request::reply::{NonceResult, feed_position, invalid, reply, unexpected};
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
+use crate::tokens::signing::TokenSigner;
 
 const SUSPENDED_ADVICE: &str = "keep the credentials and wait: the owner unlinked this device \
     while the account's home region was unreachable";
 
+pub(crate) struct SessionService {
+    env: Env,
+    router: Arc<ShardRouter>,
+    versions: Arc<VersionChecks>,
+    accounts: Arc<AccountRouter>,
+    admission: Arc<Admission>,
+    signer: Arc<TokenSigner>,
+    suspensions: Arc<Suspensions>,
+    incidents: Incidents,
+    manager: AccountManager,
+    validator: Validator,
+    renewer: Renewer,
+    reconciler: Reconciler,
+    batches: Arc<BatchValidator>,
+    account_watcher: Arc<AccountWatcher>,
+}
+
 #[tonic::async_trait]
-impl pb::session_server::Session for ServiceContext {
-    type ValidateStreamStream = validate::ReplyStream;
+impl pb::session_server::Session for SessionService {
+    type ValidateStreamStream = validate_stream::ReplyStream;
     type WatchAccountStream = watch_account::EventStream;
 
     async fn validate(&self, request: Request<pb::ValidateRequest>) -> Result<Response<pb::ValidateReply>, Status> {
-        Ok(Response::new(self.verdict(request.into_inner()).await?))
+        Ok(Response::new(self.validator.verdict(request.into_inner()).await?))
     }
 
     async fn validate_stream(
         &self,
         request: Request<Streaming<pb::ValidateStreamRequest>>,
     ) -> Result<Response<Self::ValidateStreamStream>, Status> {
-        Ok(Response::new(validate::replies(self.clone(), request.into_inner())))
+        Ok(Response::new(self.batches.clone().replies(request.into_inner())))
     }
 
     async fn renew_token(
         &self,
         request: Request<pb::RenewTokenRequest>,
     ) -> Result<Response<pb::RenewTokenReply>, Status> {
-        reply(self.renew(request.into_inner()).await)
+        reply(self.renewer.renew(request.into_inner()).await)
     }
 
     async fn acquire_connection(
@@ -90,14 +126,14 @@ impl pb::session_server::Session for ServiceContext {
 
     async fn pin(&self, request: Request<pb::PinRequest>) -> Result<Response<pb::PinReply>, Status> {
         let (_, extensions, request) = request.into_parts();
-        reply(self.pin_session(&extensions, request).await)
+        reply(self.manager.pin_session(&extensions, request).await)
     }
 
     async fn rotate_device_key(
         &self,
         request: Request<pb::RotateDeviceKeyRequest>,
     ) -> Result<Response<pb::RotateDeviceKeyReply>, Status> {
-        reply(self.change_device_key(request.into_inner()).await)
+        reply(self.manager.change_device_key(request.into_inner()).await)
     }
 
     async fn why_signed_out(
@@ -110,28 +146,60 @@ impl pb::session_server::Session for ServiceContext {
     async fn reconcile(&self, request: Request<pb::ReconcileRequest>) -> Result<Response<pb::ReconcileReply>, Status> {
         let (_, extensions, request) = request.into_parts();
         let _permit = self.admit_listing(&extensions, &request.account, &request.home_region).await?;
-        Ok(Response::new(self.reconcile_view(request).await?))
+        Ok(Response::new(self.reconciler.reconcile(request).await?))
     }
 
     async fn watch_account(
         &self,
         request: Request<pb::WatchAccountRequest>,
     ) -> Result<Response<Self::WatchAccountStream>, Status> {
-        Ok(Response::new(watch_account::watch(self.clone(), request.into_inner()).await?))
+        Ok(Response::new(self.account_watcher.clone().watch(request.into_inner()).await?))
     }
 }
 
-impl ServiceContext {
+impl SessionService {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self {
+            env: shared.env.clone(),
+            router: shared.router.clone(),
+            versions: shared.versions.clone(),
+            accounts: shared.accounts.clone(),
+            admission: shared.admission.clone(),
+            signer: shared.signer.clone(),
+            suspensions: shared.suspensions.clone(),
+            incidents: Incidents::new(shared),
+            manager: AccountManager::new(shared),
+            validator: Validator::new(shared),
+            renewer: Renewer::new(shared),
+            reconciler: Reconciler::new(shared),
+            batches: Arc::new(BatchValidator::new(shared)),
+            account_watcher: Arc::new(AccountWatcher::new(shared)),
+        }
+    }
+
+    /// Operators are exempt, because they need listings most during an overload.
+    async fn admit_listing(
+        &self,
+        extensions: &Extensions,
+        account: &[u8],
+        hint: &str,
+    ) -> Result<Option<Permit<'_>>, Failure> {
+        match AccountId::new(account).filter(|_| require_operator(extensions).is_err()) {
+            Some(account) => self.admission.admit_listing(&account, self.accounts.likely_shard(&account, hint)).await,
+            None => Ok(None),
+        }
+    }
+
     async fn list(&self, request: pb::ListSessionsRequest) -> Result<pb::ListSessionsReply, Failure> {
         let id = convert::account_id(&request.account, "account")?;
-        let (home, account, read) = self.account(&id, &request.home_region).await?;
+        let (home, account, read) = self.accounts.read(&id, &request.home_region).await?;
         Ok(pb::ListSessionsReply {
             recovery: pending_recovery(&account, read.shard_time_ms),
             sessions: account.live_sessions().map(convert::session).collect(),
             set_version: account.set_version,
             set_digest: convert::raw(account.set_digest.as_bytes()),
             auth_epoch: account.auth_epoch,
-            home_region: self.region_name(home),
+            home_region: self.router.region_name(home),
             companion_limit: account.companion_limit,
             locked: account.locked_at_ms.is_some(),
             record_version: account.record_version,
@@ -152,7 +220,7 @@ impl ServiceContext {
         // Use a separate request id namespace: anyone with the token can compute the id of a logout by token.
         let id = Canonical::new("kindred/connect/v1").bytes(session.as_bytes()).bytes(request.as_bytes()).digest();
         submission.invocation.request.0.copy_from_slice(&id.0[..RequestId::LEN]);
-        match self.submit_account(&account, "", submission).await?.0 {
+        match self.accounts.submit(&account, "", submission).await?.0 {
             Outcome::Session(record) => {
                 Ok(pb::AcquireConnectionReply { connection: record.connection.as_ref().map(convert::connection) })
             }
@@ -182,18 +250,16 @@ impl ServiceContext {
             self.token_principal(&request.token).await?
         };
         let account = principal.account().clone();
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("incident-blocks-unlink") {
-            self.check_sweep(self.directory_entry(&account).await?.home)?;
-        }
+        mutant!(crate::mutants::block_unlink(&self.incidents, &self.accounts, &account).await?);
         let command = match request.compromised {
             true => Command::Revoke { account, session },
             false => Command::Unlink { account, session },
         };
-        let (outcome, committed) = match self.unlink_or_suspend(&principal, &request.home_region, command).await? {
-            UnlinkResult::Decided(outcome, committed) => (outcome, committed),
-            UnlinkResult::Suspended(reply, nonce) => return Ok((reply, nonce)),
-        };
+        let (outcome, committed) =
+            match self.suspensions.unlink_or_suspend(&principal, &request.home_region, command).await? {
+                UnlinkResult::Decided(outcome, committed) => (outcome, committed),
+                UnlinkResult::Suspended(reply, nonce) => return Ok((reply, nonce)),
+            };
         let (tombstone, already_ended) = match outcome {
             Outcome::Ended(tombstone) => (convert::tombstone(&tombstone), tombstone.command != principal.request()),
             Outcome::EndedBefore(stub) => (convert::stub(&stub), true),
@@ -225,11 +291,15 @@ impl ServiceContext {
         };
         let caller = principal.session();
         let (home, found, _) =
-            self.account_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
-        self.require_confirmation(confirmation, (principal.account(), home), principal.request()).await?;
+            self.accounts.read_for_caller(caller.as_ref(), principal.account(), &request.home_region).await?;
+        self.incidents.require_confirmation(confirmation, principal.account(), home, principal.request()).await?;
         let command =
             Command::UnlinkOthers { account: principal.account().clone(), keep, set_version: found.set_version };
-        match self.submit_account(principal.account(), &self.region_name(home), principal.submission(command)).await? {
+        match self
+            .accounts
+            .submit(principal.account(), &self.router.region_name(home), principal.submission(command))
+            .await?
+        {
             (Outcome::EndedOthers { tombstones, set_version, auth_epoch }, committed) => {
                 let log_index = committed.log_index;
                 let position = feed_position(&committed);
@@ -256,7 +326,7 @@ impl ServiceContext {
                     Some(Which::Session(id)) => Query::Session(account.clone(), convert::session_id(&id, "session")?),
                     Some(Which::DeviceKey(key)) => {
                         let key = convert::device_key(&key, "device_key")?;
-                        self.check_key_type(&key).await?;
+                        self.versions.check_key_type(&key).await?;
                         Query::SessionByKey(account.clone(), key)
                     }
                     Some(Which::Token(_)) | None => return Err(invalid("which")),
@@ -268,8 +338,8 @@ impl ServiceContext {
             Query::Session(_, session) => Some(*session),
             _ => None,
         };
-        let read = self.query_account(&account, &request.home_region, query, Consistency::Linearizable);
-        let observed = match self.read_or_suspension((&account, subject.as_ref()), read).await? {
+        let read = self.accounts.query(&account, &request.home_region, query, Consistency::Linearizable);
+        let observed = match self.suspensions.read_or_suspension(&account, subject.as_ref(), read).await? {
             Ok((_, observed)) => observed,
             Err(suspension) => {
                 let (answer, advice) = (Some(Why::Suspended(without_request(suspension))), SUSPENDED_ADVICE.to_owned());
@@ -278,19 +348,19 @@ impl ServiceContext {
         };
         let Answer::Session { status, set_version } = observed.answer else { return Err(unexpected()) };
         let Some(set_version) = set_version else {
-            return Err(self.or_deleted(Failure::new(Reason::AccountNotFound), &account).await);
+            return Err(self.accounts.or_deleted(Failure::new(Reason::AccountNotFound), &account).await);
         };
         let answer = match status {
             SessionStatus::Ended(tombstone) => Why::Ended(convert::tombstone(&tombstone)),
             SessionStatus::Stub(stub) => Why::Ended(convert::stub(&stub)),
             SessionStatus::Active(session) | SessionStatus::Suspended { session, .. } => {
-                match self.suspension(&account, &session.id).await {
+                match self.suspensions.find(&account, &session.id).await {
                     Some(suspension) => Why::Suspended(without_request(suspension)),
                     None => Why::Active(convert::session(&session)),
                 }
             }
             SessionStatus::Unknown => {
-                return Err(self.or_deleted(Failure::new(Reason::SessionUnknown), &account).await);
+                return Err(self.accounts.or_deleted(Failure::new(Reason::SessionUnknown), &account).await);
             }
         };
         let advice = match &answer {
@@ -299,5 +369,27 @@ impl ServiceContext {
             Why::Suspended(_) => SUSPENDED_ADVICE,
         };
         Ok(pb::WhySignedOutReply { answer: Some(answer), advice: advice.to_owned(), set_version })
+    }
+
+    /// Authenticates the bearer of a valid token for its own session. The request id is derived from the token, so a
+    /// retry is idempotent.
+    async fn token_principal(&self, token: &str) -> Result<(RequestPrincipal, SessionId), Failure> {
+        let invalid = || Failure::new(Reason::ProofInvalid);
+        let claims = self.signer.verify_token(token).await?.map_err(|_| invalid())?;
+        let (_, account, _) =
+            self.accounts.read_for_caller(Some(&claims.session), &claims.account, &claims.region).await?;
+        let live = account.sessions.iter().find(|session| session.id == claims.session);
+        // An ended session passes this check, so that the command can return its tombstone.
+        let is_rotated = live.is_some_and(|session| thumbprint(&session.device_key) != claims.holder);
+        if is_rotated || claims.is_expired(self.env.clock.wall_ms() / 1_000) {
+            return Err(invalid());
+        }
+        let digest = Canonical::new("kindred/token-logout/v1").bytes(token.as_bytes()).digest();
+        let mut request = RequestId([0; RequestId::LEN]);
+        request.0.copy_from_slice(&digest.0[..RequestId::LEN]);
+        Ok((
+            RequestPrincipal::TokenHolder { session: claims.session, account: claims.account, request },
+            claims.session,
+        ))
     }
 }

@@ -1,8 +1,12 @@
 //! `Session/Reconcile`: compares a client's view with the session set in the account's home region. It never writes.
 
-use kindred_core::crypto::request_hash::{self, METHOD_RECONCILE};
+use std::sync::Arc;
+
+use kindred_core::crypto::request_hash;
+use kindred_core::crypto::request_hash::METHOD_RECONCILE;
 use kindred_core::id::{AccountId, RegionIndex};
 use kindred_core::model::Role;
+use kindred_core::mutant;
 use kindred_core::reconcile::{ClientView, Set, omitted};
 use kindred_core::state_machine::query::{Answer, Comparison, Query};
 use kindred_wire::convert;
@@ -13,21 +17,35 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
 
-use crate::context::{ServiceContext, SignedRequest, unexpected};
+use crate::request::proofs::Proofs;
+use crate::request::reply::unexpected;
+use crate::request::submission::SignedRequest;
+use crate::routing::accounts::AccountRouter;
+use crate::subsystems::Subsystems;
 
-impl ServiceContext {
-    pub(crate) async fn reconcile_view(&self, request: pb::ReconcileRequest) -> Result<pb::ReconcileReply, Failure> {
+pub(super) struct Reconciler {
+    accounts: Arc<AccountRouter>,
+    proofs: Arc<Proofs>,
+}
+
+impl Reconciler {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self { accounts: shared.accounts.clone(), proofs: shared.proofs.clone() }
+    }
+
+    pub(super) async fn reconcile(&self, request: pb::ReconcileRequest) -> Result<pb::ReconcileReply, Failure> {
         let account = convert::account_id(&request.account, "account")?;
         let view = decode_client_view(request.set_version, request.view)?;
         let signed = request.proof.map(|proof| SignedRequest::decode(Some(proof))).transpose()?;
         let query = Query::Reconcile(account.clone(), view.clone());
-        let (home, read) = self.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
+        let (home, read) =
+            self.accounts.query(&account, &request.home_region, query, Consistency::Linearizable).await?;
         let answer = match read.answer {
             Answer::Reconcile(Some(answer)) => answer,
             Answer::Reconcile(None) => {
                 let caller = signed.and_then(|signed| signed.proof.session);
-                let not_found = self.or_deleted(Failure::new(Reason::AccountNotFound), &account).await;
-                return Err(self.or_signed_out(not_found, &account, caller.as_ref()).await);
+                let not_found = self.accounts.or_deleted(Failure::new(Reason::AccountNotFound), &account).await;
+                return Err(self.accounts.or_signed_out(not_found, &account, caller.as_ref()).await);
             }
             _ => return Err(unexpected()),
         };
@@ -53,9 +71,9 @@ impl ServiceContext {
         }
         let arguments = request_hash::reconcile(account, view);
         let Some(actor) = answer.account.sessions.iter().find(|s| s.id == session) else {
-            return Err(self.not_live_failure(home, signed, METHOD_RECONCILE, &arguments).await);
+            return Err(self.proofs.not_live_failure(home, signed, METHOD_RECONCILE, &arguments).await);
         };
-        if !self.is_valid_proof(&actor.device_key, METHOD_RECONCILE, &signed.proof, &arguments) {
+        if !self.proofs.is_valid(&actor.device_key, METHOD_RECONCILE, &signed.proof, &arguments) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         if signed.proof.auth_epoch != answer.account.auth_epoch {
@@ -65,32 +83,13 @@ impl ServiceContext {
         if actor.role != Role::Primary {
             return Err(Failure::new(Reason::CallerNotAllowed));
         }
-        match omitted(&answer.account, sessions) {
-            missing if missing.is_empty() => Ok(()),
-            #[cfg(kindred_mutants)]
-            missing if kindred_core::mutants::is("reconcile-drops-missing") => {
-                self.mutant_drop_sessions(home, account, missing.iter().map(|s| s.id)).await
-            }
-            missing => Err(Failure::new(Reason::WouldDropSiblings)
-                .with("sessions", join_session_ids(missing.into_iter().map(|s| &s.id)))
-                .with("set_version", answer.account.set_version)),
+        let missing = omitted(&answer.account, sessions);
+        if missing.is_empty() {
+            return Ok(());
         }
-    }
-
-    #[cfg(kindred_mutants)]
-    async fn mutant_drop_sessions(
-        &self,
-        home: RegionIndex,
-        account: &AccountId,
-        sessions: impl Iterator<Item = kindred_core::id::SessionId>,
-    ) -> Result<(), Failure> {
-        use kindred_core::state_machine::command::Command;
-        for session in sessions {
-            let request = kindred_core::id::RequestId(self.env().random());
-            let command = Command::Unlink { account: account.clone(), session };
-            let submission = crate::context::operator_submission(request, "reconcile", command);
-            self.submit(self.account_shard(home, account)?, submission).await?;
-        }
-        Ok(())
+        mutant! { if crate::mutants::drop_missing(&self.accounts, home, account, &missing).await? { return Ok(()) } }
+        Err(Failure::new(Reason::WouldDropSiblings)
+            .with("sessions", join_session_ids(missing.into_iter().map(|s| &s.id)))
+            .with("set_version", answer.account.set_version))
     }
 }

@@ -13,9 +13,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use kindred_core::account::permissions::suspend_command;
 use kindred_core::account::suspension::Suspension;
+use kindred_core::env::Env;
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::SUSPENSION_NOTICE_TTL_MS;
 use kindred_core::model::{Account, Rejection};
+use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::{CommitResult, Outcome};
 use kindred_core::state_machine::query::{Answer, Query};
@@ -27,11 +29,14 @@ use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use tokio::time::timeout;
 
-use crate::context::nearby::REMOTE_READ_TIMEOUT;
-use crate::context::{ServiceContext, SignedRequest, feed_position};
+use super::validate::undetermined;
 use crate::metrics;
-use crate::principal::RequestPrincipal;
-use crate::session::validate::undetermined;
+use crate::request::principal::RequestPrincipal;
+use crate::request::reply::feed_position;
+use crate::request::submission::SignedRequest;
+use crate::routing::accounts::AccountRouter;
+use crate::routing::unreachable_shards::UnreachableShards;
+use crate::routing::{REMOTE_READ_TIMEOUT, ShardRouter};
 
 /// How long to wait for the home region before checking whether it is unreachable. It may still answer afterwards.
 const HOME_TIMEOUT: Duration = Duration::from_millis(700);
@@ -58,7 +63,24 @@ struct LocalAccount {
     shard_time_ms: u64,
 }
 
-impl ServiceContext {
+pub(crate) struct Suspensions {
+    env: Env,
+    router: Arc<ShardRouter>,
+    accounts: Arc<AccountRouter>,
+    /// The home shards that have not answered an unlink.
+    unreachable_shards: UnreachableShards,
+}
+
+impl Suspensions {
+    pub(crate) fn new(env: &Env, router: &Arc<ShardRouter>, accounts: &Arc<AccountRouter>) -> Self {
+        Self {
+            env: env.clone(),
+            router: router.clone(),
+            accounts: accounts.clone(),
+            unreachable_shards: UnreachableShards::default(),
+        }
+    }
+
     /// Ends a session in the account's home region. If that is unreachable and the primary signed the unlink, suspends
     /// the session instead.
     pub(crate) async fn unlink_or_suspend(
@@ -68,11 +90,11 @@ impl ServiceContext {
         command: Command,
     ) -> Result<UnlinkResult, Failure> {
         let submission = principal.submission(command.clone());
-        let mut home = pin!(self.submit_account(principal.account(), hint, submission));
+        let mut home = pin!(self.accounts.submit(principal.account(), hint, submission));
         let first = timeout(HOME_TIMEOUT, &mut home).await;
         if let (RequestPrincipal::Device { signed, account }, Command::Unlink { session, .. }) = (principal, &command)
             && first.as_ref().map_or(true, is_unanswered)
-            && let Some(suspended) = self.try_suspend(signed, (account, session)).await
+            && let Some(suspended) = self.try_suspend(signed, account, session).await
         {
             return suspended;
         }
@@ -81,12 +103,15 @@ impl ServiceContext {
             Err(_) => home.await,
         };
         // Prefer the cached home region, since the caller's hint may be stale.
-        let home =
-            || self.likely_shard(principal.account(), "").or_else(|| self.likely_shard(principal.account(), hint));
+        let home = || {
+            self.accounts
+                .likely_shard(principal.account(), "")
+                .or_else(|| self.accounts.likely_shard(principal.account(), hint))
+        };
         if !is_unanswered(&answer)
             && let Some(shard) = home()
         {
-            self.unreachable_shards().clear(shard);
+            self.unreachable_shards.clear(shard);
         }
         answer.map(|(outcome, committed)| UnlinkResult::Decided(outcome, committed))
     }
@@ -96,17 +121,18 @@ impl ServiceContext {
     async fn try_suspend(
         &self,
         signed: &SignedRequest,
-        (account, session): (&AccountId, &SessionId),
+        account: &AccountId,
+        session: &SessionId,
     ) -> Option<Result<UnlinkResult, Failure>> {
         let LocalAccount { home, shard, record: known, age_ms, shard_time_ms } = self.local_account(account).await?;
-        let failing_ms = self.unreachable_shards().record_failure(shard, self.env().clock.monotonic_ms());
+        let failing_ms = self.unreachable_shards.record_failure(shard, self.env.clock.monotonic_ms());
         if failing_ms.max(age_ms) < UNREACHABLE_AFTER_MS {
             return None;
         }
         let command = suspend_command(&known, session, &signed.proof, shard_time_ms)?;
         let region = self.suspension_region(home)?;
-        let shard = self.account_shard(region, account).ok()?;
-        let submitted = timeout(SUSPEND_TIMEOUT, self.submit(shard, signed.submission(command))).await;
+        let shard = self.router.account_shard(region, account).ok()?;
+        let submitted = timeout(SUSPEND_TIMEOUT, self.router.submit(shard, signed.submission(command))).await;
         let committed = submitted.ok()?.ok()?;
         match &committed.reply {
             Ok(Outcome::Suspended { since_ms }) => {
@@ -114,7 +140,7 @@ impl ServiceContext {
                 let suspension = pb::Suspension {
                     session: raw(session.as_bytes()),
                     since_ms: committed.shard_time_ms.saturating_sub(*since_ms),
-                    region: self.region_name(region),
+                    region: self.router.region_name(region),
                     request_id: raw(signed.proof.request.as_bytes()),
                 };
                 let reply = pb::UnlinkReply {
@@ -132,17 +158,17 @@ impl ServiceContext {
     }
 
     fn read_timeout(&self, shard: ShardId) -> Duration {
-        if self.shards().has_replica(shard) { READ_TIMEOUT } else { REMOTE_READ_TIMEOUT }
+        if self.router.shards().has_replica(shard) { READ_TIMEOUT } else { REMOTE_READ_TIMEOUT }
     }
 
     /// Reads the account from the nearest replicas, since the directory shard may be unreachable too. A replica of a
     /// former home region may still have a record, so the highest `home_epoch` wins.
     async fn local_account(&self, account: &AccountId) -> Option<LocalAccount> {
-        let map = self.shards().map();
+        let map = self.router.shards().map();
         let mut latest: Option<LocalAccount> = None;
         for home in (0..).map(RegionIndex).take(map.regions.len()) {
             let Some(shard) = map.account(home, account) else { continue };
-            let read = self.query(shard, Query::Account(account.clone()), Consistency::Local);
+            let read = self.router.query(shard, Query::Account(account.clone()), Consistency::Local);
             if let Ok(Ok(ReadResult { answer: Answer::Account(Some(record)), age_ms, shard_time_ms, .. })) =
                 timeout(self.read_timeout(shard), read).await
                 && latest.as_ref().is_none_or(|known| known.record.home_epoch < record.home_epoch)
@@ -155,7 +181,7 @@ impl ServiceContext {
 
     /// The region that stores the suspension: this one, or the next one if this is the home region.
     fn suspension_region(&self, home: RegionIndex) -> Option<RegionIndex> {
-        let (here, regions) = (self.shards().region(), self.shards().map().regions.len());
+        let (here, regions) = (self.router.shards().region(), self.router.shards().map().regions.len());
         let next = (usize::from(home.0) + 1).checked_rem(regions).and_then(|next| u16::try_from(next).ok())?;
         let region = if here == home { RegionIndex(next) } else { here };
         (region != home).then_some(region)
@@ -165,22 +191,24 @@ impl ServiceContext {
     /// region promptly reports that the session has ended.
     pub(crate) async fn verdict_or_suspended(
         &self,
-        (account, session): (&AccountId, &SessionId),
+        account: &AccountId,
+        session: &SessionId,
         home: impl Future<Output = Result<pb::ValidateReply, Failure>> + Send,
     ) -> Result<pb::ValidateReply, Failure> {
-        let Some(suspension) = self.suspension(account, session).await else { return home.await };
+        let Some(suspension) = self.find(account, session).await else { return home.await };
         let reply =
             timeout(HOME_TIMEOUT, home).await.unwrap_or_else(|_| Ok(undetermined(Reason::ShardUnavailable, None)));
         reply.map(|reply| suspended_reply(&suspension, reply))
     }
 
     /// Applies any suspension to a verdict that the home region has already given.
-    pub(crate) async fn apply_suspension(
+    pub(crate) async fn apply(
         &self,
-        (account, session): (&AccountId, &SessionId),
+        account: &AccountId,
+        session: &SessionId,
         reply: pb::ValidateReply,
     ) -> pb::ValidateReply {
-        match self.suspension(account, session).await {
+        match self.find(account, session).await {
             Some(suspension) => suspended_reply(&suspension, reply),
             None => reply,
         }
@@ -189,11 +217,12 @@ impl ServiceContext {
     /// Returns the result of `read`, or the session's suspension if it has one and the home region does not answer.
     pub(crate) async fn read_or_suspension<T>(
         &self,
-        (account, session): (&AccountId, Option<&SessionId>),
+        account: &AccountId,
+        session: Option<&SessionId>,
         read: impl Future<Output = Result<T, Failure>> + Send,
     ) -> Result<Result<T, pb::Suspension>, Failure> {
         let suspension = match session {
-            Some(session) => self.suspension(account, session).await,
+            Some(session) => self.find(account, session).await,
             None => None,
         };
         let Some(suspension) = suspension else { return read.await.map(Ok) };
@@ -204,32 +233,30 @@ impl ServiceContext {
     }
 
     /// The session's suspension, according to the nearest replicas.
-    pub(crate) async fn suspension(&self, account: &AccountId, session: &SessionId) -> Option<pb::Suspension> {
+    pub(crate) async fn find(&self, account: &AccountId, session: &SessionId) -> Option<pb::Suspension> {
         let is_match = |suspension: &pb::Suspension| suspension.session == session.as_bytes();
-        #[cfg(kindred_mutants)]
-        let is_match =
-            |suspension: &pb::Suspension| is_match(suspension) || kindred_core::mutants::is("suspension-over-reaches");
-        self.suspensions(account).await.into_iter().find(is_match)
+        mutant!(let is_match = |suspension: &pb::Suspension| is_match(suspension) || crate::mutants::suspends_all());
+        self.of_account(account).await.into_iter().find(is_match)
     }
 
     /// Returns the account's suspensions whose unlink the home region has not yet applied or rejected.
-    pub(crate) async fn pending_suspensions(&self, account: &AccountId) -> Vec<pb::Suspension> {
-        let mut all = self.suspensions(account).await;
+    pub(crate) async fn pending(&self, account: &AccountId) -> Vec<pb::Suspension> {
+        let mut all = self.of_account(account).await;
         all.retain(|suspension| !suspension.request_id.is_empty());
         all
     }
 
     /// The account's suspensions from all regions. Ignores a replica that is staler than a gateway would accept: its
     /// region may be gone, and then the suspension would never be lifted.
-    pub(crate) async fn suspensions(&self, account: &AccountId) -> Vec<pb::Suspension> {
-        let (suspending, map) = (self.shards().shards_with_suspensions(), self.shards().map());
+    async fn of_account(&self, account: &AccountId) -> Vec<pb::Suspension> {
+        let (suspending, map) = (self.router.shards().shards_with_suspensions(), self.router.shards().map());
         let mut all = Vec::new();
         if suspending.is_empty() {
             return all;
         }
         for (region, region_info) in (0..).map(RegionIndex).zip(&map.regions) {
             let Some(shard) = map.account(region, account).filter(|shard| suspending.contains(shard)) else { continue };
-            let read = self.query(shard, Query::Suspensions(account.clone()), Consistency::Local);
+            let read = self.router.query(shard, Query::Suspensions(account.clone()), Consistency::Local);
             if let Ok(Ok(ReadResult { answer: Answer::Suspensions(suspended), shard_time_ms, age_ms, .. })) =
                 timeout(self.read_timeout(shard), read).await
                 && age_ms < SUSPENSION_NOTICE_TTL_MS
@@ -265,28 +292,11 @@ fn suspended_reply(suspension: &pb::Suspension, reply: pb::ValidateReply) -> pb:
         Some(Verdict::Undetermined(_)) => None,
         _ => return reply,
     };
-    #[cfg(kindred_mutants)]
-    if kindred_core::mutants::is("suspension-is-signed-out") {
-        return mutant_signed_out(suspension);
-    }
+    mutant! { if let Some(reply) = crate::mutants::sign_out_suspended(suspension) { return reply } }
     let verdict = Verdict::Suspended(pb::Suspended { since_ms: suspension.since_ms, session, unlinked: true });
     pb::ValidateReply { verdict: Some(verdict), ..reply }
 }
 
 fn is_unanswered<T>(answer: &Result<T, Failure>) -> bool {
     answer.as_ref().is_err_and(|failure| matches!(failure.reason, Reason::ShardUnavailable | Reason::OutcomeUnknown))
-}
-
-#[cfg(kindred_mutants)]
-fn mutant_signed_out(suspension: &pb::Suspension) -> pb::ValidateReply {
-    let record = pb::SessionRecord { session: suspension.session.clone(), ..pb::SessionRecord::default() };
-    let tombstone = pb::Tombstone {
-        session: Some(record),
-        reason: pb::EndReason::UserUnlinkedFromPrimary.into(),
-        command: suspension.request_id.clone(),
-        set_version: 1,
-        ..pb::Tombstone::default()
-    };
-    let verdict = Some(Verdict::SignedOut(pb::SignedOut { tombstone: Some(tombstone) }.into()));
-    pb::ValidateReply { verdict, ..pb::ValidateReply::default() }
 }

@@ -10,8 +10,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::Stream;
+use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ShardId};
 use kindred_core::model::{Account, Deletion, SetChange};
+use kindred_core::mutant;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert;
@@ -24,9 +26,12 @@ use kindred_wire::status::Failure;
 use tokio::time::Instant;
 use tonic::Status;
 
+use super::link_requests::LinkRequests;
 use crate::account::account_recovery::pending_recovery;
-use crate::context::{ServiceContext, unexpected};
-use crate::session::link_requests::LinkRequests;
+use crate::request::reply::unexpected;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::subsystems::Subsystems;
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
@@ -37,7 +42,7 @@ const POLL_INTERVAL_MS: u64 = 5_000;
 const FAILURES_MAX: u32 = 60;
 
 struct AccountWatch {
-    ctx: ServiceContext,
+    watcher: Arc<AccountWatcher>,
     account: AccountId,
     shard: ShardId,
     /// The last `set_version` sent.
@@ -61,72 +66,75 @@ enum AccountRead {
     Deleted(Deletion),
 }
 
-pub(crate) async fn watch(ctx: ServiceContext, request: pb::WatchAccountRequest) -> Result<EventStream, Failure> {
-    let account = convert::account_id(&request.account, "account")?;
-    let query = Query::Account(account.clone());
-    let (_, result) = ctx.query_account(&account, &request.home_region, query, Consistency::Linearizable).await?;
-    let current = match result.answer {
-        Answer::Account(Some(found)) => found.set_version,
-        Answer::Deleted(deletion) => deletion.set_version,
-        Answer::Account(None) => return Err(Failure::new(Reason::AccountNotFound)),
-        _ => return Err(unexpected()),
-    };
-    // The version is from another cluster or was lost in a recovery. Resuming would confuse it with a different change.
-    if request.from_set_version > current {
-        return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
+/// Starts watches, and holds what they share.
+pub(super) struct AccountWatcher {
+    env: Env,
+    router: Arc<ShardRouter>,
+    accounts: Arc<AccountRouter>,
+}
+
+impl AccountWatcher {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self { env: shared.env.clone(), router: shared.router.clone(), accounts: shared.accounts.clone() }
     }
-    let shard = result.shard;
-    let heartbeat_due_ms = ctx.env().clock.monotonic_ms() + HEARTBEAT_MS;
-    let (version, record_version) = (request.from_set_version, request.from_record_version);
-    #[cfg(kindred_mutants)]
-    let version = if kindred_core::mutants::is("watch-resumes-from-latest") { current } else { version };
-    let requests = LinkRequests::new(ctx.clone(), account.clone(), shard);
-    let watch = AccountWatch {
-        ctx,
-        account,
-        shard,
-        version,
-        record_version,
-        pending: VecDeque::new(),
-        heartbeat_due_ms,
-        applied_index: result.applied_index,
-        poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
-        requests,
-        done: false,
-    };
-    Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
-        if watch.done {
-            return None;
+
+    pub(super) async fn watch(self: Arc<Self>, request: pb::WatchAccountRequest) -> Result<EventStream, Failure> {
+        let account = convert::account_id(&request.account, "account")?;
+        let query = Query::Account(account.clone());
+        let (_, result) = self.accounts.query(&account, &request.home_region, query, Consistency::Linearizable).await?;
+        let current = match result.answer {
+            Answer::Account(Some(found)) => found.set_version,
+            Answer::Deleted(deletion) => deletion.set_version,
+            Answer::Account(None) => return Err(Failure::new(Reason::AccountNotFound)),
+            _ => return Err(unexpected()),
+        };
+        // The version is from another cluster or was lost in a disaster recovery. Resuming would confuse it with a
+        // different change.
+        if request.from_set_version > current {
+            return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
         }
-        let event = watch.next().await;
-        watch.done = matches!(event, Err(_) | Ok(Event::Deleted(_)));
-        let reply = event.map(|event| pb::WatchAccountReply { event: Some(event) }).map_err(Status::from);
-        Some((reply, watch))
-    })))
+        let shard = result.shard;
+        let heartbeat_due_ms = self.env.clock.monotonic_ms() + HEARTBEAT_MS;
+        let (version, record_version) = (request.from_set_version, request.from_record_version);
+        mutant!(let version = crate::mutants::resume_watch_from_latest(version, current));
+        let requests = LinkRequests::new(self.router.clone(), account.clone(), shard);
+        let watch = AccountWatch {
+            watcher: self,
+            account,
+            shard,
+            version,
+            record_version,
+            pending: VecDeque::new(),
+            heartbeat_due_ms,
+            applied_index: result.applied_index,
+            poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
+            requests,
+            done: false,
+        };
+        Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
+            if watch.done {
+                return None;
+            }
+            let event = watch.next().await;
+            watch.done = matches!(event, Err(_) | Ok(Event::Deleted(_)));
+            let reply = event.map(|event| pb::WatchAccountReply { event: Some(event) }).map_err(Status::from);
+            Some((reply, watch))
+        })))
+    }
 }
 
 impl AccountWatch {
     async fn next(&mut self) -> Result<Event, Failure> {
         loop {
             let next = self.pending.pop_front();
-            #[cfg(kindred_mutants)]
-            let next = match (kindred_core::mutants::is("watch-out-of-order"), self.pending.pop_back(), next) {
-                (true, Some(last), Some(first)) => {
-                    self.pending.push_front(first);
-                    Some(last)
-                }
-                (_, last, first) => {
-                    self.pending.extend(last);
-                    first
-                }
-            };
+            mutant!(let next = crate::mutants::reorder_changes(next, &mut self.pending));
             if let Some(change) = next {
                 self.version = change.version;
                 return Ok(Event::Change(convert::change(&change)));
             }
             // Subscribe before reading, or a change in between would be missed.
             let aggregate = Aggregate::Account(self.account.clone());
-            let changed = self.ctx.shards().changed(self.shard, aggregate, POLL_INTERVAL_MS);
+            let changed = self.watcher.router.shards().changed(self.shard, aggregate, POLL_INTERVAL_MS);
             let before = self.shard;
             let (account, changes, shard_time_ms) = match self.read().await? {
                 AccountRead::Account(account, changes, shard_time_ms) => (account, changes, shard_time_ms),
@@ -157,7 +165,7 @@ impl AccountWatch {
             if let Some(event) = self.requests.next_event().await {
                 return Ok(event);
             }
-            let now_ms = self.ctx.env().clock.monotonic_ms();
+            let now_ms = self.watcher.env.clock.monotonic_ms();
             if now_ms >= self.heartbeat_due_ms {
                 self.heartbeat_due_ms = now_ms + HEARTBEAT_MS;
                 let set_digest = convert::raw(account.set_digest.as_bytes());
@@ -171,10 +179,11 @@ impl AccountWatch {
     /// Reads the changes from the nearest replica, if it has the account and is not behind the previous read. A
     /// deletion, a migration and a heartbeat are left to a linearizable read.
     async fn read_applied(&mut self) -> Option<AccountRead> {
-        if Instant::now() >= self.poll_at || self.ctx.env().clock.monotonic_ms() >= self.heartbeat_due_ms {
+        if Instant::now() >= self.poll_at || self.watcher.env.clock.monotonic_ms() >= self.heartbeat_due_ms {
             return None;
         }
-        let read = self.ctx.query_recent(self.shard, Query::Changes(self.account.clone(), self.version)).await?;
+        let read =
+            self.watcher.router.query_recent(self.shard, Query::Changes(self.account.clone(), self.version)).await?;
         match read.answer {
             Answer::Changes { account: Some(account), changes } if read.applied_index >= self.applied_index => {
                 self.applied_index = read.applied_index;
@@ -192,7 +201,7 @@ impl AccountWatch {
         let mut failures = 0;
         loop {
             let query = Query::Changes(self.account.clone(), self.version);
-            let failure = match self.ctx.query_account(&self.account, "", query, Consistency::Linearizable).await {
+            let failure = match self.watcher.accounts.query(&self.account, "", query, Consistency::Linearizable).await {
                 Ok((_, result)) => {
                     (self.shard, self.applied_index) = (result.shard, result.applied_index);
                     self.poll_at = Instant::now() + Duration::from_millis(POLL_INTERVAL_MS);

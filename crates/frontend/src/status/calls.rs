@@ -17,10 +17,10 @@ use kindred_wire::shards::Shards;
 use kindred_wire::status::Failure;
 
 use super::classify::{Class, classify};
-use super::endings::{Refusal, account_attempt, device_attempt, ending, invalid_attempt};
-use super::monitor::{Monitor, origin, ticket_origin};
-use super::remote::Deferred;
-use crate::context::ServiceContext;
+use super::counts::{origin, ticket_origin};
+use super::endings::{Deferred, Endings, Refusal, account_attempt, device_attempt, ending, invalid_attempt};
+use super::monitor::Monitor;
+use super::ticket_reads::{is_remote, local_ticket};
 
 /// What is kept of a request, which has not been validated.
 pub(super) enum Call {
@@ -55,8 +55,12 @@ pub(crate) struct TrackedCall {
     started_ms: u64,
 }
 
-impl ServiceContext {
-    pub(crate) fn track_open(&self, request: &pb::OpenTicketRequest, address: Option<AddressPrefix>) -> TrackedCall {
+impl TrackedCall {
+    pub(crate) fn open(
+        monitor: &Arc<Monitor>,
+        request: &pb::OpenTicketRequest,
+        address: Option<AddressPrefix>,
+    ) -> Self {
         let device = request.requester.as_ref().and_then(|requester| requester.device.as_ref());
         let device = device.map(|device| Device {
             platform: label(&device.platform),
@@ -66,30 +70,28 @@ impl ServiceContext {
         let id = request.proof.as_ref().and_then(|proof| RequestId::from_slice(&proof.request_id));
         let is_key_sized = request.device_key.len() <= PublicKey::P256_UNCOMPRESSED_LEN;
         let key = if is_key_sized { Bytes::copy_from_slice(&request.device_key) } else { Bytes::new() };
-        self.track(Call::Open { key, request: id, device: device.unwrap_or_default(), address })
+        Self::start(monitor, Call::Open { key, request: id, device: device.unwrap_or_default(), address })
     }
 
-    pub(crate) fn track_scan(&self, request: &pb::ScanTicketRequest) -> TrackedCall {
+    pub(crate) fn scan(monitor: &Arc<Monitor>, request: &pb::ScanTicketRequest) -> Self {
         let id = request.reference.get(..TicketId::LEN).filter(|_| request.reference.len() == REF_LEN);
-        self.track_step(Stage::Scan, request.proof.as_ref(), id.unwrap_or_default())
+        Self::step(monitor, Stage::Scan, request.proof.as_ref(), id.unwrap_or_default())
     }
 
-    pub(crate) fn track_approve(&self, request: &pb::ApproveTicketRequest) -> TrackedCall {
+    pub(crate) fn approve(monitor: &Arc<Monitor>, request: &pb::ApproveTicketRequest) -> Self {
         let id = request.approval.as_ref().map(|approval| &approval.ticket[..]);
-        self.track_step(Stage::Approve, request.proof.as_ref(), id.unwrap_or_default())
+        Self::step(monitor, Stage::Approve, request.proof.as_ref(), id.unwrap_or_default())
     }
 
-    fn track_step(&self, stage: Stage, proof: Option<&DeviceProof>, ticket: &[u8]) -> TrackedCall {
+    fn step(monitor: &Arc<Monitor>, stage: Stage, proof: Option<&DeviceProof>, ticket: &[u8]) -> Self {
         let account = proof.map(|proof| proof.account.clone()).unwrap_or_default();
-        self.track(Call::Step { stage, account, ticket: TicketId::from_slice(ticket) })
+        Self::start(monitor, Call::Step { stage, account, ticket: TicketId::from_slice(ticket) })
     }
 
-    fn track(&self, call: Call) -> TrackedCall {
-        TrackedCall { monitor: self.monitor().clone(), call: Some(call), started_ms: self.monitor().now_ms() }
+    fn start(monitor: &Arc<Monitor>, call: Call) -> Self {
+        Self { monitor: monitor.clone(), call: Some(call), started_ms: monitor.counts.now_ms() }
     }
-}
 
-impl TrackedCall {
     /// Names the ticket that a typed code resolved to.
     pub(crate) fn set_ticket(&mut self, id: TicketId) {
         if let Some(Call::Step { ticket, .. }) = &mut self.call {
@@ -100,12 +102,12 @@ impl TrackedCall {
     /// Records the result and returns it. The funnel's steps are counted where they commit, not here.
     pub(crate) fn finish<T>(mut self, result: Result<T, Failure>) -> Result<T, Failure> {
         match (self.call.take(), &result) {
-            (Some(call), Err(failure)) => self.monitor.refused(call, failure),
+            (Some(call), Err(failure)) => refused(&self.monitor, call, failure),
             (Some(Call::Open { key, device, .. }), Ok(_)) => {
-                let ms = self.monitor.now_ms().saturating_sub(self.started_ms);
+                let ms = self.monitor.counts.now_ms().saturating_sub(self.started_ms);
                 if let (Some(shards), Some(key)) = (self.monitor.shards.upgrade(), PublicKey::from_slice(&key)) {
                     let latency = Observation::Latency { stage: Stage::Open, ms };
-                    self.monitor.count(&new_origin(shards.as_ref(), &device, &key), &[latency]);
+                    self.monitor.counts.count(&new_origin(shards.as_ref(), &device, &key), &[latency]);
                 }
             }
             _ => {}
@@ -118,114 +120,113 @@ impl Drop for TrackedCall {
     fn drop(&mut self) {
         if let Some(call) = self.call.take() {
             // This may run at shutdown, so the rest waits for the flush.
-            self.monitor.defer(Deferred::Refusal(call, Failure::new(Reason::OutcomeUnknown)));
+            self.monitor.endings.defer(Deferred::Refusal(call, Failure::new(Reason::OutcomeUnknown)));
         }
     }
 }
 
-impl Monitor {
-    fn refused(self: &Arc<Self>, call: Call, failure: &Failure) {
-        let Some(shards) = self.shards.upgrade() else { return };
-        match call {
-            Call::Step { stage, .. } if classify(stage, failure).is_none() => {}
-            Call::Step { ticket: Some(id), .. } if self.is_remote(&id) => {
-                self.defer(Deferred::Refusal(call, failure.clone()));
-            }
-            _ => {
-                let ticket = call.ticket().and_then(|id| self.local_ticket(&id));
-                self.attribute(shards.as_ref(), &call, ticket.as_ref(), failure);
-            }
+fn refused(monitor: &Monitor, call: Call, failure: &Failure) {
+    let Some(shards) = monitor.shards.upgrade() else { return };
+    match call {
+        Call::Step { stage, .. } if classify(stage, failure).is_none() => {}
+        Call::Step { ticket: Some(id), .. } if is_remote(shards.as_ref(), &id) => {
+            monitor.endings.defer(Deferred::Refusal(call, failure.clone()));
+        }
+        _ => {
+            let ticket = call.ticket().and_then(|id| local_ticket(shards.as_ref(), &id));
+            attribute(&monitor.endings, shards.as_ref(), &call, ticket.as_ref(), failure);
         }
     }
+}
 
-    /// Queues the refusal of `call`, whose `ticket` has been read if it exists.
-    pub(super) fn attribute(
-        self: &Arc<Self>,
-        shards: &dyn Shards,
-        call: &Call,
-        ticket: Option<&Ticket>,
-        failure: &Failure,
-    ) {
-        let refusal = match call {
-            Call::Open { key, request, device, address } => {
-                self.open_refusal(shards, (key, *request, *address), device, failure)
-            }
-            Call::Step { stage, account, ticket: id } => {
-                self.step_refusal(shards, *stage, (account, *id, ticket), failure)
-            }
-        };
-        if let Some(refusal) = refusal {
-            self.enqueue(refusal);
+/// Queues the refusal of `call`, whose `ticket` has been read if it exists.
+pub(super) fn attribute(
+    endings: &Arc<Endings>,
+    shards: &dyn Shards,
+    call: &Call,
+    ticket: Option<&Ticket>,
+    failure: &Failure,
+) {
+    let refusal = match call {
+        Call::Open { key, request, device, address } => {
+            open_refusal(endings, shards, key, *request, *address, device, failure)
         }
+        Call::Step { stage, account, ticket: id } => step_refusal(shards, *stage, account, *id, ticket, failure),
+    };
+    if let Some(refusal) = refusal {
+        endings.enqueue(refusal);
     }
+}
 
-    fn open_refusal(
-        &self,
-        shards: &dyn Shards,
-        (key, request, address): (&Bytes, Option<RequestId>, Option<AddressPrefix>),
-        device: &Device,
-        failure: &Failure,
-    ) -> Option<Refusal> {
-        let class = classify(Stage::Open, failure)?;
-        let attempt = match (failure.reason, address) {
-            (Reason::ProofInvalid | Reason::InvalidRequest, Some(address)) => invalid_attempt(address, key),
-            _ => device_attempt(key),
-        };
-        // In a retry storm nearly every call stops here.
-        if self.is_repeat(attempt, class, failure.reason) {
-            return None;
+fn open_refusal(
+    endings: &Endings,
+    shards: &dyn Shards,
+    key: &Bytes,
+    request: Option<RequestId>,
+    address: Option<AddressPrefix>,
+    device: &Device,
+    failure: &Failure,
+) -> Option<Refusal> {
+    let class = classify(Stage::Open, failure)?;
+    let attempt = match (failure.reason, address) {
+        (Reason::ProofInvalid | Reason::InvalidRequest, Some(address)) => invalid_attempt(address, key),
+        _ => device_attempt(key),
+    };
+    // In a retry storm nearly every call stops here.
+    if endings.is_repeat(attempt, class, failure.reason) {
+        return None;
+    }
+    let key = PublicKey::from_slice(key)?;
+    let (region, slot) = (shards.region(), Slot::of(key.as_bytes()));
+    let request = request.filter(|_| failure.reason.side_effects_possible());
+    let origin = new_origin(shards, device, &key);
+    Some(Refusal {
+        ending: ending(attempt, origin, Stage::Open, failure.reason, class == Class::Declined),
+        class,
+        // A client that fails over may try several regions, each with its own shard.
+        shard: None,
+        ticket: request.map(|request| TicketId::compose(region, slot, &key, &request)),
+    })
+}
+
+fn step_refusal(
+    shards: &dyn Shards,
+    stage: Stage,
+    account: &Bytes,
+    id: Option<TicketId>,
+    ticket: Option<&Ticket>,
+    failure: &Failure,
+) -> Option<Refusal> {
+    let mut class = classify(stage, failure)?;
+    let map = shards.map();
+    let (attempt, origin, stage, shard) = match ticket {
+        Some(ticket) => {
+            let stage = match ticket.state {
+                TicketState::Open | TicketState::Scanned(_) | TicketState::Expired => stage,
+                TicketState::Approved { .. } if stage == Stage::Approve => Stage::Link,
+                // The shard has decided the outcome, and its leader counts that.
+                _ => return None,
+            };
+            let origin = ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref());
+            (device_attempt(ticket.device_key.as_bytes()), origin, stage, map.ticket(&ticket.id))
         }
-        let key = PublicKey::from_slice(key)?;
-        let (region, slot) = (shards.region(), Slot::of(key.as_bytes()));
-        let request = request.filter(|_| failure.reason.side_effects_possible());
-        let origin = new_origin(shards, device, &key);
-        Some(Refusal {
-            ending: ending(attempt, origin, (Stage::Open, failure.reason), class == Class::Declined),
-            class,
-            // A client that fails over may try several regions, each with its own shard.
-            shard: None,
-            ticket: request.map(|request| TicketId::compose(region, slot, &key, &request)),
-        })
-    }
-
-    fn step_refusal(
-        &self,
-        shards: &dyn Shards,
-        stage: Stage,
-        (account, id, ticket): (&Bytes, Option<TicketId>, Option<&Ticket>),
-        failure: &Failure,
-    ) -> Option<Refusal> {
-        let mut class = classify(stage, failure)?;
-        let map = shards.map();
-        let (attempt, origin, stage, shard) = match ticket {
-            Some(ticket) => {
-                let stage = match ticket.state {
-                    TicketState::Open | TicketState::Scanned(_) | TicketState::Expired => stage,
-                    TicketState::Approved { .. } if stage == Stage::Approve => Stage::Link,
-                    // The shard has decided the outcome, and its leader counts that.
-                    _ => return None,
-                };
-                let origin = ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref());
-                (device_attempt(ticket.device_key.as_bytes()), origin, stage, map.ticket(&ticket.id))
+        None => {
+            match failure.reason {
+                // The typed code matches no ticket.
+                Reason::TicketNotFound if id.is_none() => class = Class::Declined,
+                Reason::TicketNotFound if stage == Stage::Scan => {}
+                // Any stranger can cause the other failures, with no account and no ticket.
+                _ if class == Class::Failed => return None,
+                _ => {}
             }
-            None => {
-                match failure.reason {
-                    // The typed code matches no ticket.
-                    Reason::TicketNotFound if id.is_none() => class = Class::Declined,
-                    Reason::TicketNotFound if stage == Stage::Scan => {}
-                    // Any stranger can cause the other failures, with no account and no ticket.
-                    _ if class == Class::Failed => return None,
-                    _ => {}
-                }
-                let region = id.map_or(shards.region(), |id| id.region());
-                map.regions.get(usize::from(region.0))?;
-                let origin = origin(region, &Device::default(), shards.registry().linking.active.version, None);
-                (account_attempt(account), origin, stage, None)
-            }
-        };
-        let ending = ending(attempt, origin, (stage, failure.reason), class == Class::Declined);
-        Some(Refusal { ending, class, shard, ticket: id })
-    }
+            let region = id.map_or(shards.region(), |id| id.region());
+            map.regions.get(usize::from(region.0))?;
+            let origin = origin(region, &Device::default(), shards.registry().linking.active.version, None);
+            (account_attempt(account), origin, stage, None)
+        }
+    };
+    let ending = ending(attempt, origin, stage, failure.reason, class == Class::Declined);
+    Some(Refusal { ending, class, shard, ticket: id })
 }
 
 /// The segment of a ticket that the device would open at this node now.

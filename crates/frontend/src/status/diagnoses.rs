@@ -3,24 +3,32 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-use kindred_health::diagnosis::{self, Diagnosis, Report};
+use kindred_health::diagnosis;
+use kindred_health::diagnosis::{Diagnosis, Report};
 use kindred_health::snapshot::Snapshot;
 use kindred_wire::status::Failure;
 use parking_lot::Mutex;
 
 use super::attempts;
-use crate::context::ServiceContext;
+use crate::admission::Admission;
+use crate::subsystems::Subsystems;
 
 /// More than a node may compute while one snapshot is cached.
 const CACHED_MAX: usize = 256;
 
-/// Recent results, oldest first. Each applies only to the snapshot that it was computed from.
-#[derive(Default)]
-pub(super) struct DiagnosisCache(Mutex<VecDeque<(Weak<Snapshot>, Report, Diagnosis)>>);
+pub(super) struct Diagnoses {
+    admission: Arc<Admission>,
+    /// Recent results, oldest first. Each applies only to the snapshot that it was computed from.
+    cache: Mutex<VecDeque<(Weak<Snapshot>, Report, Diagnosis)>>,
+}
 
-impl ServiceContext {
+impl Diagnoses {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self { admission: shared.admission.clone(), cache: Mutex::default() }
+    }
+
     /// Fails with OVERLOADED if the result is not cached and the node has computed too many.
-    pub(super) fn cached_diagnosis(&self, snapshot: &Arc<Snapshot>, report: &Report) -> Result<Diagnosis, Failure> {
+    pub(super) fn diagnose(&self, snapshot: &Arc<Snapshot>, report: &Report) -> Result<Diagnosis, Failure> {
         // With so few attempts there is next to nothing to compute.
         if attempts(snapshot, |_| true) < diagnosis::ATTEMPTS_MIN {
             return Ok(diagnosis::diagnose(snapshot, report));
@@ -28,11 +36,11 @@ impl ServiceContext {
         // Every client measures a different offset, and a small one does not affect the result.
         let offset = report.clock_offset_ms.filter(|offset| offset.unsigned_abs() >= diagnosis::CLOCK_OFFSET_MS_MIN);
         let report = Report { clock_offset_ms: offset, ..report.clone() };
-        let (cache, source) = (&self.monitor().diagnoses.0, Arc::downgrade(snapshot));
+        let (cache, source) = (&self.cache, Arc::downgrade(snapshot));
         if let Some((.., found)) = cache.lock().iter().find(|(from, of, _)| from.ptr_eq(&source) && *of == report) {
             return Ok(found.clone());
         }
-        self.admit_diagnosis()?;
+        self.admission.admit_diagnosis()?;
         let found = diagnosis::diagnose(snapshot, &report);
         let mut cache = cache.lock();
         if cache.len() >= CACHED_MAX {

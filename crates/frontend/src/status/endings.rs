@@ -3,8 +3,8 @@
 //! A client fails over to the next node with every retry, so each attempt's refusals go to one node, which drops the
 //! repeats. A retryable error first waits here for its grace period, and is forgotten if the pairing moves on.
 
-use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use kindred_admission::AddressPrefix;
@@ -12,16 +12,21 @@ use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::{PublicKey, ShardId, TicketId};
 use kindred_core::model::TicketState;
 use kindred_core::state_machine::events::{Event, TicketEvent, TicketStep};
+use kindred_health::limits::RETRY_GRACE_MS;
+use kindred_health::recorder::Observation;
 use kindred_health::recorder::retries::{GraceQueue, RecentKeys};
 use kindred_health::snapshot::Stage;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::routing::health::{Arm, Ending, HealthRequest, Origin};
 use kindred_wire::shards::Shards;
+use kindred_wire::status::Failure;
+use parking_lot::Mutex;
 
+use super::calls::{Call, attribute};
 use super::classify::Class;
-use super::monitor::Monitor;
-use super::remote::{Deferred, Tickets, read_tickets};
+use super::counts::{Counts, ticket_origin};
+use super::ticket_reads::{Tickets, read_tickets};
 
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Endings per flush. Beyond that, this node counts them itself, and another node may count the same attempt.
@@ -32,6 +37,15 @@ const DEFERRED_MAX: usize = 4_096;
 const SENT_KEPT_MS: u64 = 10_000;
 /// The attempts that all invalid OpenTicket calls from one address prefix count as.
 const INVALID_ATTEMPTS_PER_PREFIX: u64 = 3;
+/// How long a pairing's progress is remembered: the grace period of an error before it, and the delay of a flush.
+const PROGRESS_KEPT_MS: u64 = RETRY_GRACE_MS + 3_000;
+
+/// Something to count at the next flush, once its ticket has been read.
+pub(super) enum Deferred {
+    Refusal(Call, Failure),
+    /// The origin applies if the ticket is gone.
+    Handoff(TicketId, Origin, Vec<Observation>),
+}
 
 pub(super) struct Refusal {
     pub(super) ending: Ending,
@@ -42,9 +56,9 @@ pub(super) struct Refusal {
     pub(super) ticket: Option<TicketId>,
 }
 
-pub(super) struct Queue {
+struct Queue {
     deferred: Vec<Deferred>,
-    held: GraceQueue<Refusal>,
+    retryable: GraceQueue<Refusal>,
     ready: Vec<Refusal>,
     sent: RecentKeys,
     is_flushing: bool,
@@ -53,13 +67,13 @@ pub(super) struct Queue {
 impl Default for Queue {
     fn default() -> Self {
         let sent = RecentKeys::new(SENT_KEPT_MS);
-        Self { deferred: Vec::new(), held: GraceQueue::default(), ready: Vec::new(), sent, is_flushing: false }
+        Self { deferred: Vec::new(), retryable: GraceQueue::default(), ready: Vec::new(), sent, is_flushing: false }
     }
 }
 
 impl Queue {
     fn is_repeat(&mut self, now_ms: u64, attempt: u64, class: Class, reason: i32) -> bool {
-        (class == Class::Retryable && self.held.get(attempt).is_some())
+        (class == Class::Retryable && self.retryable.get(attempt).is_some())
             || self.sent.contains(now_ms, repeat_key(attempt, (class == Class::Declined).then_some(reason), None))
     }
 
@@ -68,18 +82,33 @@ impl Queue {
     }
 }
 
-impl Monitor {
+/// The refusals that this node has yet to count or pass on.
+pub(super) struct Endings {
+    /// Weak, because the shards hold the monitor as their observer.
+    shards: Weak<dyn Shards>,
+    counts: Arc<Counts>,
+    queue: Mutex<Queue>,
+    /// The steps that this node has recently proposed, for the nodes that lack their shards.
+    progress: Mutex<RecentKeys>,
+}
+
+impl Endings {
+    pub(super) fn new(shards: &Arc<dyn Shards>, counts: Arc<Counts>) -> Self {
+        let progress = Mutex::new(RecentKeys::new(PROGRESS_KEPT_MS));
+        Self { shards: Arc::downgrade(shards), counts, queue: Mutex::default(), progress }
+    }
+
     pub(super) fn is_repeat(&self, attempt: u64, class: Class, reason: Reason) -> bool {
-        self.queue.lock().is_repeat(self.now_ms(), attempt, class, reason.proto().into())
+        self.queue.lock().is_repeat(self.counts.now_ms(), attempt, class, reason.proto().into())
     }
 
     pub(super) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
-        let (now_ms, attempt, mut queue) = (self.now_ms(), refusal.ending.attempt, self.queue.lock());
+        let (now_ms, attempt, mut queue) = (self.counts.now_ms(), refusal.ending.attempt, self.queue.lock());
         if queue.is_repeat(now_ms, attempt, refusal.class, refusal.ending.reason) {
             return;
         }
         let due = match refusal.class {
-            Class::Retryable => queue.held.defer(now_ms, attempt, refusal),
+            Class::Retryable => queue.retryable.defer(now_ms, attempt, refusal),
             Class::Failed | Class::Declined => Some(refusal),
         };
         let mut overflow = None;
@@ -88,31 +117,32 @@ impl Monitor {
             if queue.ready.len() < READY_MAX { queue.ready.push(due) } else { overflow = Some(due.ending) }
         }
         drop(queue);
-        overflow.iter().for_each(|ending| self.count_ending(ending));
+        overflow.iter().for_each(|ending| self.counts.count_ending(ending));
         self.start_flushing();
     }
 
-    pub(super) fn defer(&self, item: Deferred) {
+    pub(super) fn defer(self: &Arc<Self>, item: Deferred) {
         let mut queue = self.queue.lock();
         if queue.deferred.len() < DEFERRED_MAX {
             queue.deferred.push(item);
         }
         drop(queue);
-        self.this.upgrade().iter().for_each(Self::start_flushing);
+        self.start_flushing();
     }
 
-    /// Drops the held errors of the pairings that `events` move on. Every replica sees them, whichever node was called.
+    /// Drops the retryable errors of the pairings that `events` move on. Every replica sees the events, whichever node
+    /// was called.
     pub(super) fn forget_overcome(&self, events: &[Event]) {
         let mut queue = self.queue.lock();
         for event in events {
-            if queue.held.is_empty() {
+            if queue.retryable.is_empty() {
                 return;
             }
             let Event::Ticket(event) = event else { continue };
             let (reached, attempts) = progress_of(event);
             for attempt in attempts {
-                if queue.held.get(attempt).is_some_and(|held| held.ending.stage <= reached as i32) {
-                    queue.held.remove(attempt);
+                if queue.retryable.get(attempt).is_some_and(|refusal| refusal.ending.stage <= reached as i32) {
+                    queue.retryable.remove(attempt);
                 }
             }
         }
@@ -123,7 +153,7 @@ impl Monitor {
         if !self.shards.upgrade().is_some_and(|shards| shards.registry().is_partial()) {
             return;
         }
-        let (now_ms, mut progress) = (self.now_ms(), self.progress.lock());
+        let (now_ms, mut progress) = (self.counts.now_ms(), self.progress.lock());
         for event in events {
             let Event::Ticket(event) = event else { continue };
             let (reached, attempts) = progress_of(event);
@@ -131,13 +161,18 @@ impl Monitor {
         }
     }
 
-    /// Whether this node has recently proposed the step at which `held` failed, or a later one.
-    pub(super) fn has_progressed(&self, held: &Ending) -> bool {
-        let (now_ms, mut progress) = (self.now_ms(), self.progress.lock());
+    /// The attempts among `retryable` that this node has recently seen move on.
+    pub(super) fn overcome(&self, retryable: &[Ending]) -> impl Iterator<Item = u64> {
+        retryable.iter().filter(|ending| self.has_progressed(ending)).map(|ending| ending.attempt)
+    }
+
+    /// Whether this node has recently proposed the step at which `ending` failed, or a later one.
+    fn has_progressed(&self, ending: &Ending) -> bool {
+        let (now_ms, mut progress) = (self.counts.now_ms(), self.progress.lock());
         let stages = [pb::Stage::Open, pb::Stage::Scan, pb::Stage::Approve, pb::Stage::Link];
         stages
             .into_iter()
-            .any(|stage| held.stage <= stage as i32 && progress.contains(now_ms, held.attempt ^ stage as u64))
+            .any(|stage| ending.stage <= stage as i32 && progress.contains(now_ms, ending.attempt ^ stage as u64))
     }
 
     fn start_flushing(self: &Arc<Self>) {
@@ -158,7 +193,7 @@ impl Monitor {
             let due = self.take_due(shards.as_ref()).await;
             self.deliver(shards.as_ref(), due).await;
             let mut queue = self.queue.lock();
-            if queue.deferred.is_empty() && queue.held.is_empty() && queue.ready.is_empty() {
+            if queue.deferred.is_empty() && queue.retryable.is_empty() && queue.ready.is_empty() {
                 queue.is_flushing = false;
                 return;
             }
@@ -166,16 +201,16 @@ impl Monitor {
     }
 
     async fn take_due(&self, shards: &dyn Shards) -> Vec<Refusal> {
-        let now_ms = self.now_ms();
+        let now_ms = self.counts.now_ms();
         let (mut due, mut matured) = {
             let mut queue = self.queue.lock();
-            let matured: Vec<_> = std::iter::from_fn(|| queue.held.take_due(now_ms)).take(READY_MAX).collect();
+            let matured: Vec<_> = std::iter::from_fn(|| queue.retryable.take_due(now_ms)).take(READY_MAX).collect();
             (std::mem::take(&mut queue.ready), matured)
         };
-        let held = matured.iter().map(|refusal| refusal.ending.clone()).collect();
+        let retryable = matured.iter().map(|refusal| refusal.ending.clone()).collect();
         let ids = matured.iter().filter_map(|refusal| refusal.ticket).collect();
         let (overcome, tickets) =
-            futures::future::join(self.overcome_anywhere(shards, held), read_tickets(shards, ids)).await;
+            futures::future::join(self.overcome_anywhere(shards, retryable), read_tickets(shards, ids)).await;
         matured.retain(|refusal| !overcome.contains(&refusal.ending.attempt) && !has_moved_on(refusal, &tickets));
         matured.iter().for_each(|refusal| self.queue.lock().mark_sent(now_ms, &refusal.ending));
         due.append(&mut matured);
@@ -202,10 +237,41 @@ impl Monitor {
         let sends = batches.into_iter().map(|(node, endings)| async move {
             let request = || HealthRequest { endings: endings.clone(), ..HealthRequest::default() };
             if nodes[node] == *own || shards.peer_health(nodes[node].clone(), request()).await.is_none() {
-                endings.iter().for_each(|ending| self.count_ending(ending));
+                endings.iter().for_each(|ending| self.counts.count_ending(ending));
             }
         });
         futures::future::join_all(sends.collect::<Vec<_>>()).await;
+    }
+
+    async fn count_deferred(self: &Arc<Self>, shards: &dyn Shards, deferred: Vec<Deferred>) {
+        let ticket_of = |item: &Deferred| match item {
+            Deferred::Refusal(call, _) => call.ticket(),
+            Deferred::Handoff(id, ..) => Some(*id),
+        };
+        let ids = deferred.iter().filter_map(ticket_of).collect();
+        let tickets = read_tickets(shards, ids).await;
+        for item in deferred {
+            let ticket = ticket_of(&item).and_then(|id| tickets.get(&id)).map(Arc::as_ref);
+            match item {
+                Deferred::Refusal(call, failure) => attribute(self, shards, &call, ticket, &failure),
+                Deferred::Handoff(id, origin, observations) => {
+                    let known = ticket.map(|it| ticket_origin(&id, &it.requester.device, it.terms.as_ref()));
+                    self.counts.count(&known.unwrap_or(origin), &observations);
+                }
+            }
+        }
+    }
+
+    /// The attempts among `retryable` that any node has recently seen move on.
+    async fn overcome_anywhere(&self, shards: &dyn Shards, retryable: Vec<Ending>) -> BTreeSet<u64> {
+        if retryable.is_empty() || !shards.registry().is_partial() {
+            return BTreeSet::new();
+        }
+        let request = HealthRequest { held: retryable, ..HealthRequest::default() };
+        let asks: Vec<_> =
+            shards.health_peers().into_keys().map(|it| shards.peer_health(it, request.clone())).collect();
+        let replies = futures::future::join_all(asks).await.into_iter().flatten();
+        replies.flat_map(|reply| reply.overcome).chain(self.overcome(&request.held)).collect()
     }
 }
 
@@ -232,7 +298,7 @@ fn has_moved_on(refusal: &Refusal, tickets: &Tickets) -> bool {
     refusal.ending.stage <= reached as i32
 }
 
-pub(super) fn ending(attempt: u64, origin: Origin, (stage, reason): (Stage, Reason), is_declined: bool) -> Ending {
+pub(super) fn ending(attempt: u64, origin: Origin, stage: Stage, reason: Reason, is_declined: bool) -> Ending {
     Ending { attempt, origin, stage: pb::Stage::from(stage).into(), reason: reason.proto().into(), is_declined }
 }
 

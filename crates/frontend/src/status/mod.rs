@@ -8,56 +8,70 @@
 //!
 //! **Invariant:** an attempt counts once, however often and through whichever nodes it is retried.
 
-mod calls;
+pub(crate) mod calls;
 mod classify;
-mod cluster;
+pub(crate) mod cluster;
+mod counts;
 mod diagnoses;
 mod endings;
 mod events;
-mod monitor;
-mod remote;
+pub(crate) mod monitor;
 mod ticket;
+mod ticket_reads;
 
-use kindred_health::diagnosis::{self, Cause, Diagnosis, Report};
+use std::sync::Arc;
+
+use kindred_core::env::Env;
+use kindred_health::diagnosis::{Cause, Diagnosis, Report};
 use kindred_health::limits::{LABEL_BYTES_MAX, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX};
 use kindred_health::recorder::label;
 use kindred_health::snapshot::{Segment, Snapshot};
-use kindred_health::summary::{self, Condition};
+use kindred_health::summary::Condition;
+use kindred_health::{diagnosis, summary};
 use kindred_wire::convert;
 use kindred_wire::pb::status::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-pub(crate) use self::calls::TrackedCall;
-use self::cluster::PUBLIC_WINDOWS;
-pub(crate) use self::monitor::Monitor;
-use crate::context::{ServiceContext, invalid};
+use self::cluster::{ClusterHealth, PUBLIC_WINDOWS};
+use self::diagnoses::Diagnoses;
+use self::ticket::describe_ticket;
+use crate::request::reply::invalid;
+use crate::routing::ShardRouter;
+use crate::subsystems::Subsystems;
 
 /// Attempts with which a window is long enough. With fewer, a public call looks further back.
 const ENOUGH_ATTEMPTS: u64 = 100;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
+pub(crate) struct StatusService {
+    env: Env,
+    router: Arc<ShardRouter>,
+    health: Arc<ClusterHealth>,
+    diagnoses: Diagnoses,
+}
+
 #[tonic::async_trait]
-impl pb::status_server::Status for ServiceContext {
+impl pb::status_server::Status for StatusService {
     async fn get_health(&self, request: Request<pb::GetHealthRequest>) -> RpcResult<pb::GetHealthReply> {
         let window_seconds = match request.into_inner().window_seconds {
             0 => WINDOW_SECONDS_DEFAULT,
             seconds @ SHORT_INTERVAL_SECONDS..=WINDOW_SECONDS_MAX => seconds,
             _ => return Err(invalid("window_seconds").into()),
         };
-        Ok(Response::new(pb::GetHealthReply { snapshot: Some(self.health_snapshot(window_seconds).await.into()) }))
+        Ok(Response::new(pb::GetHealthReply { snapshot: Some(self.health.snapshot(window_seconds).await.into()) }))
     }
 
     async fn get_summary(&self, _: Request<pb::GetSummaryRequest>) -> RpcResult<pb::GetSummaryReply> {
-        let mut snapshot = self.cached_snapshot(PUBLIC_WINDOWS[0]).await;
+        let mut snapshot = self.health.cached_snapshot(PUBLIC_WINDOWS[0]).await;
         for window_seconds in PUBLIC_WINDOWS.into_iter().skip(1).filter(|seconds| *seconds <= WINDOW_SECONDS_DEFAULT) {
             if attempts(&snapshot, |_| true) < ENOUGH_ATTEMPTS {
-                snapshot = self.cached_snapshot(window_seconds).await;
+                snapshot = self.health.cached_snapshot(window_seconds).await;
             }
         }
-        let summary = summary::summarize(&snapshot, self.shards().map().regions.len());
+        let summary = summary::summarize(&snapshot, self.router.shards().map().regions.len());
         let condition = match summary.condition {
             Condition::Unknown => pb::Condition::Unspecified,
             Condition::Operational => pb::Condition::Operational,
@@ -69,32 +83,41 @@ impl pb::status_server::Status for ServiceContext {
             message: summary.message,
             incidents: snapshot.incidents.iter().cloned().map(Into::into).collect(),
             is_partial: !snapshot.nodes_missing.is_empty(),
-            server_time_ms: self.env().clock.wall_ms(),
+            server_time_ms: self.env.clock.wall_ms(),
         }))
     }
 
     async fn diagnose(&self, request: Request<pb::DiagnoseRequest>) -> RpcResult<pb::DiagnoseReply> {
         let mut report = decode_report(request.into_inner())?;
         if report.region.is_empty() {
-            report.region = self.region_name(self.shards().region());
+            report.region = self.router.region_name(self.router.shards().region());
         }
         Ok(Response::new(self.diagnose_recent(&report).await?.into()))
     }
 
     async fn get_ticket(&self, request: Request<pb::GetTicketRequest>) -> RpcResult<pb::GetTicketReply> {
         let id = convert::ticket_id(&request.into_inner().ticket, "ticket").map_err(Failure::from)?;
-        Ok(Response::new(self.describe_ticket(&id).await?))
+        Ok(Response::new(describe_ticket(&self.router, &id).await?))
     }
 }
 
-impl ServiceContext {
+impl StatusService {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self {
+            env: shared.env.clone(),
+            router: shared.router.clone(),
+            health: Arc::new(ClusterHealth::new(shared)),
+            diagnoses: Diagnoses::new(shared),
+        }
+    }
+
     /// Diagnoses from the shortest window that shows a fault or has enough attempts like the client's. A fresh fault is
     /// then not diluted by earlier successes, and a past one is forgotten as soon as there is newer evidence.
     async fn diagnose_recent(&self, report: &Report) -> Result<Diagnosis, Failure> {
         let [shorter @ .., longest] = PUBLIC_WINDOWS;
         for window_seconds in shorter {
-            let snapshot = self.cached_snapshot(window_seconds).await;
-            let diagnosis = self.cached_diagnosis(&snapshot, report)?;
+            let snapshot = self.health.cached_snapshot(window_seconds).await;
+            let diagnosis = self.diagnoses.diagnose(&snapshot, report)?;
             let total = attempts(&snapshot, |_| true);
             let alike = attempts(&snapshot, |segment| is_like(segment, report));
             // A rare or invented app version never has enough attempts, so the default window needs only the minimum.
@@ -110,7 +133,7 @@ impl ServiceContext {
                 return Ok(diagnosis);
             }
         }
-        self.cached_diagnosis(&self.cached_snapshot(longest).await, report)
+        self.diagnoses.diagnose(&self.health.cached_snapshot(longest).await, report)
     }
 }
 

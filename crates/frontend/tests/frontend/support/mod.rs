@@ -11,8 +11,8 @@ use kindred_client::{Approve, Client, Device, Error, LinkedDevice, Qr, RetryPoli
 use kindred_core::env::{Clock, Entropy, Env};
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, RequestId};
 use kindred_core::model::{Receipt, Requester};
-use kindred_frontend::edge::signing::{NoVault, TokenSigner};
 use kindred_frontend::middleware::router::{Router, Services};
+use kindred_frontend::tokens::signing::{NoVault, TokenSigner};
 use kindred_frontend::{ServiceLimits, services_with};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::convert::raw;

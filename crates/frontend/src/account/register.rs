@@ -1,0 +1,145 @@
+//! `Register`: creates an account with its primary device.
+
+use std::sync::Arc;
+
+use kindred_core::crypto::canonical::{Canonical, DeviceProof};
+use kindred_core::crypto::request_hash::{METHOD_REGISTER, register};
+use kindred_core::id::{AccountId, ClaimId, PublicKey, RegionIndex, RequestId};
+use kindred_core::model::DirectoryState;
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_wire::convert;
+use kindred_wire::pb::account::v1 as pb;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{DELETED, Failure};
+
+use crate::request::proofs::Proofs;
+use crate::request::reply::{NonceResult, unexpected};
+use crate::request::submission::SignedRequest;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
+
+pub(super) struct Registrar {
+    router: Arc<ShardRouter>,
+    versions: Arc<VersionChecks>,
+    accounts: Arc<AccountRouter>,
+    proofs: Arc<Proofs>,
+}
+
+impl Registrar {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self {
+            router: shared.router.clone(),
+            versions: shared.versions.clone(),
+            accounts: shared.accounts.clone(),
+            proofs: shared.proofs.clone(),
+        }
+    }
+
+    /// Claims the account id at the directory shard, then registers the account in its home region. A retry with the
+    /// same request id and key derives the same claim, so it resumes an interrupted attempt.
+    pub(super) async fn register(&self, request: pb::RegisterRequest) -> NonceResult<pb::RegisterReply> {
+        let (proof, key) = convert::decode_proof(request.proof)?;
+        let account = convert::account_id(&request.account, "account")?;
+        let device_key = convert::device_key(&request.device_key, "device_key")?;
+        let device = convert::decode_device(request.device)?;
+        if proof.account.as_ref() != Some(&account) || proof.session.is_some() || key != device_key {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        // The proof covers the cluster id, so a node that has not joined a cluster cannot verify it.
+        self.router.shards().cluster().ok_or_else(|| Failure::new(Reason::ShardUnavailable))?;
+        // The directory shard does not verify claims, so verify the proof first.
+        if !self.proofs.is_valid(&device_key, METHOD_REGISTER, &proof, &register(&account, &device_key, &device)) {
+            return Err(Failure::new(Reason::ProofInvalid));
+        }
+        let home = match request.home_region.as_str() {
+            "" => self.router.shards().region(),
+            name => self.router.known_region(name, "home_region")?,
+        };
+        // Before the claim, which would reserve the id.
+        self.versions.check_key_type(&device_key).await?;
+        let claim = derive_claim_id(&proof.request, &device_key);
+        let (claim, home) = match self.claim_if_fresh(&account, claim, home, &proof).await {
+            Err(exists) if exists.reason == Reason::AccountExists => self.reusable_claim(&account, &device_key).await?,
+            claimed => (claim, claimed?),
+        };
+
+        let command = Command::Register { account: account.clone(), claim, home, device_key, device };
+        let submission = SignedRequest { proof, key }.submission(command);
+        // The claim is committed, so later failures must not report that the request had no effect.
+        let unknown = |_| Failure::new(Reason::OutcomeUnknown);
+        let committed =
+            self.router.submit(self.router.account_shard(home, &account)?, submission).await.map_err(unknown)?;
+        let (session, set_version) = match &committed.reply {
+            Ok(Outcome::Registered { session, set_version }) => (*session, *set_version),
+            Ok(_) => return Err(unexpected()),
+            Err(rejection) => return Err(Failure::from(rejection)),
+        };
+        let home_region = self.router.region_name(home);
+        let found = self.accounts.read(&account, &home_region).await;
+        let (_, found, _) = found.map_err(|_| Failure::new(Reason::OutcomeUnknown))?;
+        let reply = pb::RegisterReply {
+            session: convert::raw(session.as_bytes()),
+            set_version,
+            home_region,
+            auth_epoch: found.auth_epoch,
+            log_index: committed.log_index,
+        };
+        Ok((reply, committed.nonce))
+    }
+
+    /// Claims the account id and returns its home region. Claims nothing if the proof's nonce is stale, as in a replay.
+    /// If an earlier attempt already made this claim, returns that claim's home region even with a stale nonce.
+    async fn claim_if_fresh(
+        &self,
+        account: &AccountId,
+        claim: ClaimId,
+        home: RegionIndex,
+        proof: &DeviceProof,
+    ) -> Result<RegionIndex, Failure> {
+        match self.proofs.check_nonce(self.router.account_shard(home, account)?, &proof.nonce).await {
+            Ok(_) => self.accounts.claim(account, claim, home, proof.request).await,
+            Err(stale) if stale.reason == Reason::NonceStale => match self.accounts.directory_entry(account).await {
+                Ok(entry) if entry.claim == claim => Ok(entry.home),
+                Ok(_) => Err(Failure::new(Reason::AccountExists)),
+                Err(missing) if missing.reason == Reason::AccountNotFound => Err(stale),
+                Err(failure) => Err(failure),
+            },
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Returns the existing claim on an account id, and its home region, if no account was registered under it. An
+    /// abandoned registration therefore does not reserve the id; the first `Register` to commit wins. Also succeeds if
+    /// `device_key` already registered under the claim and only the reply was lost.
+    async fn reusable_claim(
+        &self,
+        account: &AccountId,
+        device_key: &PublicKey,
+    ) -> Result<(ClaimId, RegionIndex), Failure> {
+        let entry = self.accounts.directory_entry(account).await?;
+        let exists = || Failure::new(Reason::AccountExists);
+        match entry.state {
+            DirectoryState::Deleted => return Err(exists().deleted()),
+            DirectoryState::Lost => return Err(exists()),
+            DirectoryState::Claimed | DirectoryState::Home { .. } => {}
+        }
+        match self.accounts.read(account, &self.router.region_name(entry.home)).await {
+            Ok((_, found, _)) if found.sessions.iter().all(|s| s.device_key != *device_key) => Err(exists()),
+            // The deletion has not reached the directory shard yet.
+            Err(failure) if failure.metadata.contains_key(DELETED) => Err(exists().deleted()),
+            Err(failure) if failure.reason != Reason::AccountNotFound => Err(failure),
+            _ => Ok((entry.claim, entry.home)),
+        }
+    }
+}
+
+/// Derives a claim id that is the same for every attempt of one registration and unique to it.
+fn derive_claim_id(request: &RequestId, key: &PublicKey) -> ClaimId {
+    let digest = Canonical::new("kindred/claim/v1").bytes(request.as_bytes()).bytes(key.as_bytes()).digest();
+    let mut claim = [0; ClaimId::LEN];
+    claim.copy_from_slice(&digest.0[..ClaimId::LEN]);
+    ClaimId(claim)
+}

@@ -1,0 +1,163 @@
+//! Imports exported accounts. A deleted account is installed without sessions and then deleted again.
+
+use std::sync::Arc;
+
+use futures::StreamExt as _;
+use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId};
+use kindred_core::limits::{BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX, INCARNATION_NUMBERS};
+use kindred_core::model::DirectoryState;
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::key_types::has_p256_session;
+use kindred_core::state_machine::outcome::Outcome;
+use kindred_core::state_machine::query::{Answer, Query};
+use kindred_wire::convert;
+use kindred_wire::convert::bundle::decode_bundle;
+use kindred_wire::pb::admin::v1 as pb;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+
+use crate::request::reply::{invalid, unexpected};
+use crate::request::submission::operator_submission;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
+
+const IMPORT_ITEMS_MAX: usize = 256;
+/// Accounts of one request that are imported concurrently, so that their commands are batched into few log entries.
+const IMPORT_CONCURRENCY: usize = 128;
+
+pub(super) struct Importer {
+    router: Arc<ShardRouter>,
+    versions: Arc<VersionChecks>,
+    accounts: Arc<AccountRouter>,
+}
+
+impl Importer {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self { router: shared.router.clone(), versions: shared.versions.clone(), accounts: shared.accounts.clone() }
+    }
+
+    /// Imports one account: claims its id at the directory shard, then installs it in its home region.
+    pub(super) async fn import_one(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
+        let request = convert::request_id(&item.request_id, "request_id")?;
+        let encoded = item.account.ok_or_else(|| invalid("account").expecting("an exported account"))?;
+        let home_region = if item.home_region.is_empty() { &encoded.home_region } else { &item.home_region };
+        let home = self.router.known_region(home_region, "home_region")?;
+        let bundle = decode_bundle(encoded, home)?;
+        // Validate first: an unused claim would reserve the id permanently.
+        bundle.check().map_err(invalid_bundle)?;
+        self.versions.require_p256_if(has_p256_session(&bundle.account.sessions, &bundle.tombstones)).await?;
+        let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
+        let (claim, home) = self.claim_for_import(&account, claim, home, request).await?;
+        let command = Command::Install { bundle: Box::new(bundle), claim, home };
+        let committed = self
+            .router
+            .submit(self.router.account_shard(home, &account)?, operator_submission(request, operator, command));
+        // The claim is committed, so later failures must not report that the request had no effect.
+        let unknown = |_| Failure::new(Reason::OutcomeUnknown);
+        match committed.await.map_err(unknown)?.reply {
+            Ok(Outcome::Installed { set_version, auth_epoch, again }) => {
+                Ok(pb::Installed { set_version, auth_epoch, again })
+            }
+            Ok(_) => Err(unexpected()),
+            Err(rejection) => Err(Failure::from(&rejection)),
+        }
+    }
+
+    /// Like [`AccountRouter::claim`], but an account that a disaster recovery lost returns to its former claim and home
+    /// region.
+    async fn claim_for_import(
+        &self,
+        account: &AccountId,
+        claim: ClaimId,
+        home: RegionIndex,
+        request: RequestId,
+    ) -> Result<(ClaimId, RegionIndex), Failure> {
+        match self.accounts.claim(account, claim, home, request).await {
+            Err(exists) if exists.reason == Reason::AccountExists => {
+                let entry = self.accounts.directory_entry(account).await?;
+                if entry.state == DirectoryState::Lost { Ok((entry.claim, entry.home)) } else { Err(exists) }
+            }
+            claimed => Ok((claim, claimed?)),
+        }
+    }
+
+    /// A retry with the same request id continues after whichever step was committed.
+    pub(super) async fn import_deleted(&self, item: pb::ImportItem, operator: &str) -> Result<pb::Installed, Failure> {
+        let request = convert::request_id(&item.request_id, "request_id")?;
+        let bundle = item.account.as_ref().ok_or_else(|| invalid("account").expecting("an exported account"))?;
+        let (account, set_version) = (convert::account_id(&bundle.account, "account")?, bundle.set_version);
+        if !bundle.sessions.is_empty() {
+            return Err(invalid("sessions").expecting("no live sessions in a deleted account"));
+        }
+        let installed = match self.import_one(item, operator).await {
+            Err(exists) if exists.reason == Reason::AccountExists => return self.already_deleted(&account).await,
+            installed => installed?,
+        };
+        // The account gained a session after an interrupted attempt, and an import must not end it.
+        if installed.set_version % INCARNATION_NUMBERS != set_version % INCARNATION_NUMBERS {
+            return Err(Failure::new(Reason::AccountExists));
+        }
+        self.delete_installed(&account, installed, request, operator).await
+    }
+
+    async fn delete_installed(
+        &self,
+        account: &AccountId,
+        installed: pb::Installed,
+        request: RequestId,
+        operator: &str,
+    ) -> Result<pb::Installed, Failure> {
+        let command = Command::Delete { account: account.clone(), set_version: installed.set_version };
+        match self.accounts.submit(account, "", operator_submission(request, operator, command)).await {
+            Ok((Outcome::Deleted { set_version, .. }, _)) => {
+                Ok(pb::Installed { set_version, again: false, ..installed })
+            }
+            Ok(_) => Err(unexpected()),
+            // The account is installed, so the failure must not report that the request had no effect.
+            Err(failure) if failure.retry_after_ms.is_some() => Err(Failure::new(Reason::OutcomeUnknown)),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    /// Succeeds if the id is taken by a deleted account, and fails with ACCOUNT_EXISTS otherwise.
+    async fn already_deleted(&self, account: &AccountId) -> Result<pb::Installed, Failure> {
+        let query = Query::Account(account.clone());
+        match self.accounts.query(account, "", query, Consistency::Linearizable).await?.1.answer {
+            Answer::Deleted(deletion) => {
+                Ok(pb::Installed { set_version: deletion.set_version, auth_epoch: 0, again: true })
+            }
+            _ => Err(Failure::new(Reason::AccountExists)),
+        }
+    }
+}
+
+/// Imports the items concurrently and returns their results in order.
+pub(super) async fn import_all<F: Future<Output = Result<pb::Installed, Failure>>>(
+    items: Vec<pb::ImportItem>,
+    import: impl Fn(pb::ImportItem) -> F,
+) -> Result<Vec<pb::ImportResult>, Failure> {
+    if items.len() > IMPORT_ITEMS_MAX {
+        return Err(invalid("items").expecting(format!("at most {IMPORT_ITEMS_MAX} accounts per request")));
+    }
+    let to_proto = |result: Result<_, Failure>| pb::ImportResult {
+        result: Some(match result {
+            Ok(installed) => pb::import_result::Result::Installed(installed),
+            Err(failure) => pb::import_result::Result::Refused(failure.refusal()),
+        }),
+    };
+    let work: Vec<_> = items.into_iter().map(import).collect();
+    let results: Vec<_> = futures::stream::iter(work).buffered(IMPORT_CONCURRENCY).collect().await;
+    Ok(results.into_iter().map(to_proto).collect())
+}
+
+/// Describes a field that failed the bundle's check. Two of the names have other limits in other calls.
+fn invalid_bundle(field: &'static str) -> Failure {
+    invalid(field).expecting(match field {
+        "size" => format!("at most {BUNDLE_BYTES_MAX} bytes and {BUNDLE_RECORDS_MAX} records of each kind"),
+        "sessions" => format!("at most one primary and {COMPANION_LIMIT_MAX} companions, by seq, with different keys"),
+        _ => return invalid(field),
+    })
+}

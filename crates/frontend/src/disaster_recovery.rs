@@ -1,0 +1,196 @@
+//! Repairs state lost in a disaster recovery from what gateways and devices still hold. See
+//! `docs/how-to/disaster-recovery.md`.
+//!
+//! **Invariant:** a reported revocation is published to other gateways only when no live session matches it. It is
+//! first recorded, which blocks readmission, then applied to every account that could hold the session, and published
+//! last.
+
+use std::sync::Arc;
+
+use kindred_core::disaster_recovery::incarnation::of;
+use kindred_core::disaster_recovery::repair::{LostSession, Repair};
+use kindred_core::env::Env;
+use kindred_core::id::{AccountId, Digest, RegionIndex, ShardId};
+use kindred_core::limits::{REMINDERS_MAX, REVOCATION_TTL_MS, SESSIONS_PER_QUERY_MAX};
+use kindred_core::model::{EndReason, Rejection, Stub};
+use kindred_core::state_machine::command::{Command, Principal};
+use kindred_core::state_machine::outcome::{CommitResult, Outcome};
+use kindred_core::state_machine::query::{Answer, Query};
+use kindred_wire::convert;
+use kindred_wire::convert::bundle::decode_end_reason;
+use kindred_wire::expected::one_of;
+use kindred_wire::pb::edge::v1 as pb;
+use kindred_wire::shards::Consistency;
+use kindred_wire::status::Failure;
+use kindred_wire::token::signing::thumbprint;
+
+use crate::request::proofs::Proofs;
+use crate::request::reply::{invalid, unexpected};
+use crate::request::submission::{SignedRequest, trusted_submission};
+use crate::revocations::subscribed_shards;
+use crate::routing::ShardRouter;
+use crate::routing::version_checks::VersionChecks;
+use crate::subsystems::Subsystems;
+use crate::tokens::signing::TokenSigner;
+
+/// Account pages scanned per call, each of up to `ACCOUNTS_SCANNED_MAX` accounts.
+const PAGES_MAX: usize = 8;
+
+pub(crate) struct Repairs {
+    env: Env,
+    router: Arc<ShardRouter>,
+    versions: Arc<VersionChecks>,
+    proofs: Arc<Proofs>,
+    signer: Arc<TokenSigner>,
+}
+
+impl Repairs {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self {
+            env: shared.env.clone(),
+            router: shared.router.clone(),
+            versions: shared.versions.clone(),
+            proofs: shared.proofs.clone(),
+            signer: shared.signer.clone(),
+        }
+    }
+
+    /// Reapplies revocations that a disaster recovery lost and a gateway still holds. Scans a bounded range of accounts
+    /// for the revoked sessions and returns a cursor for the rest.
+    pub(crate) async fn replay_revocations(
+        &self,
+        gateway: &str,
+        request: pb::RemindRequest,
+    ) -> Result<pb::RemindReply, Failure> {
+        let shard = ShardId(request.shard);
+        let shards = subscribed_shards(&self.router, &[])?;
+        if !shards.contains(&shard) {
+            return Err(invalid("shard").expecting(one_of(shards)));
+        }
+        if request.revocations.len() > SESSIONS_PER_QUERY_MAX {
+            return Err(invalid("revocations"));
+        }
+        let mut after = match request.after.is_empty() {
+            true => None,
+            false => Some(convert::account_id(&request.after, "after")?),
+        };
+        let ended = request.revocations.iter().map(decode_revocation).collect::<Result<Vec<_>, _>>()?;
+        let sessions: Vec<_> = ended.iter().map(|stub| stub.session).collect();
+        // The disaster recovery may also have lost an account's migration to this shard, so include the shards it could
+        // have come from.
+        let shards = self.router.shards().map().overlapping(shard);
+        if after.is_none() {
+            let mut log_index = 0;
+            for shard in &shards {
+                log_index = self.repair_in_chunks(*shard, &ended, |chunk| Repair::Record(chunk.to_vec())).await?;
+            }
+            // The scan below finds any session that was readmitted before this point.
+            if of(log_index) == 0 {
+                // The request is empty, or this shard has never lost writes.
+                return Ok(pb::RemindReply::default());
+            }
+        }
+        for _ in 0..PAGES_MAX {
+            let mut scanned_to: Option<AccountId> = None;
+            for shard in &shards {
+                let query = Query::FindSessions(after.clone(), sessions.clone());
+                let Answer::FindSessions { found, last } =
+                    self.router.query(*shard, query, Consistency::Linearizable).await?.answer
+                else {
+                    return Err(unexpected());
+                };
+                let end = |chunk: &[_]| Repair::Revoke { gateway: gateway.to_owned(), sessions: chunk.to_vec() };
+                self.repair_in_chunks(*shard, &found, end).await?;
+                // Advance only as far as the slowest shard. Scanning an account twice is harmless.
+                scanned_to = match (scanned_to, last) {
+                    (Some(scanned_to), Some(last)) => Some(scanned_to.min(last)),
+                    (scanned_to, last) => scanned_to.or(last),
+                };
+            }
+            if scanned_to.is_none() {
+                self.repair_in_chunks(shard, &sessions, |chunk| Repair::Publish(chunk.to_vec())).await?;
+                return Ok(pb::RemindReply::default());
+            }
+            after = scanned_to;
+        }
+        Ok(pb::RemindReply { next: after.map(|id| convert::raw(id.as_bytes())).unwrap_or_default() })
+    }
+
+    /// Submits one repair command per chunk of `all`. Returns the log index of the last, or 0 if `all` is empty.
+    async fn repair_in_chunks<T>(
+        &self,
+        shard: ShardId,
+        all: &[T],
+        repair: impl Fn(&[T]) -> Repair,
+    ) -> Result<u64, Failure> {
+        let mut log_index = 0;
+        for chunk in all.chunks(REMINDERS_MAX) {
+            let committed = self.submit_repair(shard, repair(chunk)).await?;
+            log_index = committed.log_index;
+            committed.reply.map_err(|rejection| Failure::from(&rejection))?;
+        }
+        Ok(log_index)
+    }
+
+    async fn submit_repair(&self, shard: ShardId, repair: Repair) -> Result<CommitResult, Failure> {
+        let request = self.router.random_request_id();
+        Ok(self.router.submit(shard, trusted_submission(request, Principal::Cluster, Command::Repair(repair))).await?)
+    }
+
+    /// Restores a session, or its latest key, that a disaster recovery may have lost. Requires a token for the session
+    /// and a proof by the key in that token. `set_version` is the account's current one. Returns true if restored.
+    pub(crate) async fn readmit(
+        &self,
+        home: RegionIndex,
+        signed: &SignedRequest,
+        token: &str,
+        set_version: u64,
+        method: &str,
+        arguments: &Digest,
+    ) -> Result<bool, Failure> {
+        let (account, session) = (signed.account()?, signed.session()?);
+        let Ok(claims) = self.signer.verify_token(token).await? else { return Ok(false) };
+        // No disaster recovery happened since the token was issued. Stop here, so that retries with an old token or key
+        // write no log entries.
+        if of(claims.set_version) >= of(set_version) {
+            return Ok(false);
+        }
+        let matches_token =
+            (&claims.account, claims.session, claims.holder) == (&account, session, thumbprint(&signed.key));
+        // With an older token, the session could have ended and gateways could already have dropped the revocation.
+        let is_recent = self.env.clock.wall_ms() / 1_000 < claims.issued_s.saturating_add(REVOCATION_TTL_MS / 1_000);
+        if !matches_token || !is_recent || !self.proofs.is_valid(&signed.key, method, &signed.proof, arguments) {
+            return Ok(false);
+        }
+        let shard = self.router.account_shard(home, &account)?;
+        self.versions.check_key_type(&signed.key).await?;
+        self.proofs.check_nonce(shard, &signed.proof.nonce).await?;
+        let lost = LostSession {
+            account,
+            session,
+            device_key: signed.key,
+            key_generation: claims.key_generation,
+            platform: claims.client,
+            set_version: claims.set_version,
+        };
+        match self.submit_repair(shard, Repair::Readmit(Box::new(lost))).await?.reply {
+            Ok(Outcome::Session(_)) => Ok(true),
+            Ok(Outcome::Ended(tombstone)) => Err(Failure::signed_out(convert::tombstone(&tombstone))),
+            Ok(Outcome::EndedBefore(stub)) => Err(Failure::signed_out(convert::stub(&stub))),
+            Ok(_) => Err(unexpected()),
+            Err(Rejection::AccountNotFound | Rejection::SessionUnknown | Rejection::ProofInvalid) => Ok(false),
+            Err(rejection) => Err(Failure::from(&rejection)),
+        }
+    }
+}
+
+fn decode_revocation(revocation: &pb::Revocation) -> Result<Stub, Failure> {
+    Ok(Stub {
+        session: convert::session_id(&revocation.session, "revocations.session")?,
+        seq: revocation.seq,
+        // The gateway may not know a newer reason.
+        reason: decode_end_reason(revocation.reason()).unwrap_or(EndReason::AdminRevoked),
+        log_index: revocation.log_index,
+        status_index: 0,
+    })
+}

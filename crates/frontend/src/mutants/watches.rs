@@ -1,0 +1,43 @@
+//! Bugs in `WatchTicket` and `WatchAccount`.
+
+use std::collections::VecDeque;
+
+use kindred_core::id::{ShardId, TicketId};
+use kindred_core::model::SetChange;
+use kindred_core::mutants;
+use kindred_core::state_machine::query::{Answer, Query};
+use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::Failure;
+
+use crate::routing::{ShardRouter, query_nearest};
+
+/// A ticket that the local replica lacks is reported as missing.
+pub(crate) async fn trust_local_absence(router: &ShardRouter, shard: ShardId, id: &TicketId) -> Result<(), Failure> {
+    if !mutants::is("watch-trusts-local-absence") {
+        return Ok(());
+    }
+    match query_nearest(router.shards(), shard, Query::Ticket(*id)).await.map(|read| read.answer) {
+        Some(Answer::Ticket(None)) => Err(Failure::new(Reason::TicketNotFound)),
+        _ => Ok(()),
+    }
+}
+
+/// A ticket watch that has sent an event never reports a refusal.
+pub(crate) fn withholds_refusal(event: &Event, has_sent: bool) -> bool {
+    matches!(event, Event::Refused(_)) && has_sent && mutants::is("watch-withholds-refusal")
+}
+
+/// A resumed account watch skips the changes that its caller has missed.
+pub(crate) fn resume_watch_from_latest(requested: u64, current: u64) -> u64 {
+    if mutants::is("watch-resumes-from-latest") { current } else { requested }
+}
+
+/// An account watch sends the last of its pending changes first.
+pub(crate) fn reorder_changes(next: Option<SetChange>, pending: &mut VecDeque<SetChange>) -> Option<SetChange> {
+    if pending.is_empty() || !mutants::is("watch-out-of-order") {
+        return next;
+    }
+    pending.push_front(next?);
+    pending.pop_back()
+}

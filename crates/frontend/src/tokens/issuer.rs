@@ -1,0 +1,83 @@
+//! Issues tokens: the first one with LINKED, later ones through `RenewToken`.
+//!
+//! **Invariant:** a token is signed only for a session that a linearizable read has just shown to be live.
+
+use std::sync::Arc;
+
+use kindred_core::env::Env;
+use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
+use kindred_core::limits::{TOKEN_RENEW_JITTER_MS, TOKEN_RENEW_MS};
+use kindred_core::model::{Account, Session};
+use kindred_core::mutant;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::status::Failure;
+use kindred_wire::token::signing::thumbprint;
+use kindred_wire::token::{Audience, Claims, unsigned};
+
+use super::signing::TokenSigner;
+use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
+use crate::subsystems::Subsystems;
+
+pub(crate) struct TokenIssuer {
+    env: Env,
+    router: Arc<ShardRouter>,
+    accounts: Arc<AccountRouter>,
+    signer: Arc<TokenSigner>,
+}
+
+impl TokenIssuer {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self {
+            env: shared.env.clone(),
+            router: shared.router.clone(),
+            accounts: shared.accounts.clone(),
+            signer: shared.signer.clone(),
+        }
+    }
+
+    /// Issues a newly linked session's first token. Returns `None` if the session has ended, the account is locked or
+    /// signing failed; the device learns which from `RenewToken`.
+    pub(crate) async fn first_token(&self, id: &AccountId, session: &SessionId) -> Option<pb::Token> {
+        let (home, account, read) = self.accounts.read(id, "").await.ok()?;
+        let session = account.live_sessions().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
+        self.issue(home, read.shard, &account, session, Audience::Edge).await.ok()
+    }
+
+    /// Issues a token. `shard` must be the shard that the session was read from, because its status list index belongs
+    /// to that shard.
+    pub(crate) async fn issue(
+        &self,
+        home: RegionIndex,
+        shard: ShardId,
+        account: &Account,
+        session: &Session,
+        audience: Audience,
+    ) -> Result<pb::Token, Failure> {
+        let (ring, key) = self.signer.active_key(home).await?;
+        let status = self.signer.status_reference(&ring.set.issuer, shard, session.status_index);
+        let now_ms = self.env.clock.wall_ms();
+        let jitter_ms = u64::from(u16::from_be_bytes(self.env.random())) * 2 * TOKEN_RENEW_JITTER_MS / 0xFFFF;
+        let renew_ms = (TOKEN_RENEW_MS - TOKEN_RENEW_JITTER_MS + jitter_ms).min(audience.ttl_ms() / 2);
+        let key_generation = session.key_generation;
+        mutant!(let key_generation = crate::mutants::void_sibling_tokens(&account.id, key_generation));
+        let claims = Claims {
+            audience,
+            client: session.device.platform.clone(),
+            id: self.env.random(),
+            account: account.id.clone(),
+            session: session.id,
+            region: self.router.region_name(home),
+            set_version: account.set_version,
+            key_generation,
+            issued_s: now_ms / 1_000,
+            expires_s: (now_ms + audience.ttl_ms()) / 1_000,
+            renew_s: (now_ms + renew_ms) / 1_000,
+            holder: thumbprint(&session.device_key),
+            status: status.filter(|_| audience == Audience::Edge),
+        };
+        let unsigned = unsigned(&claims, &ring.set.issuer, &key);
+        let jwt = self.signer.sign(&ring, home, shard, unsigned).await?;
+        Ok(pb::Token { jwt, renew_after_ms: renew_ms, expires_after_ms: audience.ttl_ms() })
+    }
+}

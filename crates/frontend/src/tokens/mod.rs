@@ -1,0 +1,7 @@
+//! Signs and verifies session tokens, and publishes what other verifiers need: public keys and status lists.
+
+mod document;
+pub(crate) mod issuer;
+pub mod keys;
+pub mod signing;
+mod status_lists;
