@@ -11,7 +11,7 @@ use kindred_cli::output::{self, Exit, Output, lines, table, thousands, timestamp
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::ShardId;
 use kindred_replica::Error;
-use kindred_replica::recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource, Space};
+use kindred_replica::disaster_recovery::{self, DataDirInfo, Plan, RecoveryReport, ShardSource, Space};
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::Engine;
 use kindred_wire::pasted;
@@ -64,12 +64,12 @@ pub fn recover(args: &DisasterRecoveryArgs, output: Output) -> anyhow::Result<()
     let directories: Vec<_> = std::iter::once(&config.node.data_dir).chain(&args.also).collect();
     let engines = directories.iter().map(|directory| open(directory)).collect::<anyhow::Result<Vec<_>>>()?;
     let disks: Vec<&dyn Engine> = engines.iter().map(|engine| engine.as_ref() as &dyn Engine).collect();
-    let map = recovery::latest_map(&disks, &map).map_err(recovery_error)?;
+    let map = disaster_recovery::latest_map(&disks, &map).map_err(recovery_error)?;
     let inspected = disks.iter().zip(&directories).map(|(disk, directory)| {
-        recovery::inspect(*disk, &map).map_err(recovery_error).with_context(|| directory.display().to_string())
+        disaster_recovery::inspect(*disk, &map).map_err(recovery_error).with_context(|| directory.display().to_string())
     });
     let found = inspected.collect::<anyhow::Result<Vec<_>>>()?;
-    let plan = recovery::plan(&found, &map).map_err(recovery_error)?;
+    let plan = disaster_recovery::plan(&found, &map).map_err(recovery_error)?;
     let space = Space::measure(&disks, &plan).map_err(recovery_error)?;
     let abandoned: Vec<_> = args.abandon_shards.iter().copied().map(ShardId).collect();
     let checked = check_abandoned(&plan, &abandoned);
@@ -97,8 +97,9 @@ pub fn recover(args: &DisasterRecoveryArgs, output: Output) -> anyhow::Result<()
     peer_cache::remove(data_dir).with_context(|| format!("delete the peer addresses in {}", data_dir.display()))?;
     let bar = spinner("records");
     let env = kindred_client::env::real();
-    let result =
-        recovery::recover_without(&disks, &map, &abandoned, &env, &mut |progress| bar.set_position(progress.records));
+    let result = disaster_recovery::recover_without(&disks, &map, &abandoned, &env, &mut |progress| {
+        bar.set_position(progress.records)
+    });
     bar.finish_and_clear();
     report.print_result(&result.map_err(recovery_error)?, output)
 }

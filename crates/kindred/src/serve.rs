@@ -105,10 +105,10 @@ fn check_store(config: &Config, keks: &KekFile) -> anyhow::Result<Vec<String>> {
     };
     let map = shard_map(config);
     let settings = shared_settings(config)?;
-    kindred_replica::check_data_dir(&*engine, &config.node.name, (&settings, &map), crate::build().supports)
+    kindred_replica::check_data_dir(&*engine, &config.node.name, &settings, &map, crate::build().supports)
         .map_err(|error| start_error(error.into(), config))?;
     let vault = Arc::new(kindred_node::vault::KekVault { keks: keks.keks(), env: kindred_client::env::real() });
-    let differences = kindred_replica::stored_differences(&*engine, (&settings, &map), vault)?;
+    let differences = kindred_replica::stored_differences(&*engine, &settings, &map, vault)?;
     Ok(differences.into_iter().map(|difference| format!("{difference}; the node would stay unready")).collect())
 }
 

@@ -28,8 +28,8 @@ pub enum Error {
     /// An intact record in an unknown format, possibly from a newer version. It never causes data to be discarded.
     #[error("cannot decode stored record: {0}")]
     Undecodable(String),
-    #[error("the data directory belongs to node `{directory}`, not to `{name}`; give `{name}` its own data directory")]
-    ForeignDirectory { directory: String, name: String },
+    #[error("the data directory belongs to node `{owner}`, not to `{name}`; give `{name}` its own data directory")]
+    ForeignDataDir { owner: String, name: String },
     #[error("the data directory belongs to another cluster")]
     ForeignCluster,
     /// The data directory belongs to an earlier incarnation.
@@ -61,8 +61,8 @@ impl From<ReadError> for Error {
     }
 }
 
-impl From<crate::raft::codec::Malformed> for Error {
-    fn from(error: crate::raft::codec::Malformed) -> Self {
+impl From<crate::base::codec::Malformed> for Error {
+    fn from(error: crate::base::codec::Malformed) -> Self {
         Self::Undecodable(error.to_string())
     }
 }
@@ -72,10 +72,7 @@ impl Error {
     pub fn is_mismatch(&self) -> bool {
         matches!(
             self,
-            Self::BinaryTooOld { .. }
-                | Self::SettingChanged(_)
-                | Self::ForeignDirectory { .. }
-                | Self::RestoreUnfinished
+            Self::BinaryTooOld { .. } | Self::SettingChanged(_) | Self::ForeignDataDir { .. } | Self::RestoreUnfinished
         )
     }
 

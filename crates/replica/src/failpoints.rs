@@ -17,7 +17,7 @@ use kindred_store::codec::decode_entry;
 use kindred_wire::shards::{FailpointHook, NoFailpoints};
 use openraft::EntryPayload;
 
-use crate::raft::types::LogEntry;
+use crate::base::types::LogEntry;
 
 /// The leader is about to propose the command.
 pub const PROPOSED: &str = "link.proposed";

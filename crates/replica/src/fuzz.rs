@@ -18,19 +18,20 @@ use openraft::raft::{
 use prost::Message as _;
 
 use crate::backup::messages::{CatchUp, Page, PageRecord, Reply, Request, Step, Summary};
-use crate::cluster::bootstrap::{FormResponse, ReplicaIds};
-use crate::cluster::identity::{ClusterIdentity, DataFormat, StoredIdentity};
-use crate::cluster::incarnation::{Incarnation, Incarnations};
-use crate::cluster::registry::{AddressBook, Announcement};
-use crate::raft::codec::{
+use crate::base::codec::{
     Compact, Malformed, decode_append_result, decode_transfer_result, encode_append_result, encode_transfer_result,
 };
+use crate::base::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
+use crate::cluster::registration::{AddressBook, Announcement};
+use crate::identity::hello::Hello;
+use crate::identity::incarnation::{Incarnation, Incarnations};
+use crate::identity::{ClusterIdentity, DataFormat, StoredIdentity};
+use crate::lifecycle::bootstrap::{FormResponse, ReplicaIds};
 use crate::raft::network::decode_append;
 use crate::raft::snapshot::{Chunk, ChunkResponse};
-use crate::raft::types::{Data, LogEntry, Member, Membership, SnapshotMeta, StoredMembership, Types, Vote, log_id};
 use crate::state::AppliedMeta;
 use crate::state::change_log::{ChangeKey, ChangesReply, ChangesRequest};
-use crate::transport::frames::{Failure, Frame, Frames, Hello, Kind, PeerError};
+use crate::transport::frames::{Failure, Frame, Frames, Kind, PeerError};
 
 const ROUNDS: usize = 3_000;
 

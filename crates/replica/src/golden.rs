@@ -9,12 +9,12 @@ use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{ClusterId, hex, unhex};
 use openraft::EntryPayload;
 
-use crate::cluster::identity::{ClusterIdentity, DataFormat, StoredIdentity};
-use crate::cluster::incarnation::Incarnations;
-use crate::raft::codec::Compact;
-use crate::raft::types::{Data, LogEntry, Member, Membership, StoredMembership, Vote, log_id};
+use crate::base::codec::Compact;
+use crate::base::types::{Data, LogEntry, Member, Membership, StoredMembership, Vote, log_id};
+use crate::identity::hello::{FORMAT, Hello};
+use crate::identity::incarnation::Incarnations;
+use crate::identity::{ClusterIdentity, DataFormat, StoredIdentity};
 use crate::state::AppliedMeta;
-use crate::transport::frames::{FORMAT, Hello};
 
 const GOLDEN: &str = include_str!("golden.txt");
 

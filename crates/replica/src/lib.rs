@@ -1,37 +1,50 @@
 //! Multi-Raft for one node: runs one openraft group per shard, over a shared log writer and shared peer connections.
 //!
 //! ```text
-//!   Shards::submit ─► Replica ─authenticate─► Proposer ─► openraft ─┬─► LogStore ─► LogWriter (shared fsync)
-//!        │ forward (once)                                    ├─► PeerConnection ─► PeerService (other nodes)
-//!        └─► leader's node                                   └─► StateMachine ─core::apply─► State
+//!   submit ─► Router ─► Replica ─► Proposer ─► openraft ─┬─► LogStore ─► LogWriter (one fsync for all shards)
+//!               │ forward                                ├─► PeerConnection ─► PeerService (other nodes)
+//!               └─► leader's node                        └─► StateMachine ─core::apply─► State
 //! ```
 //!
 //! This crate owns everything that depends on openraft. It must not depend on RocksDB, sockets, the system clock or the
-//! public RPCs. Start reading at `host`, then `replica`.
+//! public RPCs. Start reading at `replicas`, then `routing` and `replica`.
 //!
-//! | To find | Read |
+//! # Layers
+//!
+//! A module imports only from the rows below its own, which `tests/tests/tidy/layers.rs` enforces. A type's fields are
+//! the parts that it uses, and `replicas::assembly` connects them.
+//!
+//! | Module | Responsibility |
 //! |---|---|
-//! | where leaders are elected | `raft::election` (openraft runs the protocol), `raft::failover` |
-//! | submissions, reads, leadership transfer | `replica` |
-//! | batching, the log, applying entries, snapshots | `raft` |
-//! | a replica's applied state and the record cache | `state` |
-//! | starting, supervising and routing to replicas | `host` |
-//! | whether a node should get traffic | `host::readiness`, `host::availability` |
-//! | the node-to-node protocol | `transport` |
-//! | bootstrap, the node registry, membership changes | `cluster` |
-//! | the cluster version and shared settings | `cluster::shared_settings`, `cluster::reports` |
-//! | detecting a diverged or restored replica | `state::checksum`, `host::divergence`, `cluster::reports` |
-//! | timers, the outbox, account and slot migration | `leader` |
-//! | disaster recovery after a lost quorum | `recovery`, `cluster::fencing` |
-//! | taking a backup; verifying and restoring one | `backup`; `recovery` |
+//! | `replicas` | [`Replicas`]: startup, shutdown and the public interface |
+//! | `peer_service` | Answering other nodes: handshakes, appends and requests |
+//! | `readiness`, `backup` | Probes and gauges; taking a backup |
+//! | `restore` | Verifying and restoring a backup, offline |
+//! | `lifecycle`, `disaster_recovery` | Bootstrap; opening, rebuilding and deleting replicas; repairing a lost quorum |
+//! | `leader` | A leader's timers, outbox, and account and slot migrations |
+//! | `cluster` | Registration, membership changes, the balancer, splits, region keys and shared settings |
+//! | `routing` | Finding the replica that answers a command or a read, on any node |
+//! | `host` | The running replicas, the node's copy of the registry, early elections |
+//! | `replica` | [`Replica`]: submissions, reads and leadership of one shard |
+//! | `raft` | Elections, batching, the log, applying entries and snapshots |
+//! | `state`, `transport` | A replica's applied state and the record cache; connections to peers |
+//! | `identity` | The ids and the incarnation of the data directory |
+//! | `error`, `failpoints` | Errors; the points at which a test can pause a replica |
+//! | `base`, `metrics` | openraft's types, the binary encoding and the timings; metric names |
 //!
-//! Invariants:
+//! Two calls go upwards, each through a trait: the transport gets its reports from a `ReportSource`, and the keyring
+//! reloads keys through a weak `ShardData`.
+//!
+//! # Invariants
+//!
 //! - A replica id is random, generated once per data directory and shard, and never reused after data loss.
 //! - Only a leader delivers effects, and only those in its outbox.
-//! - A shard has one replica on each node, and only its leader changes the membership.
+//! - A node has at most one replica of a shard, and only the shard's leader changes the membership.
 
 mod backup;
-pub mod cluster;
+mod base;
+mod cluster;
+pub mod disaster_recovery;
 mod error;
 pub mod failpoints;
 #[cfg(test)]
@@ -39,24 +52,32 @@ mod fuzz;
 #[cfg(test)]
 mod golden;
 mod host;
-mod internal;
+mod identity;
 mod leader;
+mod lifecycle;
 pub mod metrics;
+#[cfg(kindred_mutants)]
+mod mutants;
+mod peer_service;
 pub mod raft;
-pub mod recovery;
+mod readiness;
 mod replica;
+mod replicas;
+pub mod restore;
+mod routing;
 pub mod state;
 mod transport;
 
+pub use base::timings::Timings;
 pub use cluster::shared_settings::{check_data_dir, stored_differences};
 pub use error::Error;
-pub use host::availability::{Availability, PeerCache};
-pub use host::readiness::ShardCounts;
-pub use host::{Options, ReplicaStatus, Replicas};
-pub use raft::election::Timings;
-pub use raft::failover::EarlyElection;
-pub use replica::Replica;
-pub use state::shard_map::SharedShardMap;
-pub use transport::frames::FORMAT;
+pub use host::failover::EarlyElection;
+pub use identity::hello::FORMAT;
 #[doc(hidden)]
-pub use transport::payloads;
+pub use peer_service::payloads;
+pub use readiness::ShardCounts;
+pub use readiness::availability::{Availability, PeerCache};
+pub use replica::Replica;
+pub use replicas::options::{BootstrapOptions, NodeOptions, Options};
+pub use replicas::{ReplicaStatus, Replicas};
+pub use state::shard_map::SharedShardMap;

@@ -7,9 +7,9 @@ use kindred_check::RecoveredAccount;
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::{Key, Record};
+use kindred_replica::disaster_recovery;
 use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::{LogEntry, LogId};
-use kindred_replica::recovery;
 use kindred_store::codec::{self, Kind};
 use kindred_store::engine::{Column, Engine, Read};
 use kindred_store::keys;
@@ -35,7 +35,7 @@ impl World {
         sim_node.disk().set_free_bytes(None);
         let disks: Vec<_> = sources.iter().map(|node| self.nodes[*node].disk()).collect();
         let engines: Vec<&dyn Engine> = disks.iter().map(|disk| disk.as_ref() as &dyn Engine).collect();
-        let map = recovery::latest_map(&engines, &self.setup.map())?;
+        let map = disaster_recovery::latest_map(&engines, &self.setup.map())?;
         let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
         let prefixes: Vec<_> = shards.iter().map(|shard| self.surviving_prefix(&sources, *shard)).collect();
         for node in self.members().into_iter().filter(|node| *node != survivor) {
@@ -45,8 +45,8 @@ impl World {
             }
         }
         let env = self.env(RECOVERY_RNG_STREAM + self.restarts % RECOVERY_RNG_STREAMS);
-        let report = recovery::recover(&engines, &map, &env, &mut |_| {})?;
-        self.map = recovery::latest_map(&engines[..1], &map)?.into();
+        let report = disaster_recovery::recover(&engines, &map, &env, &mut |_| {})?;
+        self.map = disaster_recovery::latest_map(&engines[..1], &map)?.into();
         trace::line(format_args!("recovered {} accounts in incarnation {}", report.accounts, report.incarnation));
         for (shard, (log_index, tickets)) in shards.into_iter().zip(prefixes) {
             let accounts = accounts(&sim_node, shard);

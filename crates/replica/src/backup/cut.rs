@@ -14,18 +14,18 @@ use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::{ShardId, Slot};
+use kindred_core::mutant;
 use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec;
-use kindred_wire::shards::{Consistency, ShardData as _};
+use kindred_wire::shards::{Consistency, ShardData};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::messages::Summary;
-use super::source::{FailedNodes, Source, watch_all};
-use super::{CUT_TIMEOUT, QUORUM_TIMEOUT};
+use crate::backup::messages::Summary;
+use crate::backup::source::{FailedNodes, Source, SourceFinder};
+use crate::backup::{CUT_TIMEOUT, QUORUM_TIMEOUT};
+use crate::disaster_recovery::slots::{CutMaps, slot_owners};
 use crate::error::Error;
-use crate::host::Replicas;
-use crate::recovery::slots::{CutMaps, slot_holders};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -88,17 +88,17 @@ fn decode(key: &Key, stored: Option<&Bytes>) -> Result<Option<Record>, Error> {
 }
 
 /// Freezes every shard, in order of id, with all writes that were acknowledged before this call.
-pub(super) async fn take(replicas: &Replicas) -> Result<Vec<FrozenShard>, CutError> {
+pub(super) async fn take(shards: &dyn ShardData, sources: &SourceFinder) -> Result<Vec<FrozenShard>, CutError> {
     let (deadline, mut failed) = (Instant::now() + CUT_TIMEOUT, FailedNodes::new());
     loop {
-        let map = replicas.map();
-        let error = match attempt(replicas, &map, &failed, deadline).await {
+        let map = shards.map();
+        let error = match attempt(shards, sources, &map, &failed, deadline).await {
             Ok(cut) => return Ok(cut),
             Err(error) => error,
         };
         let is_final = match &error {
             // The shard may have been removed.
-            CutError::NoQuorum(shard) => replicas.map().shards().iter().any(|(listed, _)| listed == shard),
+            CutError::NoQuorum(shard) => shards.map().shards().iter().any(|(listed, _)| listed == shard),
             CutError::Storage(_) | CutError::OutOfOrder(_) => true,
             CutError::Unreachable(_) | CutError::Migrating(_) => false,
             CutError::Lagging(_) => {
@@ -120,28 +120,29 @@ pub(super) async fn take(replicas: &Replicas) -> Result<Vec<FrozenShard>, CutErr
 }
 
 async fn attempt(
-    replicas: &Replicas,
+    shards: &dyn ShardData,
+    sources: &SourceFinder,
     map: &ShardMap,
     failed: &FailedNodes,
     deadline: Instant,
 ) -> Result<Vec<FrozenShard>, CutError> {
-    let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
+    let ids: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
     let (mut homes, mut directory, mut metadata) = (Vec::new(), Vec::new(), Vec::new());
-    for source in watch_all(replicas, shards.into_iter(), failed).await? {
+    for source in sources.watch_all(ids.into_iter(), failed).await? {
         match map.home(source.shard) {
             Some(_) => homes.push(source),
             None if map.is_metadata(source.shard) => metadata.push(source),
             None => directory.push(source),
         }
     }
-    let mut cut = freeze_all(replicas, homes, deadline).await?;
+    let mut cut = freeze_all(shards, homes, deadline).await?;
     // The metadata shard comes last, so that it has every key, map and cluster version that the others rely on.
     let last = async {
-        let mut frozen = freeze_all(replicas, directory, deadline).await?;
-        frozen.extend(freeze_all(replicas, metadata, deadline).await?);
+        let mut frozen = freeze_all(shards, directory, deadline).await?;
+        frozen.extend(freeze_all(shards, metadata, deadline).await?);
         Ok::<_, CutError>(frozen)
     };
-    let later: Vec<_> = cut.iter_mut().map(|frozen| add_later_releases(replicas, frozen, deadline)).collect();
+    let later: Vec<_> = cut.iter_mut().map(|frozen| add_later_releases(shards, frozen, deadline)).collect();
     let (last, _) = try_join(last, try_join_all(later)).await?;
     cut.extend(last);
     cut.sort_by_key(|frozen| frozen.source.shard);
@@ -150,41 +151,44 @@ async fn attempt(
 }
 
 async fn freeze_all(
-    replicas: &Replicas,
+    shards: &dyn ShardData,
     sources: Vec<Source>,
     deadline: Instant,
 ) -> Result<Vec<FrozenShard>, CutError> {
-    try_join_all(sources.into_iter().map(|source| freeze(replicas, source, deadline))).await
+    try_join_all(sources.into_iter().map(|source| freeze(shards, source, deadline))).await
 }
 
-async fn freeze(replicas: &Replicas, mut source: Source, deadline: Instant) -> Result<FrozenShard, CutError> {
-    let committed = read_index(replicas, source.shard).await?;
+async fn freeze(shards: &dyn ShardData, mut source: Source, deadline: Instant) -> Result<FrozenShard, CutError> {
+    let committed = read_index(shards, source.shard).await?;
     let summary = source.freeze(committed, deadline).await?;
     Ok(FrozenShard { source, summary })
 }
 
 /// Adds the slots of the accounts that left a shard after it was frozen. If such a slot has migrated since, the
 /// snapshot of its new owner may have it without the account.
-async fn add_later_releases(replicas: &Replicas, frozen: &mut FrozenShard, deadline: Instant) -> Result<(), CutError> {
-    let committed = read_index(replicas, frozen.source.shard).await?;
+async fn add_later_releases(
+    shards: &dyn ShardData,
+    frozen: &mut FrozenShard,
+    deadline: Instant,
+) -> Result<(), CutError> {
+    let committed = read_index(shards, frozen.source.shard).await?;
     let slots = frozen.source.later_releases(committed, deadline).await?;
     frozen.summary.released_from.extend(slots);
     Ok(())
 }
 
 /// A log index that is at least as high as every entry committed before this call.
-async fn read_index(replicas: &Replicas, shard: ShardId) -> Result<u64, CutError> {
+async fn read_index(shards: &dyn ShardData, shard: ShardId) -> Result<u64, CutError> {
     let read = async {
         loop {
-            match replicas.query(shard, Query::Map, Consistency::Linearizable).await {
+            match shards.query(shard, Query::Map, Consistency::Linearizable).await {
                 Ok(read) => return read.applied_index,
                 Err(_) => sleep(RETRY_INTERVAL).await,
             }
         }
     };
     let committed = timeout(QUORUM_TIMEOUT, read).await.map_err(|_| CutError::NoQuorum(shard))?;
-    #[cfg(kindred_mutants)]
-    let committed = if kindred_core::mutants::is("backup-reads-stale-replica") { 1 } else { committed };
+    mutant!(let committed = crate::mutants::skip_catch_up(committed));
     Ok(committed)
 }
 
@@ -193,10 +197,10 @@ fn check_slots(map: &ShardMap, cut: &[FrozenShard]) -> Result<(), CutError> {
     let regions: Vec<_> = map.regions.iter().map(|region| region.name.clone()).collect();
     let maps = cut.iter().map(|frozen| Ok((frozen.source.shard, frozen.map()?))).collect::<Result<CutMaps, Error>>()?;
     let first = ShardMap::initial(&regions, map.initial_per_region);
-    let (_, holders) = slot_holders(&first, &maps).map_err(CutError::Migrating)?;
+    let (_, owners) = slot_owners(&first, &maps).map_err(CutError::Migrating)?;
     for FrozenShard { source: Source { shard, .. }, summary } in cut {
         let released_from: Slots = summary.released_from.iter().copied().map(Slot).collect();
-        if !released_from.without(&holders.get(shard).copied().unwrap_or_default()).is_empty() {
+        if !released_from.without(&owners.get(shard).copied().unwrap_or_default()).is_empty() {
             return Err(CutError::Migrating(format!("an account and its slot have both left shard {shard}")));
         }
     }

@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 
-use crate::raft::codec::{Compact, Malformed, compact_struct};
+use crate::base::codec::{Compact, Malformed, compact_struct};
 
 /// A step for the frame's shard, in the caller's session with this id.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

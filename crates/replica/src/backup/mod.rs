@@ -1,5 +1,5 @@
 //! Online backups: streams a frozen view of every shard, as a header, chunks of stored records and a trailer. `cut`
-//! chooses the views, and [`crate::recovery`] reads the stream. A shard that this node lacks is read from a peer
+//! chooses the views, and [`crate::restore`] reads the stream. A shard that this node lacks is read from a peer
 //! (`source`, `sessions`). See docs/design/backup.md.
 //!
 //! **Invariant:** a backup writes nothing, proposes nothing and pauses no replica.
@@ -8,28 +8,33 @@ mod cut;
 pub(crate) mod messages;
 mod reader;
 pub(crate) mod sessions;
-mod source;
+pub(crate) mod source;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt as _;
+use kindred_core::cluster::settings::Settings;
+use kindred_core::env::Env;
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
 use kindred_wire::pb::admin::v1::{
     BackupChunk, BackupHeader, BackupRecord, BackupShard, BackupTrailer, TakeBackupReply,
 };
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::{BackupMessages, ClusterView as _};
+use kindred_wire::shards::BackupMessages;
 use kindred_wire::status::{Failure, WHY};
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 
-use self::cut::{CutError, FrozenShard};
-use self::messages::{Page, PageRecord, Summary};
+use crate::backup::cut::{CutError, FrozenShard};
+use crate::backup::messages::{Page, PageRecord, Summary};
+use crate::backup::source::SourceFinder;
 use crate::error::Error;
-use crate::host::Replicas;
-use crate::recovery::BACKUP_FORMAT;
+use crate::identity::Identity;
+use crate::restore::BACKUP_FORMAT;
+use crate::routing::Router;
 
 /// Backups that a node takes at once.
 pub(crate) const CONCURRENT_MAX: usize = 1;
@@ -57,26 +62,38 @@ const CHUNK_PAUSE: Duration = Duration::from_millis(1);
 const PERMIT_WAIT: Duration = Duration::from_secs(1);
 const RETRY_AFTER_MS: u64 = 1_000;
 
-impl Replicas {
-    pub(crate) async fn start_backup(&self) -> Result<BackupMessages, Failure> {
-        let Ok(Ok(permit)) = timeout(PERMIT_WAIT, self.backups.clone().acquire_owned()).await else {
+/// Takes the backups that are requested from this node.
+pub(crate) struct Backups {
+    pub(crate) env: Env,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) sources: SourceFinder,
+    /// This node's values of the shared settings.
+    pub(crate) settings: Settings,
+    /// One permit for each backup that the node may take at once.
+    pub(crate) permits: Arc<Semaphore>,
+}
+
+impl Backups {
+    pub(crate) async fn start(&self) -> Result<BackupMessages, Failure> {
+        let Ok(Ok(permit)) = timeout(PERMIT_WAIT, self.permits.clone().acquire_owned()).await else {
             let busy = Failure::new(Reason::Overloaded).after(RETRY_AFTER_MS);
             return Err(busy.with(WHY, "this node is already taking a backup; wait for it, or use another node"));
         };
-        let Some(cluster) = self.identity().cluster() else {
+        let Some(cluster) = self.identity.cluster() else {
             return Err(failed("this node belongs to no cluster yet; use another node"));
         };
         let mut header = BackupHeader {
             format: BACKUP_FORMAT,
             cluster: Bytes::copy_from_slice(cluster.as_bytes()),
-            node: self.node_name(),
+            node: self.identity.name.clone(),
             wall_ms: self.env.clock.wall_ms(),
-            settings: self.reports.settings().recorded().0,
+            settings: self.settings.recorded().0,
             ..BackupHeader::default()
         };
-        let cut = cut::take(self).await.map_err(failed)?;
-        header.incarnation = self.identity().incarnations().own.number;
-        header.cluster_version = self.cluster_version().0;
+        let cut = cut::take(self.router.as_ref(), &self.sources).await.map_err(failed)?;
+        header.incarnation = self.identity.incarnations().own.number;
+        header.cluster_version = self.identity.cluster_version().0;
         describe(&mut header, &cut).map_err(|error| failed(CutError::Storage(error)))?;
         let (sender, receiver) = mpsc::channel(1);
         // A task of its own, so that the time limits hold even if the caller stops reading.

@@ -11,17 +11,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::id::AccountId;
+use kindred_core::mutant;
 use kindred_core::state_machine::state::Key;
 use kindred_store::engine::Column;
 use kindred_store::keys;
 use tokio::time::{Instant, sleep};
 
-use super::cut::CutError;
-use super::messages::{CatchUp, Page, PageRecord, Reply, Step, Summary};
-use super::{CHUNK_BYTES, CHUNK_PAUSE, CHUNK_RECORDS_MAX, CUT_TIMEOUT};
+use crate::backup::cut::CutError;
+use crate::backup::messages::{CatchUp, Page, PageRecord, Reply, Step, Summary};
+use crate::backup::{CHUNK_BYTES, CHUNK_PAUSE, CHUNK_RECORDS_MAX, CUT_TIMEOUT};
 use crate::error::Error;
-use crate::raft::snapshot_data::{Cursor, SnapshotData};
 use crate::state::release_tap::{ReleasedAccounts, Releases};
+use crate::state::snapshot_data::{Cursor, SnapshotData};
 use crate::state::{State, StateSnapshot};
 
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -98,10 +99,7 @@ impl ShardReader {
         let summary = Summary { term, index, map, registry, released_from: slots_of(&accounts) };
         let mut released = BTreeMap::new();
         for (id, records) in accounts {
-            #[cfg(kindred_mutants)]
-            if kindred_core::mutants::is("backup-drops-moving-account") {
-                continue;
-            }
+            mutant! { if crate::mutants::drops_moving_account() { continue } }
             // The account may have come back, or be on its way.
             let mut has_returned = false;
             for key in [Key::Account, Key::StagedPayload, Key::Deleted] {

@@ -11,11 +11,11 @@ use kindred_core::id::ShardId;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::messages::{Reply, Request, Step};
-use super::reader::ShardReader;
-use super::{CUT_TIMEOUT, DURATION_MAX, RELEASED_BYTES_MAX, SESSION_IDLE_TIMEOUT, SESSIONS_MAX};
-use crate::host::Replicas;
-use crate::raft::codec::Compact as _;
+use crate::backup::messages::{Reply, Request, Step};
+use crate::backup::reader::ShardReader;
+use crate::backup::{CUT_TIMEOUT, DURATION_MAX, RELEASED_BYTES_MAX, SESSION_IDLE_TIMEOUT, SESSIONS_MAX};
+use crate::base::codec::Compact as _;
+use crate::host::running::RunningReplicas;
 use crate::state::State;
 use crate::transport::frames::{Failure, PeerError};
 
@@ -43,27 +43,31 @@ impl Session {
     }
 }
 
-impl Replicas {
-    pub(crate) async fn serve_backup(&self, shard: ShardId, caller: &str, payload: Bytes) -> Result<Bytes, PeerError> {
-        let (Request { session, step }, sessions) = (Request::decode(payload)?, &self.backup_sessions);
+impl Sessions {
+    pub(crate) async fn serve(
+        &self,
+        running: &RunningReplicas,
+        shard: ShardId,
+        caller: &str,
+        payload: Bytes,
+    ) -> Result<Bytes, PeerError> {
+        let Request { session, step } = Request::decode(payload)?;
         match step {
             Step::Watch => {
-                let replica = self.replica(shard).ok_or_else(|| refusal("it has no replica of the shard"))?;
-                sessions.watch(caller, session, replica.state.clone())?;
+                let replica = running.get(shard).ok_or_else(|| refusal("it has no replica of the shard"))?;
+                self.watch(caller, session, replica.state.clone())?;
             }
-            Step::KeepAlive => sessions.with(caller, session, |_| Some(()))?,
-            Step::Close => sessions.0.lock().retain(|name, open| name != caller || open.id != session),
+            Step::KeepAlive => self.with(caller, session, |_| Some(()))?,
+            Step::Close => self.0.lock().retain(|name, open| name != caller || open.id != session),
             Step::Freeze(_) | Step::LaterReleases(_) | Step::Page(_) => {
-                let reader = sessions.reader(caller, session, shard, matches!(step, Step::Page(_)))?;
+                let reader = self.reader(caller, session, shard, matches!(step, Step::Page(_)))?;
                 let reply = reader.lock().await.run(step).await;
                 return Ok(reply.map_err(|error| refusal(&error.cause()))?.encode());
             }
         }
         Ok(Reply::Done.encode())
     }
-}
 
-impl Sessions {
     fn watch(&self, caller: &str, id: u64, state: Arc<State>) -> Result<(), PeerError> {
         let mut sessions = self.0.lock();
         if sessions.get(caller).is_some_and(|session| session.id != id) {

@@ -6,17 +6,21 @@ use std::sync::atomic::AtomicUsize;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use kindred_core::env::Env;
 use kindred_core::id::ShardId;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::cut::CutError;
-use super::messages::{CatchUp, Page, Reply, Request, Step, Summary};
-use super::reader::ShardReader;
-use super::{RELEASED_BYTES_MAX, SESSION_IDLE_TIMEOUT};
-use crate::cluster::identity::random_id;
-use crate::host::Replicas;
-use crate::raft::codec::Compact as _;
+use crate::backup::cut::CutError;
+use crate::backup::messages::{CatchUp, Page, Reply, Request, Step, Summary};
+use crate::backup::reader::ShardReader;
+use crate::backup::{RELEASED_BYTES_MAX, SESSION_IDLE_TIMEOUT};
+use crate::base::codec::Compact as _;
+use crate::host::placement::Placement;
+use crate::host::registry::RegistryCache;
+use crate::host::running::RunningReplicas;
+use crate::identity::random_id;
+use crate::routing::routes::Routes;
 use crate::transport::client::{CallError, PeerConnection};
 use crate::transport::frames::{Frame, Kind};
 
@@ -43,51 +47,67 @@ enum Location {
     Remote(Arc<RemoteSession>),
 }
 
-/// Starts to collect released accounts at one replica of each shard, preferring local and nearby ones.
-pub(super) async fn watch_all(
-    replicas: &Replicas,
-    shards: impl Iterator<Item = ShardId>,
-    failed: &FailedNodes,
-) -> Result<Vec<Source>, CutError> {
-    let budget = Arc::new(AtomicUsize::new(RELEASED_BYTES_MAX));
-    let (mut sources, mut sessions) = (Vec::new(), BTreeMap::new());
-    let has_failed = |node: &Option<Arc<PeerConnection>>| failed.contains(&node.as_ref().map(|it| it.name().into()));
-    for shard in shards {
-        let mut nodes = candidates(replicas, shard);
-        nodes.sort_by_key(has_failed);
-        let location = match nodes.first().ok_or(CutError::Unreachable(shard))? {
-            None => {
-                let state = replicas.replica(shard).ok_or(CutError::Lagging(shard))?.state.clone();
-                Location::Local(Box::new(ShardReader::watch(state, budget.clone())))
-            }
-            Some(peer) => {
-                let open = || RemoteSession::open(peer.clone(), random_id(&replicas.env));
-                Location::Remote(sessions.entry(peer.name().to_owned()).or_insert_with(open).clone())
-            }
-        };
-        sources.push(Source { shard, location, has_alternative: nodes.get(1).is_some_and(|node| !has_failed(node)) });
-    }
-    let watches = sources.iter().filter_map(|source| match &source.location {
-        Location::Local(_) => None,
-        Location::Remote(session) => Some(session.run(source.shard, Step::Watch)),
-    });
-    try_join_all(watches.collect::<Vec<_>>()).await?;
-    Ok(sources)
+/// Finds the replicas of a shard, here and on other nodes.
+pub(crate) struct SourceFinder {
+    pub(crate) env: Env,
+    pub(crate) running: Arc<RunningReplicas>,
+    pub(crate) registry: Arc<RegistryCache>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) routes: Arc<Routes>,
 }
 
-/// The nodes that have the shard, best first; `None` is this node.
-fn candidates(replicas: &Replicas, shard: ShardId) -> Vec<Option<Arc<PeerConnection>>> {
-    // Every node then has every shard, and a peer may be too old for the frames.
-    if !replicas.registry().is_partial() {
-        return vec![None];
+impl SourceFinder {
+    /// Starts to collect released accounts at one replica of each shard, preferring local and nearby ones.
+    pub(super) async fn watch_all(
+        &self,
+        shards: impl Iterator<Item = ShardId>,
+        failed: &FailedNodes,
+    ) -> Result<Vec<Source>, CutError> {
+        let budget = Arc::new(AtomicUsize::new(RELEASED_BYTES_MAX));
+        let (mut sources, mut sessions) = (Vec::new(), BTreeMap::new());
+        let has_failed =
+            |node: &Option<Arc<PeerConnection>>| failed.contains(&node.as_ref().map(|it| it.name().into()));
+        for shard in shards {
+            let mut nodes = self.candidates(shard);
+            nodes.sort_by_key(has_failed);
+            let location = match nodes.first().ok_or(CutError::Unreachable(shard))? {
+                None => {
+                    let state = self.running.get(shard).ok_or(CutError::Lagging(shard))?.state.clone();
+                    Location::Local(Box::new(ShardReader::watch(state, budget.clone())))
+                }
+                Some(peer) => {
+                    let open = || RemoteSession::open(peer.clone(), random_id(&self.env));
+                    Location::Remote(sessions.entry(peer.name().to_owned()).or_insert_with(open).clone())
+                }
+            };
+            sources.push(Source {
+                shard,
+                location,
+                has_alternative: nodes.get(1).is_some_and(|node| !has_failed(node)),
+            });
+        }
+        let watches = sources.iter().filter_map(|source| match &source.location {
+            Location::Local(_) => None,
+            Location::Remote(session) => Some(session.run(source.shard, Step::Watch)),
+        });
+        try_join_all(watches.collect::<Vec<_>>()).await?;
+        Ok(sources)
     }
-    let mut nodes: Vec<_> = replicas.route(shard).readers.iter().cloned().map(Some).collect();
-    if replicas.serving_replica(shard).is_some() {
-        nodes.insert(0, None);
-    } else if replicas.replica(shard).is_some() {
-        nodes.push(None);
+
+    /// The nodes that have the shard, best first; `None` is this node.
+    fn candidates(&self, shard: ShardId) -> Vec<Option<Arc<PeerConnection>>> {
+        // Every node then has every shard, and a peer may be too old for the frames.
+        if !self.registry.latest().is_partial() {
+            return vec![None];
+        }
+        let mut nodes: Vec<_> = self.routes.route(shard).readers.iter().cloned().map(Some).collect();
+        if self.placement.serving_replica(shard).is_some() {
+            nodes.insert(0, None);
+        } else if self.running.get(shard).is_some() {
+            nodes.push(None);
+        }
+        nodes
     }
-    nodes
 }
 
 impl Source {

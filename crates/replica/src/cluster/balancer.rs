@@ -9,15 +9,17 @@ use futures::StreamExt as _;
 use kindred_core::cluster::balance::{Cluster, NodeHealth, is_needed};
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::{Registry, RegistryStep};
-use kindred_core::id::ShardId;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
-use kindred_wire::shards::ShardData as _;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use crate::cluster::registry::load_local;
-use crate::host::Replicas;
-use crate::internal::{STEP_TIMEOUT, internal_submission, propose};
+use crate::cluster::shard_leaders::ShardLeaders;
+use crate::host::registry::RegistryCache;
+use crate::host::running::RunningReplicas;
 use crate::replica::Replica;
+use crate::replica::internal::propose;
+use crate::state::shard_map::SharedShardMap;
+use crate::transport::client::PeerPool;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Most downtime counted per round. A longer gap means that this process was paused.
@@ -28,46 +30,53 @@ const STATUS_CONCURRENCY: usize = 64;
 const DISK_PAUSE_MIN: Duration = Duration::from_secs(5);
 const DISK_PAUSE_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
-pub(crate) async fn run(replicas: Arc<Replicas>) {
-    let mut history = NodeHistory::default();
-    loop {
-        sleep(POLL_INTERVAL).await;
-        match replicas.directory_replica().filter(|metadata| metadata.is_leader()) {
-            Some(metadata) => step(&replicas, &metadata, &mut history).await,
-            None => history = NodeHistory::default(),
-        }
-    }
+/// The task that assigns shards to nodes.
+pub(crate) struct Balancer {
+    pub(crate) shard_map: SharedShardMap,
+    pub(crate) peers: Arc<PeerPool>,
+    pub(crate) running: Arc<RunningReplicas>,
+    pub(crate) registry: Arc<RegistryCache>,
+    pub(crate) leaders: Arc<ShardLeaders>,
+    /// A node that is unreachable for this long counts as dead.
+    pub(crate) replace_after: Duration,
 }
 
-async fn step(replicas: &Replicas, metadata: &Replica, history: &mut NodeHistory) {
-    if !is_needed(&replicas.registry(), &replicas.map()) {
-        return;
+impl Balancer {
+    pub(crate) async fn run(self) {
+        let mut history = NodeHistory::default();
+        loop {
+            sleep(POLL_INTERVAL).await;
+            match self.running.metadata().filter(|metadata| metadata.is_leader()) {
+                Some(metadata) => self.step(&metadata, &mut history).await,
+                None => history = NodeHistory::default(),
+            }
+        }
     }
-    let shards = futures::stream::iter(replicas.map().hosted());
-    let statuses = shards.map(|(shard, _)| async move { Some((shard, replicas.fetch_shard_status(shard).await?)) });
-    let statuses: Vec<_> = statuses.buffered(STATUS_CONCURRENCY).collect().await;
-    let statuses: BTreeMap<_, _> = statuses.into_iter().flatten().collect();
-    // Every node is a member of the metadata shard, so its status shows which ones respond.
-    let Some(nodes) = statuses.get(&metadata.shard()) else { return };
-    load_local(replicas);
-    let (registry, map) = (replicas.registry(), replicas.map());
-    let health = history.observe(replicas, &registry, nodes);
-    let changes = Cluster { registry: &registry, map: &map, statuses: &statuses, health: &health }.plan();
-    #[cfg(kindred_mutants)]
-    let changes = if changes.is_empty() && kindred_core::mutants::is("idle-balancer-replans") {
-        history.idle_rounds += 1;
-        let mut first = registry.assignments.clone().pop_first().filter(|_| history.idle_rounds.is_multiple_of(8));
-        first.iter_mut().for_each(|(_, assignment)| assignment.leader = None);
-        first.into_iter().map(|(shard, assignment)| (shard, Some(assignment))).collect()
-    } else {
-        changes
-    };
-    if changes.is_empty() {
-        return;
-    }
-    let version = registry.version;
-    if propose(metadata, Command::Registry(RegistryStep::Assign { version, changes })).await && load_local(replicas) {
-        log_changes(&registry, &replicas.registry());
+
+    async fn step(&self, metadata: &Replica, history: &mut NodeHistory) {
+        if !is_needed(&self.registry.latest(), &self.shard_map.latest()) {
+            return;
+        }
+        let shards = futures::stream::iter(self.shard_map.latest().hosted());
+        let statuses = shards.map(|(shard, _)| async move { Some((shard, self.leaders.status(shard).await?)) });
+        let statuses: Vec<_> = statuses.buffered(STATUS_CONCURRENCY).collect().await;
+        let statuses: BTreeMap<_, _> = statuses.into_iter().flatten().collect();
+        // Every node is a member of the metadata shard, so its status shows which ones respond.
+        let Some(nodes) = statuses.get(&metadata.shard()) else { return };
+        self.registry.load_local();
+        let (registry, map) = (self.registry.latest(), self.shard_map.latest());
+        let health = history.observe(&self.peers, self.replace_after, &registry, nodes);
+        let changes = Cluster { registry: &registry, map: &map, statuses: &statuses, health: &health }.plan();
+        mutant!(let changes = crate::mutants::replan_when_idle(changes, &registry, &mut history.idle_rounds));
+        if changes.is_empty() {
+            return;
+        }
+        let version = registry.version;
+        if propose(metadata, Command::Registry(RegistryStep::Assign { version, changes })).await
+            && self.registry.load_local()
+        {
+            log_changes(&registry, &self.registry.latest());
+        }
     }
 }
 
@@ -78,16 +87,6 @@ fn log_changes(before: &Registry, after: &Registry) {
             let (voters, learners) = (next.voters.join(" "), next.learners.join(" "));
             tracing::info!(shard = shard.0, voters, learners, "assigned a shard to nodes");
         }
-    }
-}
-
-/// Keeps the balancer from moving the shard's leadership away from `node`, if the metadata shard responds.
-pub(crate) async fn pin_leader(replicas: &Replicas, shard: ShardId, node: &str) {
-    let is_assigned = replicas.registry().assignments.contains_key(&shard);
-    let Some(metadata) = replicas.map().directory.first().copied().filter(|_| is_assigned) else { return };
-    let command = Command::Registry(RegistryStep::PinLeader { shard, node: node.to_owned() });
-    if !matches!(timeout(STEP_TIMEOUT, replicas.submit(metadata, internal_submission(command))).await, Ok(Ok(_))) {
-        tracing::warn!(shard = shard.0, node, "cannot record the chosen leader; the balancer may move it");
     }
 }
 
@@ -129,17 +128,19 @@ struct NodeHistory {
 }
 
 impl NodeHistory {
-    fn observe(&mut self, replicas: &Replicas, registry: &Registry, metadata: &ShardStatus) -> NodeHealth {
+    fn observe(
+        &mut self,
+        peers: &PeerPool,
+        replace_after: Duration,
+        registry: &Registry,
+        metadata: &ShardStatus,
+    ) -> NodeHealth {
         let since = self.polled_at.replace(Instant::now()).map_or(Duration::ZERO, |at| at.elapsed().min(POLL_GAP_MAX));
         let (before, mut health) = (std::mem::take(&mut self.nodes), NodeHealth::default());
         self.disks.retain(|name, _| registry.nodes.contains_key(name));
         for name in registry.nodes.keys() {
-            let info = match *name == replicas.identity().name {
-                true => Some(replicas.reports.info()),
-                false => replicas.peer_pool.get(name).and_then(|peer| peer.info()),
-            };
             // A disconnected node has no report, which does not mean that it has space again.
-            let is_short = info.map(|info| info.is_short_of_disk);
+            let is_short = peers.info_of(name).map(|info| info.is_short_of_disk);
             let is_copying = registry.assignments.values().any(|assignment| assignment.joining.contains(name));
             let (disk, now) = (self.disks.entry(name.clone()).or_default(), Instant::now());
             if let Some(pause) = is_short.and_then(|is_short| disk.observe(is_short, is_copying, now)) {
@@ -156,7 +157,7 @@ impl NodeHistory {
                 let downtime = before.get(name).map_or(Duration::ZERO, |before| *before + since);
                 self.nodes.insert(name.clone(), downtime);
                 health.unreachable.insert(name.clone());
-                health.dead.extend((downtime >= replicas.replace_after).then(|| name.clone()));
+                health.dead.extend((downtime >= replace_after).then(|| name.clone()));
             }
         }
         health

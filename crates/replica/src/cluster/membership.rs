@@ -13,137 +13,158 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use kindred_core::cluster::membership::{self, Plan, ShardStatus, ShardView, Step};
+use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
 use kindred_core::disaster_recovery::incarnation;
-use kindred_core::id::{RegionIndex, ShardId};
-use kindred_core::limits::NODES_MAX;
-use kindred_wire::shards::ShardData as _;
+use kindred_core::id::RegionIndex;
+use kindred_core::state_machine::command::Command;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::{ChangeMembers, Instant as _, Precondition};
-use parking_lot::Mutex;
-use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::balancer;
-use crate::cluster::registry::{finish_decommissions, load_local};
-use crate::error::RequestError;
-use crate::host::Replicas;
-use crate::raft::codec::{Compact, compact_struct};
-use crate::raft::election::ALIVE_WITHIN;
-use crate::raft::network::leader_age_ms;
-use crate::raft::types::{LogId, Member};
+use crate::base::timings::ALIVE_WITHIN;
+use crate::base::types::{LogId, Member};
+use crate::cluster::shard_leaders::{MEMBERSHIP_POLL_INTERVAL, ShardLeaders, eligible_replicas, leads_with_quorum};
+use crate::host::registry::RegistryCache;
 use crate::replica::Replica;
+use crate::replica::internal::propose;
+use crate::state::shard_map::SharedShardMap;
 use crate::transport::client::{CallError, PeerPool};
-use crate::transport::frames::{Failure, Frame, Kind, PeerError};
+use crate::transport::frames::{Failure, PeerError};
 
-/// Poll interval when no join is pending.
-pub(crate) const MEMBERSHIP_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay between steps, and poll interval while a join is pending.
-const STEP_DELAY: Duration = Duration::from_millis(5);
-const STATUS_POLL_INTERVAL: Duration = Duration::from_millis(20);
+pub(super) const STEP_DELAY: Duration = Duration::from_millis(5);
 /// Timeout for one membership change, including both joint-consensus entries.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long one JOIN waits. Catch-up grows with shard size, so the caller retries.
-const JOIN_WAIT: Duration = Duration::from_secs(20);
-/// A join request that is not renewed for this long is dropped.
-const JOIN_REQUEST_TTL: Duration = Duration::from_secs(30);
 /// A learner that is unreachable for this long is not considered for promotion.
 const LEARNER_DEAD_AFTER: Duration = Duration::from_secs(30);
 /// Most downtime counted per poll. A longer gap means that this process was paused.
 const POLL_GAP_MAX: Duration = Duration::from_secs(2);
-const RPC_TIMEOUT: Duration = Duration::from_secs(2);
-const LEADER_TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 /// How often the leader asks voters whether they have the region keys. That changes only when a node restarts.
 const KEY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a leader stays before it hands over for the sake of balance. A slow node that keeps losing leadership gets
 /// it back no more often than this.
 const BALANCE_LEADER_AFTER: Duration = Duration::from_secs(5);
 
-/// Pending join requests and the latest shard status, kept by the leader.
-#[derive(Default)]
-pub(crate) struct JoinQueue {
-    /// Join requests by node name.
-    pending: Mutex<BTreeMap<String, JoinRequest>>,
-    wakeup: Notify,
-    status: Mutex<Option<ShardStatus>>,
+/// Changes the memberships of the shards that this node leads.
+pub(crate) struct MembershipDriver {
+    pub(crate) shard_map: SharedShardMap,
+    pub(crate) peers: Arc<PeerPool>,
+    pub(crate) registry: Arc<RegistryCache>,
+    pub(crate) leaders: Arc<ShardLeaders>,
+    /// A voter that is unreachable for this long is replaced.
+    pub(crate) replace_after: Duration,
 }
 
-struct JoinRequest {
-    replica: u64,
-    member: Member,
-    at: Instant,
-}
-
-impl JoinQueue {
-    /// Whether `replica` is its node's latest to ask to join; queues a request if the node has none. An older replica
-    /// must give up, or two processes with one name would keep displacing each other.
-    fn is_current(&self, replica: u64, member: &Member) -> bool {
-        let other = self.pending.lock().get(&member.name).map(|request| request.replica);
-        if other.is_none() {
-            self.enqueue(replica, member);
-        }
-        other.is_none_or(|other| other == replica)
-    }
-
-    fn enqueue(&self, replica: u64, member: &Member) {
-        let mut pending = self.pending.lock();
-        if pending.len() < NODES_MAX || pending.contains_key(&member.name) {
-            let request = JoinRequest { replica, member: member.clone(), at: Instant::now() };
-            let before = pending.insert(member.name.clone(), request);
-            if before.is_none_or(|before| before.replica != replica) {
-                self.wakeup.notify_one();
+impl MembershipDriver {
+    /// Drives the shard's membership changes whenever this replica is the leader.
+    pub(crate) async fn run(&self, replica: &Replica) {
+        let mut monitor = Monitor::default();
+        let mut metrics = replica.raft.metrics();
+        loop {
+            let acted = self.step(replica, &mut monitor).await;
+            let has_pending = replica.join_queue.has_pending();
+            tokio::select! {
+                biased;
+                () = sleep(if acted { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }) => {}
+                () = replica.join_queue.wakeup.notified() => {}
+                // A joining replica may have caught up.
+                changed = metrics.changed(), if has_pending => {
+                    sleep(if changed.is_ok() { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }).await;
+                }
             }
         }
     }
 
-    /// Drops expired and completed requests, and returns the replica ids of the rest by node name.
-    fn pending(&self, leader: &Replica) -> BTreeMap<String, u64> {
-        let mut pending = self.pending.lock();
-        pending.retain(|node, request| {
-            request.at.elapsed() < JOIN_REQUEST_TTL && !is_member(leader, request.replica, node)
-        });
-        pending.iter().map(|(node, request)| (node.clone(), request.replica)).collect()
+    /// Executes the next step if this replica is the leader. Returns true if the membership changed.
+    async fn step(&self, replica: &Replica, monitor: &mut Monitor) -> bool {
+        if !replica.is_leader() {
+            monitor.polled_at = None;
+            replica.join_queue.clear();
+            return false;
+        }
+        // A deposed leader that has not noticed yet would see every other member as unreachable.
+        let has_quorum = leads_with_quorum(replica);
+        let mut observed = monitor.observe(replica, self.replace_after);
+        if !has_quorum || !observed.is_committed {
+            return false;
+        }
+        if observed.is_joint {
+            // Finish a joint configuration that a previous leader left behind.
+            return change_membership(replica, ChangeMembers::AddVoterIds([].into()), true, observed.log_id).await;
+        }
+        let is_metadata = self.shard_map.latest().is_metadata(replica.shard());
+        if is_metadata {
+            self.registry.load_local();
+        }
+        let (registry, pending) = (self.registry.latest(), replica.join_queue.pending(replica));
+        // Version 0 means that the registry, with its decommissions and placement, has not reached this node yet.
+        if registry.version == 0 && !is_metadata {
+            return false;
+        }
+        monitor.check_keys(replica, &self.peers, &mut observed.members).await;
+        let view = ShardView {
+            shard: replica.shard(),
+            home: replica.home(),
+            registry: &registry,
+            members: &observed.members,
+            leader: replica.id,
+            has_keys: replica.may_lead(),
+            join_requests: &pending,
+        };
+        let status = view.status();
+        *replica.join_queue.status.lock() = Some(status.clone());
+        if replica.is_short_of_disk() && replica.transfer_leadership_to(&self.peers, &successors(&status)).await {
+            return false;
+        }
+        match view.plan() {
+            Plan::Do(step) => self.execute_step(replica, step, observed.log_id).await,
+            Plan::Settled | Plan::Blocked(_) => {
+                if is_metadata {
+                    self.finish_decommissions(replica, &registry).await;
+                }
+                if monitor.tenure >= BALANCE_LEADER_AFTER {
+                    let assigned = registry.assignments.get(&replica.shard()).and_then(|it| it.leader.as_ref());
+                    let others = assigned.filter(|node| **node != status.leader);
+                    let to = others.map(|node| eligible_replicas(&status, node)).unwrap_or_default();
+                    replica.transfer_leadership_to(&self.peers, &to).await;
+                }
+                false
+            }
+        }
     }
 
-    fn has_pending(&self) -> bool {
-        !self.pending.lock().is_empty()
+    async fn execute_step(&self, replica: &Replica, step: Step, at: Option<LogId>) -> bool {
+        let (changes, retain) = match step {
+            Step::AddLearner { node, replica: id } => {
+                let Some(member) = replica.join_queue.member(&node) else { return false };
+                (ChangeMembers::AddNodes([(id, member)].into()), true)
+            }
+            Step::SetVoters { voters, retain } => (ChangeMembers::ReplaceAllVoters(voters), retain),
+            Step::RemoveLearners(removed) => (ChangeMembers::RemoveNodes(removed), true),
+            Step::TransferLeadership(to) => {
+                replica.transfer_leadership_to(&self.peers, &to).await;
+                // This replica stays leader until the successor is elected.
+                return false;
+            }
+        };
+        change_membership(replica, changes, retain, at).await
     }
 
-    /// Drops all join requests and the shard status. Called when this replica is not the leader.
-    fn clear(&self) {
-        self.pending.lock().clear();
-        *self.status.lock() = None;
-    }
-}
-
-/// Whether the committed membership lists `id` as the only replica on node `name`.
-pub(crate) fn is_member(replica: &Replica, id: u64, name: &str) -> bool {
-    let metrics = replica.raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let membership = metrics.committed_membership_config.membership();
-    let mut own = membership.nodes().filter(|(_, member)| member.name == name);
-    own.next().is_some_and(|(first, _)| *first == id) && own.next().is_none()
-}
-
-fn leads_with_quorum(replica: &Replica) -> bool {
-    replica.is_leader() && leader_age_ms(&replica.raft).is_some_and(|ms| u128::from(ms) < ALIVE_WITHIN.as_millis())
-}
-
-/// Drives the shard's membership changes whenever this replica is the leader.
-pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
-    let mut monitor = Monitor::default();
-    let mut metrics = replica.raft.metrics();
-    loop {
-        let acted = monitor.step(&replica, &replicas).await;
-        let has_pending = replica.join_queue.has_pending();
-        tokio::select! {
-            biased;
-            () = sleep(if acted { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }) => {}
-            () = replica.join_queue.wakeup.notified() => {}
-            // A joining replica may have caught up.
-            changed = metrics.changed(), if has_pending => {
-                sleep(if changed.is_ok() { STEP_DELAY } else { MEMBERSHIP_POLL_INTERVAL }).await;
+    /// On the metadata shard's leader: marks a decommissioning node as removed once no shard has a replica on it.
+    async fn finish_decommissions(&self, replica: &Replica, registry: &Registry) {
+        for (name, record) in registry.nodes.iter().filter(|(_, record)| record.state == NodeState::Leaving) {
+            let shards = self.shard_map.latest().hosted();
+            let statuses = shards.iter().map(|(shard, _)| self.leaders.status(*shard));
+            let statuses = futures::future::join_all(statuses).await;
+            // A leader with an older registry might add the node again.
+            let is_removed = |status: &ShardStatus| {
+                status.version >= registry.version && status.members.iter().all(|m| m.node != *name)
+            };
+            if statuses.iter().all(|status| status.as_ref().is_some_and(is_removed)) {
+                tracing::info!(node = name, "node decommissioned");
+                let step = RegistryStep::FinishDecommission { name: name.clone(), id: record.node.id };
+                propose(replica, Command::Registry(step)).await;
             }
         }
     }
@@ -171,65 +192,6 @@ struct MembershipSnapshot {
 }
 
 impl Monitor {
-    /// Executes the next step if this replica is the leader. Returns true if the membership changed.
-    async fn step(&mut self, replica: &Replica, replicas: &Replicas) -> bool {
-        if !replica.is_leader() {
-            self.polled_at = None;
-            replica.join_queue.clear();
-            return false;
-        }
-        // A deposed leader that has not noticed yet would see every other member as unreachable.
-        let has_quorum = leads_with_quorum(replica);
-        let mut observed = self.observe(replica, replicas.replace_after);
-        if !has_quorum || !observed.is_committed {
-            return false;
-        }
-        if observed.is_joint {
-            // Finish a joint configuration that a previous leader left behind.
-            return change_membership(replica, (ChangeMembers::AddVoterIds([].into()), true), observed.log_id).await;
-        }
-        let is_directory = replicas.map().directory.first() == Some(&replica.shard());
-        if is_directory {
-            load_local(replicas);
-        }
-        let (registry, pending) = (replicas.registry(), replica.join_queue.pending(replica));
-        // Version 0 means that the registry, with its decommissions and placement, has not reached this node yet.
-        if registry.version == 0 && !is_directory {
-            return false;
-        }
-        self.check_keys(replica, &replicas.peer_pool, &mut observed.members).await;
-        let view = ShardView {
-            shard: replica.shard(),
-            home: replica.home(),
-            registry: &registry,
-            members: &observed.members,
-            leader: replica.id,
-            has_keys: replica.may_lead(),
-            join_requests: &pending,
-        };
-        let status = view.status();
-        *replica.join_queue.status.lock() = Some(status.clone());
-        if replica.is_short_of_disk() && replica.transfer_leadership_to(&replicas.peer_pool, &successors(&status)).await
-        {
-            return false;
-        }
-        match view.plan() {
-            Plan::Do(step) => execute_step(replica, replicas, step, observed.log_id).await,
-            Plan::Settled | Plan::Blocked(_) => {
-                if is_directory {
-                    finish_decommissions(replica, replicas, &registry).await;
-                }
-                if self.tenure >= BALANCE_LEADER_AFTER {
-                    let assigned = registry.assignments.get(&replica.shard()).and_then(|it| it.leader.as_ref());
-                    let others = assigned.filter(|node| **node != status.leader);
-                    let to = others.map(|node| eligible_replicas(&status, node)).unwrap_or_default();
-                    replica.transfer_leadership_to(&replicas.peer_pool, &to).await;
-                }
-                false
-            }
-        }
-    }
-
     /// Asks the voters whether they have the region keys, which only they know, and updates `lacks_keys`.
     async fn check_keys(&mut self, replica: &Replica, peers: &PeerPool, members: &mut [membership::Member]) {
         let is_due = self.keys_checked_at.is_none_or(|at| at.elapsed() >= KEY_CHECK_INTERVAL);
@@ -308,34 +270,11 @@ fn successors(status: &ShardStatus) -> Vec<u64> {
     voters.into_iter().map(|member| member.replica).collect()
 }
 
-/// The id of the voter on `node`, if it may lead.
-fn eligible_replicas(status: &ShardStatus, node: &String) -> Vec<u64> {
-    let named = status.members.iter().filter(|member| member.is_voter && member.node == *node);
-    named.filter(|_| status.may_lead.contains(node)).map(|member| member.replica).collect()
-}
-
-async fn execute_step(replica: &Replica, replicas: &Replicas, step: Step, at: Option<LogId>) -> bool {
-    let changes = match step {
-        Step::AddLearner { node, replica: id } => {
-            let member = replica.join_queue.pending.lock().get(&node).map(|request| request.member.clone());
-            let Some(member) = member else { return false };
-            (ChangeMembers::AddNodes([(id, member)].into()), true)
-        }
-        Step::SetVoters { voters, retain } => (ChangeMembers::ReplaceAllVoters(voters), retain),
-        Step::RemoveLearners(removed) => (ChangeMembers::RemoveNodes(removed), true),
-        Step::TransferLeadership(to) => {
-            replica.transfer_leadership_to(&replicas.peer_pool, &to).await;
-            // This replica stays leader until the successor is elected.
-            return false;
-        }
-    };
-    change_membership(replica, changes, at).await
-}
-
 /// Changes the membership only if it is still the one at log id `at`.
 async fn change_membership(
     replica: &Replica,
-    (changes, retain): (ChangeMembers<u64, Member>, bool),
+    changes: ChangeMembers<u64, Member>,
+    retain: bool,
     at: Option<LogId>,
 ) -> bool {
     let step = format!("{changes}");
@@ -352,146 +291,4 @@ async fn change_membership(
     };
     tracing::info!(shard = replica.shard().0, step, reason, "membership change failed; will retry");
     false
-}
-
-impl Replicas {
-    /// Handles JOIN on the leader: adds the replica, replacing any previous replica on its node.
-    pub(crate) async fn serve_join(&self, shard: ShardId, caller: &str, mut input: Bytes) -> Result<Bytes, PeerError> {
-        let (id, member) = (u64::read_from(&mut input)?, Member::read_from(&mut input)?);
-        load_local(self);
-        let registry = self.registry();
-        if member.name != caller || !registry.may_have_replicas(caller) {
-            return Err(Failure::Refused.into());
-        }
-        // Two processes with one name would keep displacing each other. The registry decides which one owns the name,
-        // but the local copy may be stale.
-        if registry.is_name_taken(caller, member.node_id) {
-            return Err(Failure::Unavailable.into());
-        }
-        // Wait until the node is registered. The metadata shard is exempt, because it carries the registry.
-        if !registry.nodes.contains_key(caller) && self.map().directory.first() != Some(&shard) {
-            return Err(Failure::Unavailable.into());
-        }
-        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
-        if !replica.is_leader() {
-            return Err(RequestError::NotLeader(replica.leader()).into());
-        }
-        let may_join = match registry.assignments.get(&shard) {
-            Some(assignment) => assignment.has(caller),
-            None => self.is_on_every_node(shard) || replica.members().iter().any(|member| member.node == caller),
-        };
-        if !may_join {
-            return Err(Failure::Unavailable.into());
-        }
-        // A member that the leader cannot reach would never catch up.
-        if caller != self.identity().name && self.peer_pool.get(caller).is_none() {
-            return Err(Failure::Unavailable.into());
-        }
-        let mut metrics = replica.raft.metrics();
-        if !is_member(&replica, id, caller) {
-            replica.join_queue.enqueue(id, &member);
-        }
-        let joined = async {
-            while !is_member(&replica, id, caller) {
-                let is_current = replica.join_queue.is_current(id, &member);
-                if !is_current || !replica.is_leader() || metrics.changed().await.is_err() {
-                    return false;
-                }
-                sleep(STEP_DELAY).await;
-            }
-            true
-        };
-        if timeout(JOIN_WAIT, joined).await.unwrap_or(false) {
-            return Ok(Bytes::new());
-        }
-        tracing::info!(shard = shard.0, node = caller, replica = id, "replica has not joined yet");
-        Err(Failure::Unavailable.into())
-    }
-
-    /// Handles a STANDING request on the leader: returns the shard's membership status. A leader that has lost its
-    /// quorum does not answer.
-    pub(crate) async fn serve_shard_status(&self, shard: ShardId) -> Result<Bytes, PeerError> {
-        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
-        if !replica.is_leader() {
-            return Err(RequestError::NotLeader(replica.leader()).into());
-        }
-        let polled = async {
-            while leads_with_quorum(&replica) {
-                if let Some(status) = &*replica.join_queue.status.lock() {
-                    return Some(status.encode());
-                }
-                // A new leader has not polled its members yet.
-                replica.join_queue.wakeup.notify_one();
-                sleep(STATUS_POLL_INTERVAL).await;
-            }
-            None
-        };
-        timeout(MEMBERSHIP_POLL_INTERVAL, polled).await.ok().flatten().ok_or_else(|| Failure::Unavailable.into())
-    }
-
-    /// Handles HAND_OVER on the leader: transfers leadership to the voter on the named node.
-    pub(crate) async fn serve_transfer_leadership(&self, shard: ShardId, payload: Bytes) -> Result<Bytes, PeerError> {
-        let to = String::decode(payload)?;
-        let replica = self.replica(shard).ok_or(Failure::NoReplica)?;
-        if !replica.is_leader() {
-            return Err(RequestError::NotLeader(replica.leader()).into());
-        }
-        let voters = replica.join_queue.status.lock().as_ref().map(|status| eligible_replicas(status, &to));
-        let voters = voters.unwrap_or_default();
-        let transferred = voters.contains(&replica.id)
-            || (replica.transfer_leadership_to(&self.peer_pool, &voters).await
-                && replica.wait_for_new_leader(LEADER_TRANSFER_TIMEOUT).await);
-        if transferred { Ok(Bytes::new()) } else { Err(Failure::Unavailable.into()) }
-    }
-
-    /// Gets the shard's status from its leader, local or remote.
-    pub(crate) async fn fetch_shard_status(&self, shard: ShardId) -> Option<ShardStatus> {
-        let response = match self.serve_shard_status(shard).await {
-            Ok(response) => response,
-            Err(_) => self.call_leader(shard, Kind::Standing, Bytes::new(), RPC_TIMEOUT).await?,
-        };
-        ShardStatus::decode(response).ok()
-    }
-
-    /// Asks the shard's leader to transfer leadership to node `to`, and the balancer to leave it there.
-    pub(crate) async fn request_leadership_transfer(&self, shard: ShardId, to: &str) -> bool {
-        let payload = to.to_owned().encode();
-        let is_done = if self.replica(shard).is_some_and(|replica| replica.is_leader()) {
-            self.serve_transfer_leadership(shard, payload).await.is_ok()
-        } else {
-            self.call_leader(shard, Kind::HandOver, payload, RPC_TIMEOUT + LEADER_TRANSFER_TIMEOUT).await.is_some()
-        };
-        if is_done {
-            balancer::pin_leader(self, shard, to).await;
-        }
-        is_done
-    }
-
-    async fn call_leader(&self, shard: ShardId, kind: Kind, payload: Bytes, time_limit: Duration) -> Option<Bytes> {
-        let leader = self.replica(shard).and_then(|replica| replica.leader());
-        self.send_to_leader(shard, leader, Frame::request(shard.0, 0, kind, payload), time_limit).await.1.ok()
-    }
-}
-
-// replica (8), node, region (2), voter, reachable, dead (1 each), lag (8), lacks keys (1).
-compact_struct!(membership::Member: replica, node, region, is_voter, is_reachable, is_dead, lag, lacks_keys);
-
-compact_struct!(ShardStatus: version, leader, members, desired_voters, may_lead, blocked_reason);
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn latest_join_request_wins() {
-        let queue = JoinQueue::default();
-        let member = Member { node_id: 1, region: 0, name: "eu-0".into() };
-        queue.enqueue(1, &member);
-        assert!(queue.is_current(1, &member));
-        queue.enqueue(2, &member);
-        assert!(!queue.is_current(1, &member) && queue.is_current(2, &member));
-        // A leader that briefly lost leadership has dropped its queue.
-        queue.clear();
-        assert!(queue.is_current(2, &member) && queue.has_pending());
-    }
 }

@@ -1,12 +1,12 @@
-//! Cluster bootstrap, node identity, the node registry and each shard's Raft membership.
+//! Keeps the cluster's shared state in order: the node registry, each shard's membership and placement, the region keys
+//! and the shared settings.
 
 pub(crate) mod balancer;
-pub(crate) mod bootstrap;
-pub(crate) mod fencing;
-pub(crate) mod identity;
-pub(crate) mod incarnation;
+pub(crate) mod joins;
 pub(crate) mod membership;
-pub(crate) mod registry;
-pub(crate) mod reports;
-pub mod shared_settings;
+pub(crate) mod region_keys;
+pub(crate) mod registration;
+pub(crate) mod shard_leaders;
+pub(crate) mod shared_settings;
 pub(crate) mod splitter;
+pub(crate) mod view;

@@ -1,5 +1,5 @@
 //! Keeps the cluster version and the shared settings consistent between the configuration, the data directory and the
-//! node registry (docs/design/compatibility.md).
+//! node registry.
 //!
 //! **Invariant:** a data directory has a cluster version only if the cluster was finalized at it, or bootstrapped by
 //! nodes that all support it (I25).
@@ -11,25 +11,28 @@ use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::cluster::settings::{CHANGEABLE, FIXED, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_store::engine::Engine;
 use kindred_store::keys::MetaKey;
+use kindred_store::log_writer::LogWriter;
 use kindred_store::state::StateView;
 use kindred_wire::shards::ShardData as _;
 use kindred_wire::token::signing::Vault;
 use parking_lot::Mutex;
 use tokio::time::{sleep, timeout};
 
-use crate::cluster::identity::{DataFormat, StoredIdentity};
-use crate::cluster::registry::load_local;
 use crate::error::Error;
-use crate::host::Replicas;
-use crate::host::region_keys::Keyring;
-use crate::host::shard_sync::stored_shards;
-use crate::internal::{STEP_TIMEOUT, internal_submission};
-use crate::raft::meta::read_meta;
+use crate::host::registry::RegistryCache;
+use crate::identity::{DataFormat, Identity, StoredIdentity};
+use crate::replica::internal::{STEP_TIMEOUT, internal_submission};
+use crate::replica::keyring::Keyring;
+use crate::routing::Router;
 use crate::state::AppliedMeta;
+use crate::state::meta::read_meta;
+use crate::state::shard_map::SharedShardMap;
+use crate::state::stored::stored_shards;
 
 /// Poll interval until the node has compared its settings with the registry, which it needs in order to be ready.
 const STARTUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -40,7 +43,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub fn check_data_dir(
     engine: &dyn Engine,
     name: &str,
-    (settings, map): (&Settings, &ShardMap),
+    settings: &Settings,
+    map: &ShardMap,
     supports: ClusterVersion,
 ) -> Result<(), Error> {
     let Some(stored) = StoredIdentity::read(engine)? else { return Ok(()) };
@@ -48,7 +52,7 @@ pub fn check_data_dir(
         return Err(Error::BinaryTooOld { stored: stored.format.version, supported: supports });
     }
     if stored.name != name {
-        return Err(Error::ForeignDirectory { directory: stored.name, name: name.to_owned() });
+        return Err(Error::ForeignDataDir { owner: stored.name, name: name.to_owned() });
     }
     if let Some(conflict) = settings.conflict(&stored.format.settings) {
         return Err(Error::SettingChanged(conflict.describe("in the configuration", "in the data directory")));
@@ -70,7 +74,8 @@ pub fn check_data_dir(
 /// That copy may be out of date.
 pub fn stored_differences(
     engine: &dyn Engine,
-    (settings, map): (&Settings, &ShardMap),
+    settings: &Settings,
+    map: &ShardMap,
     vault: Arc<dyn Vault>,
 ) -> Result<Vec<String>, Error> {
     let Some(shard) = map.directory.first().copied() else { return Ok(Vec::new()) };
@@ -154,42 +159,53 @@ impl SettingsCheck {
     }
 }
 
-/// Follows the node registry until aborted.
-pub(crate) async fn run(replicas: Arc<Replicas>) {
-    loop {
-        let is_current = load_local(&replicas);
-        let (registry, own) = (replicas.registry(), replicas.identity().cluster_version());
-        if registry.cluster_version > own {
-            record_version(&replicas, &registry).await;
-        } else if registry.cluster_version < own && is_current {
-            publish_version(&replicas, own).await;
-        }
-        // A stale registry could hold an earlier value.
-        if is_current && registry.cluster_version >= own {
-            replicas.settings_check.update(replicas.reports.settings(), &registry.settings);
-        }
-        let is_known = *replicas.settings_check.0.lock() != Agreement::Unknown;
-        #[cfg(kindred_mutants)]
-        if is_known && kindred_core::mutants::is("settings-task-panics") {
-            assert!(is_current, "the registry is stale");
-        }
-        sleep(if is_known { POLL_INTERVAL } else { STARTUP_POLL_INTERVAL }).await;
-    }
+/// Copies the cluster version between the registry and the data directory, and compares the settings.
+pub(crate) struct SettingsSync {
+    pub(crate) log_writer: LogWriter,
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) shard_map: SharedShardMap,
+    pub(crate) registry: Arc<RegistryCache>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) settings_check: Arc<SettingsCheck>,
+    /// This node's values.
+    pub(crate) settings: Settings,
 }
 
-async fn record_version(replicas: &Replicas, registry: &Registry) {
-    let format = DataFormat { version: registry.cluster_version, settings: registry.settings.only(&FIXED) };
-    if let Err(error) = replicas.identity().raise_format(&replicas.log_writer, format).await {
-        tracing::error!(%error, "cannot record the cluster version");
+impl SettingsSync {
+    /// Follows the node registry until aborted.
+    pub(crate) async fn run(self) {
+        loop {
+            let is_current = self.registry.load_local();
+            let (registry, own) = (self.registry.latest(), self.identity.cluster_version());
+            if registry.cluster_version > own {
+                self.record_version(&registry).await;
+            } else if registry.cluster_version < own && is_current {
+                self.publish_version(own).await;
+            }
+            // A stale registry could hold an earlier value.
+            if is_current && registry.cluster_version >= own {
+                self.settings_check.update(&self.settings, &registry.settings);
+            }
+            let is_known = *self.settings_check.0.lock() != Agreement::Unknown;
+            mutant!(crate::mutants::panic_on_stale_registry(is_known, is_current));
+            sleep(if is_known { POLL_INTERVAL } else { STARTUP_POLL_INTERVAL }).await;
+        }
     }
-}
 
-/// Writes the data directory's version to a registry that lacks it: that of a new cluster, or one that a disaster
-/// recovery has set back. A failed attempt is repeated at the next poll.
-async fn publish_version(replicas: &Replicas, version: ClusterVersion) {
-    let Some(directory) = replicas.map().directory.first().copied() else { return };
-    let step = RegistryStep::Finalize { version, settings: replicas.reports.settings().recorded() };
-    let _ = timeout(STEP_TIMEOUT, replicas.submit(directory, internal_submission(Command::Registry(step)))).await;
+    async fn record_version(&self, registry: &Registry) {
+        let format = DataFormat { version: registry.cluster_version, settings: registry.settings.only(&FIXED) };
+        if let Err(error) = self.identity.raise_format(&self.log_writer, format).await {
+            tracing::error!(%error, "cannot record the cluster version");
+        }
+    }
+
+    /// Writes the data directory's version to a registry that lacks it: that of a new cluster, or one that a disaster
+    /// recovery has set back. A failed attempt is repeated at the next poll.
+    async fn publish_version(&self, version: ClusterVersion) {
+        let Some(metadata) = self.shard_map.latest().directory.first().copied() else { return };
+        let step = RegistryStep::Finalize { version, settings: self.settings.recorded() };
+        let _ = timeout(STEP_TIMEOUT, self.router.submit(metadata, internal_submission(Command::Registry(step)))).await;
+    }
 }
 
 #[cfg(test)]
@@ -200,8 +216,8 @@ mod tests {
     use kindred_store::simulated::SimEngine;
 
     use super::*;
-    use crate::cluster::identity::ClusterIdentity;
-    use crate::raft::meta::put_meta;
+    use crate::identity::ClusterIdentity;
+    use crate::state::meta::put_meta;
 
     fn map(regions: &[&str], shards: u32) -> ShardMap {
         ShardMap::initial(&regions.iter().map(|name| (*name).to_owned()).collect::<Vec<_>>(), shards)
@@ -220,7 +236,7 @@ mod tests {
         let shards = stored.hosted().into_iter().map(|(shard, _)| shard).chain([ShardId(10_000)]);
         let batch = shards.map(|shard| put_meta(shard, MetaKey::Replica, &1_u64)).chain([identity.to_write()]);
         engine.commit(batch.collect(), Durability::Synced).unwrap();
-        check_data_dir(engine.as_ref(), "a", (&Settings::of_map(configured), configured), ClusterVersion::LATEST)
+        check_data_dir(engine.as_ref(), "a", &Settings::of_map(configured), configured, ClusterVersion::LATEST)
             .map_err(|error| error.to_string())
     }
 

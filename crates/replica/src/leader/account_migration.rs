@@ -11,6 +11,7 @@ use kindred_core::id::{AccountId, RegionIndex, ShardId};
 use kindred_core::limits::{ACCOUNT_PAYLOAD_KEPT_MS, MOVE_TIMEOUT_MS};
 use kindred_core::migration::account::{MoveStep, StepTarget, pending_steps, resolve_staged};
 use kindred_core::model::{DirectoryEntry, DirectoryState};
+use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
 use kindred_core::state_machine::query::{Query, is_aborted};
@@ -20,9 +21,9 @@ use kindred_wire::shards::{Consistency, ShardData};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use crate::internal::{STEP_TIMEOUT, internal_submission, propose};
 use crate::leader::scan_outbox;
 use crate::replica::Replica;
+use crate::replica::internal::{STEP_TIMEOUT, internal_submission, propose};
 
 /// Concurrent migrations per shard.
 const MIGRATIONS_MAX: usize = 16;
@@ -215,9 +216,7 @@ impl MigrationDriver<'_> {
         });
         let Some((outbound, now_ms)) = self.replica.ok_or_report(outbound).flatten() else { return };
         let should_abort = !outbound.is_fenced && now_ms >= outbound.since_ms + MOVE_TIMEOUT_MS;
-        #[cfg(kindred_mutants)]
-        let should_abort =
-            should_abort || (outbound.is_fenced && kindred_core::mutants::is("two-owners-after-a-partition"));
+        mutant!(let should_abort = should_abort || crate::mutants::aborts_after_fence(outbound.is_fenced));
         if should_abort {
             tracing::warn!(
                 shard = self.replica.shard().0,

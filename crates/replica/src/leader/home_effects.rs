@@ -13,7 +13,7 @@ use kindred_wire::routing::account_routing;
 use kindred_wire::shards::ShardData;
 use tokio::time::timeout;
 
-use crate::internal::{STEP_TIMEOUT, internal_submission};
+use crate::replica::internal::{STEP_TIMEOUT, internal_submission};
 
 /// Delivers one effect: to the account's shard for a code notice, otherwise to `target`. Account shards in
 /// `unreachable` are skipped. The error is the shard that did not respond, or `None` if the account is migrating.

@@ -20,6 +20,7 @@ use kindred_core::limits::{
 };
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Ticket, TicketState};
+use kindred_core::mutant;
 use kindred_core::state_machine::apply::link_command;
 use kindred_core::state_machine::command::{Command, Decision, Invocation};
 use kindred_core::state_machine::outcome::{Effect, OutboxItem, Outcome};
@@ -29,8 +30,8 @@ use kindred_wire::shards::ShardData;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, timeout};
 
-use crate::internal::{STEP_TIMEOUT, internal_invocation, propose, submission};
 use crate::replica::Replica;
+use crate::replica::internal::{STEP_TIMEOUT, internal_invocation, propose, submission};
 
 /// Maximum time between ticks on an idle shard.
 const IDLE_TICK_MS: u64 = 4_000;
@@ -163,10 +164,7 @@ fn ticket_of(timer: &Timer) -> Option<TicketId> {
 
 /// Has the account's shard decide an approved ticket, then settles the ticket here. Every step is idempotent.
 async fn resume_saga(replica: &Replica, shards: &dyn ShardData, id: TicketId) {
-    #[cfg(kindred_mutants)]
-    if kindred_core::mutants::is("saga-never-resumed") {
-        return;
-    }
+    mutant! { if crate::mutants::never_resumes_saga() { return } }
     let read = replica.state.read(|view, live| (view.get(&Key::Ticket(id)), live.time_ms));
     let (Ok(Some(Record::Ticket(ticket))), now_ms) = read else { return };
     let TicketState::Approved { scan, .. } = &ticket.state else { return };
@@ -186,8 +184,7 @@ async fn resume_saga(replica: &Replica, shards: &dyn ShardData, id: TicketId) {
 fn decision(ticket: &Ticket, now_ms: u64) -> Option<Invocation> {
     let TicketState::Approved { scan, .. } = &ticket.state else { return None };
     let is_in_time = now_ms < ticket.deadline_ms;
-    #[cfg(kindred_mutants)]
-    let is_in_time = is_in_time && !kindred_core::mutants::is("sweep-unchecked");
+    mutant!(let is_in_time = is_in_time && !crate::mutants::expires_tickets_early());
     if is_in_time {
         return link_command(ticket);
     }

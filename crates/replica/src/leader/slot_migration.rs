@@ -16,14 +16,20 @@ use kindred_core::migration::slots::{SlotBatch, SlotMigrationStep};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::query::Query;
 use kindred_core::state_machine::state::{Key, ReadError, Shard, View};
-use kindred_wire::shards::{ClusterView as _, Consistency, ShardData as _};
+use kindred_wire::shards::{Consistency, ShardData as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::cluster::membership::MEMBERSHIP_POLL_INTERVAL;
-use crate::host::Replicas;
-use crate::internal::{STEP_TIMEOUT, internal_invocation, submission};
+use crate::cluster::shard_leaders::{MEMBERSHIP_POLL_INTERVAL, ShardLeaders};
+use crate::host::registry::RegistryCache;
+use crate::host::running::RunningReplicas;
+use crate::identity::Identity;
 use crate::replica::Replica;
+use crate::replica::internal::{STEP_TIMEOUT, internal_invocation, submission};
+use crate::routing::Router;
+use crate::routing::routes::Routes;
+use crate::state::shard_map::SharedShardMap;
 use crate::state::slot_scan::SlotScan;
+use crate::transport::client::PeerPool;
 
 /// Retry delay, and leadership poll interval during a migration.
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
@@ -35,22 +41,52 @@ const BOOTSTRAP_TIMEOUT: Duration = Duration::from_secs(20);
 const FROZEN_RECORDS_MAX: usize = 4 * SLOT_BATCH_RECORDS_MAX;
 const FROZEN_SLOTS_MAX: usize = 128;
 
-/// Drives this shard's part of splits and merges whenever the replica is the leader, until aborted.
-pub(crate) async fn run(replica: Arc<Replica>, replicas: Arc<Replicas>) {
-    let mut maps = replicas.shard_map.watch();
-    let mut driver = MigrationDriver { replica, replicas, leaderless_since: None, cleanup: None };
-    loop {
-        let map = maps.borrow_and_update().clone();
-        match driver.step(&map).await {
-            Some(delay) => _ = timeout(delay, maps.changed()).await,
-            None => _ = maps.changed().await,
+/// Drives the slot migrations of the shards that this node leads.
+pub(crate) struct SlotMigrator {
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) shard_map: SharedShardMap,
+    pub(crate) peers: Arc<PeerPool>,
+    pub(crate) running: Arc<RunningReplicas>,
+    pub(crate) registry: Arc<RegistryCache>,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) router: Arc<Router>,
+    pub(crate) leaders: Arc<ShardLeaders>,
+}
+
+impl SlotMigrator {
+    /// Drives a shard's part of splits and merges whenever `replica` is its leader, until aborted.
+    pub(crate) async fn run(&self, replica: &Replica) {
+        let mut maps = self.shard_map.watch();
+        let mut driver = MigrationDriver { replica, context: self, leaderless_since: None, cleanup: None };
+        loop {
+            let map = maps.borrow_and_update().clone();
+            match driver.step(&map).await {
+                Some(delay) => _ = timeout(delay, maps.changed()).await,
+                None => _ = maps.changed().await,
+            }
         }
+    }
+
+    /// The id of the replica that is to bootstrap a new shard: that of an assigned voter, or else the local one. `None`
+    /// until the shard is assigned and such a replica is open.
+    fn bootstrap_replica(&self, shard: ShardId) -> Option<u64> {
+        let (registry, local) = (self.registry.latest(), self.running.get(shard).map(|replica| replica.id));
+        if !registry.is_partial() {
+            return local;
+        }
+        let assignment = registry.assignments.get(&shard)?;
+        assignment.leader.iter().chain(&assignment.voters).find_map(|node| {
+            if *node == self.identity.name {
+                return local;
+            }
+            Some(self.peers.get(node)?.replica_report(shard)?.replica)
+        })
     }
 }
 
-struct MigrationDriver {
-    replica: Arc<Replica>,
-    replicas: Arc<Replicas>,
+struct MigrationDriver<'a> {
+    replica: &'a Replica,
+    context: &'a SlotMigrator,
     /// The shard being bootstrapped, and since when it has had no leader.
     leaderless_since: Option<(ShardId, Instant)>,
     /// How far this replica has come with the shard's leftovers.
@@ -64,7 +100,7 @@ enum Cleanup {
     Deleted,
 }
 
-impl MigrationDriver {
+impl MigrationDriver<'_> {
     /// Does this shard's part of the migration. Returns when to poll again; `None` waits for a new map.
     async fn step(&mut self, map: &ShardMap) -> Option<Duration> {
         let shard = self.replica.shard();
@@ -87,7 +123,7 @@ impl MigrationDriver {
         } else if let Some(split) = map.bootstrapping().filter(|_| is_metadata) {
             self.bootstrap_destination(map, split).await;
         } else if let Some(transfer) = map.moving().filter(|transfer| transfer.from == shard) {
-            let mut maps = self.replicas.shard_map.watch();
+            let mut maps = self.context.shard_map.watch();
             let ended = async { drop(maps.wait_for(|map| map.moving() != Some(transfer)).await) };
             // An abort must end the retries to a destination that may never respond.
             tokio::select! {
@@ -104,41 +140,25 @@ impl MigrationDriver {
     /// On the metadata shard's leader: starts the new shard as one replica. Slots move once it has as many reachable
     /// voters as the source has, or as the policy asks for if that is fewer.
     async fn bootstrap_destination(&mut self, map: &ShardMap, split: SlotMigration) -> Option<()> {
-        let has_leader = self.replicas.leader(split.to).is_some();
+        let has_leader = self.context.routes.leader(split.to).is_some();
         let leaderless = self.leaderless_since.filter(|(shard, _)| *shard == split.to && !has_leader);
         let (_, since) = *self.leaderless_since.insert(leaderless.unwrap_or((split.to, Instant::now())));
         let next = if split.stage == Stage::Requested {
             // The timeout runs from when a replica is chosen.
             self.leaderless_since = None;
-            map.with_stage(Stage::Bootstrapping(self.bootstrap_replica(split.to)?))
+            map.with_stage(Stage::Bootstrapping(self.context.bootstrap_replica(split.to)?))
         } else if since.elapsed() >= BOOTSTRAP_TIMEOUT {
             tracing::warn!(shard = split.to.0, "new shard has no leader; bootstrapping a replacement");
             map.with_new_shard(split.from, split.slots)
         } else {
             let (old, new) =
-                (self.replicas.shard_status(split.from).await?, self.replicas.shard_status(split.to).await?);
+                (self.context.leaders.status(split.from).await?, self.context.leaders.status(split.to).await?);
             let votes = new.members.iter().filter(|member| member.is_voter && member.is_reachable).count();
             let needed = old.members.iter().filter(|member| member.is_voter).count();
-            let wanted = self.replicas.registry().policy(map.home(split.from)).voters;
+            let wanted = self.context.registry.latest().policy(map.home(split.from)).voters;
             (votes >= needed.min(wanted.into())).then(|| map.with_stage(Stage::Moving))?
         };
         self.submit_step(self.replica.shard(), SlotMigrationStep::Decide(Box::new(next))).await
-    }
-
-    /// The id of the replica that is to bootstrap a new shard: that of an assigned voter, or else the local one. `None`
-    /// until the shard is assigned and such a replica is open.
-    fn bootstrap_replica(&self, shard: ShardId) -> Option<u64> {
-        let (registry, local) = (self.replicas.registry(), self.replicas.replica(shard).map(|replica| replica.id));
-        if !registry.is_partial() {
-            return local;
-        }
-        let assignment = registry.assignments.get(&shard)?;
-        assignment.leader.iter().chain(&assignment.voters).find_map(|node| {
-            if *node == self.replicas.identity().name {
-                return local;
-            }
-            Some(self.replicas.peer_pool.get(node)?.replica_report(shard)?.replica)
-        })
     }
 
     /// On the source shard's leader: moves slots to the destination in batches. Returns `None` if interrupted.
@@ -245,7 +265,7 @@ impl MigrationDriver {
     }
 
     async fn applied_index_of(&self, shard: ShardId) -> Option<u64> {
-        Some(self.replicas.query(shard, Query::Map, Consistency::Linearizable).await.ok()?.applied_index)
+        Some(self.context.router.query(shard, Query::Map, Consistency::Linearizable).await.ok()?.applied_index)
     }
 
     /// Whether every member of the shard that is not dead has the entry at `log_index`.
@@ -253,7 +273,7 @@ impl MigrationDriver {
         let latest = self.applied_index_of(shard).await?;
         // Wait for a new status, so that lag is measured from `latest` or a later entry.
         sleep(MEMBERSHIP_POLL_INTERVAL + RETRY_INTERVAL).await;
-        let members = self.replicas.shard_status(shard).await?.members;
+        let members = self.context.leaders.status(shard).await?.members;
         Some(members.iter().all(|member| member.is_dead || latest.saturating_sub(member.lag) >= log_index))
     }
 
@@ -262,8 +282,8 @@ impl MigrationDriver {
         let (shard, effects) = self.read(|view| Ok((Shard::of(view)?, view.outbox(0, 1)?)))?;
         let empty = shard.ownership.filter(|ownership| ownership.owned.is_empty())?;
         let is_removable = effects.is_empty() && shard.time_ms > empty.since_ms + REVOCATION_TTL_MS;
-        let directory = without.directory.first().copied().filter(|_| is_removable)?;
-        self.submit_step(directory, SlotMigrationStep::Decide(Box::new(without))).await
+        let metadata = without.directory.first().copied().filter(|_| is_removable)?;
+        self.submit_step(metadata, SlotMigrationStep::Decide(Box::new(without))).await
     }
 
     fn read<T>(&self, read: impl FnOnce(&dyn View) -> Result<T, ReadError>) -> Option<T> {
@@ -295,7 +315,9 @@ impl MigrationDriver {
         let invocation = self.replica.is_leader().then(|| internal_invocation(Command::Transfer(step)))?;
         let committed = match shard == self.replica.shard() {
             true => self.replica.propose(invocation, Instant::now() + STEP_TIMEOUT).await.ok()?,
-            false => timeout(STEP_TIMEOUT, self.replicas.submit(shard, submission(invocation))).await.ok()?.ok()?,
+            false => {
+                timeout(STEP_TIMEOUT, self.context.router.submit(shard, submission(invocation))).await.ok()?.ok()?
+            }
         };
         Some(committed.reply.is_ok())
     }

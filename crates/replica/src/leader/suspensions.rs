@@ -9,6 +9,7 @@ use kindred_core::account::suspension::SignedUnlink;
 use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::model::{DirectoryEntry, Rejection};
+use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Invocation, Principal, Submission};
 use kindred_core::state_machine::outcome::Outcome;
 use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
@@ -18,8 +19,8 @@ use kindred_wire::shards::{Consistency, ShardData};
 use parking_lot::Mutex;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use crate::internal::{STEP_TIMEOUT, propose, submission};
 use crate::replica::Replica;
+use crate::replica::internal::{STEP_TIMEOUT, propose, submission};
 
 /// Interval between retries of the pending unlinks. An unreachable shard is tried only once per round.
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
@@ -84,8 +85,7 @@ async fn resolve(
     if outcome.is_none() {
         unreachable.lock().insert(home);
     }
-    #[cfg(kindred_mutants)]
-    let outcome = outcome.or_else(|| kindred_core::mutants::is("suspension-lost").then_some(UnlinkOutcome::Refused));
+    mutant!(let outcome = crate::mutants::refuse_unanswered_unlink(outcome, UnlinkOutcome::Refused));
     let has_ended = match outcome {
         Some(UnlinkOutcome::Ended) => true,
         Some(UnlinkOutcome::Refused) => false,

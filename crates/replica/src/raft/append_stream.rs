@@ -1,8 +1,12 @@
 //! A leader's pipelined stream of appends to one replica.
 //!
 //! openraft announces each commit with an append without entries, just before the next entry would carry the same
-//! commit index. The stream holds such a notification back briefly, and drops it if another append follows. openraft
-//! matches responses to requests by log id, so a dropped request needs no response.
+//! commit index. That doubles the frames. From cluster version 2 on, the stream therefore defers such a
+//! notification briefly, and drops it if another append follows. openraft matches responses to requests by log id, so a
+//! dropped request needs no response.
+//!
+//! Followers, and the watches and revocation feeds that they serve, learn of a commit that much later. Heartbeats use
+//! another stream and are never deferred.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -14,9 +18,9 @@ use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, sleep_until};
 
-use crate::raft::codec::AppendResult;
+use crate::base::codec::AppendResult;
+use crate::base::types::{LogId, Types};
 use crate::raft::network::{RaftClient, RpcError, decode_or_delay};
-use crate::raft::types::{LogId, Types};
 use crate::transport::client::{CallError, PendingCall};
 
 type Append = AppendEntriesRequest<Types>;
@@ -24,8 +28,8 @@ type Append = AppendEntriesRequest<Types>;
 /// Maximum unanswered AppendEntries requests per follower.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
 /// How long a commit notification waits for the next entry. The wait repeats while the proposer has commands.
-const COMMIT_HOLD: Duration = Duration::from_millis(1);
-const COMMIT_HOLD_MAX: Duration = Duration::from_millis(10);
+const COMMIT_DELAY: Duration = Duration::from_millis(1);
+const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
 
 /// Responses are returned in request order.
 pub(super) struct AppendStream<'a, S> {
@@ -37,7 +41,7 @@ pub(super) struct AppendStream<'a, S> {
     timeout: Duration,
     /// Whether the latest entry sent has commands. The commit of a new term or membership is announced at once.
     follows_commands: bool,
-    held: Option<HeldCommit>,
+    deferred: Option<DeferredCommit>,
     sent_with_entries: Counter,
     sent_empty: Counter,
 }
@@ -51,7 +55,7 @@ struct SentAppend {
     is_repeated: bool,
 }
 
-struct HeldCommit {
+struct DeferredCommit {
     request: Append,
     /// The leader's age at `since`. A later acknowledgement by a quorum says nothing about this commit index.
     leader_age_ms: Option<u64>,
@@ -74,7 +78,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
             in_flight: VecDeque::new(),
             timeout,
             follows_commands: false,
-            held: None,
+            deferred: None,
             sent_with_entries: metrics::counter!(crate::metrics::APPENDS_SENT, "contents" => "entries"),
             sent_empty: metrics::counter!(crate::metrics::APPENDS_SENT, "contents" => "empty"),
         }
@@ -91,7 +95,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
                 Event::Request(Some(request)) => self.on_request(request).await,
                 Event::Request(None) => {
                     self.closed = true;
-                    self.send_held().await
+                    self.send_deferred().await
                 }
                 Event::Timer => self.on_timer().await,
             };
@@ -106,7 +110,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         let has_capacity = !self.closed && self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
         let oldest = self.in_flight.front_mut();
         let deadline = oldest.as_ref().map(|sent| sent.deadline);
-        let wake_at = deadline.into_iter().chain(self.held.as_ref().map(|held| held.until)).min();
+        let wake_at = deadline.into_iter().chain(self.deferred.as_ref().map(|deferred| deferred.until)).min();
         let response = async {
             match oldest {
                 Some(sent) => (&mut sent.call).await,
@@ -128,7 +132,7 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     }
 
     async fn on_request(&mut self, request: Append) -> Result<(), CallError> {
-        let (leader_age_ms, replaced) = (self.target.leader_age_ms(), self.held.take());
+        let (leader_age_ms, replaced) = (self.target.leader_age_ms(), self.deferred.take());
         if let Some(last) = request.entries.last() {
             self.follows_commands = matches!(last.payload, EntryPayload::Normal(_));
             return self.send(request, leader_age_ms).await;
@@ -136,12 +140,12 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         if let Some(latest) = self.in_flight.back_mut() {
             latest.is_repeated = true;
         }
-        if !self.follows_commands || !self.target.may_hold_commits() {
+        if !self.follows_commands || !self.target.may_defer_commits() {
             return self.send(request, leader_age_ms).await;
         }
         let since = Instant::now();
-        let until = replaced.map_or(since + COMMIT_HOLD, |held| held.until);
-        self.held = Some(HeldCommit { request, leader_age_ms, since, until });
+        let until = replaced.map_or(since + COMMIT_DELAY, |deferred| deferred.until);
+        self.deferred = Some(DeferredCommit { request, leader_age_ms, since, until });
         Ok(())
     }
 
@@ -150,19 +154,19 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         if self.in_flight.front().is_some_and(|sent| sent.deadline <= now) {
             return Err(CallError::Timeout);
         }
-        match &mut self.held {
-            Some(held) if self.target.is_proposing() && now < held.since + COMMIT_HOLD_MAX => {
-                held.until = now + COMMIT_HOLD;
+        match &mut self.deferred {
+            Some(deferred) if self.target.is_proposing() && now < deferred.since + COMMIT_DELAY_MAX => {
+                deferred.until = now + COMMIT_DELAY;
                 Ok(())
             }
-            _ => self.send_held().await,
+            _ => self.send_deferred().await,
         }
     }
 
-    async fn send_held(&mut self) -> Result<(), CallError> {
-        let Some(HeldCommit { request, leader_age_ms, since, .. }) = self.held.take() else { return Ok(()) };
-        let held_ms = u64::try_from(since.elapsed().as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
-        self.send(request, leader_age_ms.map(|age_ms| age_ms.saturating_add(held_ms))).await
+    async fn send_deferred(&mut self) -> Result<(), CallError> {
+        let Some(DeferredCommit { request, leader_age_ms, since, .. }) = self.deferred.take() else { return Ok(()) };
+        let delay_ms = u64::try_from(since.elapsed().as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
+        self.send(request, leader_age_ms.map(|age_ms| age_ms.saturating_add(delay_ms))).await
     }
 
     async fn send(&mut self, request: Append, leader_age_ms: Option<u64>) -> Result<(), CallError> {
@@ -180,13 +184,15 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         let sent = self.in_flight.pop_front();
         let result = decode_or_delay(response).await;
         if !matches!(result, Ok(Ok(_))) {
-            (self.closed, self.held) = (true, None);
+            (self.closed, self.deferred) = (true, None);
             self.in_flight.clear();
             return Some(result);
         }
         match sent {
-            // openraft dates an acknowledgement by the latest request that ends at its log id, and uses the date to
-            // confirm reads. This response may be older than that request, so only a later one reports the log id.
+            // When a follower acknowledges a log id, openraft looks up the latest request that ends at that id, and
+            // concludes that the follower still accepted this leader when that request was created. It confirms
+            // linearizable reads with that time. Here the latest request is a commit notification that the follower
+            // may not have seen. So this response reports only the previous log id, and the next one reports this id.
             Some(sent) if sent.is_repeated => sent.has_entries.then_some(Ok(Ok(sent.prev_log_id))),
             _ => Some(result),
         }

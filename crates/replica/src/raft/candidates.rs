@@ -2,25 +2,27 @@
 //!
 //! Two voters whose election timers fire within their one-way delay grant each other's pre-vote, and would then split
 //! the vote. Each receives the other's request before the response to its own, so the worse candidate can withdraw: it
-//! treats the grants of its round as refusals.
+//! treats the grants of its round as refusals, which is always safe. A split vote would cost another election timeout,
+//! and is common between distant regions. Votes can still split if messages are reordered, among five voters at
+//! unequal distances, or with a binary that supports only cluster version 1.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use openraft::async_runtime::WatchReceiver as _;
+use kindred_core::id::RegionIndex;
 use openraft::raft::{VoteRequest, VoteResponse};
 
-use crate::raft::types::{LogId, Membership, Types};
-use crate::replica::Replica;
+use crate::base::types::{LogId, Membership, Types};
 
 /// The latest term for which a replica has granted a pre-vote to a better candidate.
 #[derive(Clone, Default)]
 pub(crate) struct Withdrawals(Arc<AtomicU64>);
 
 impl Withdrawals {
-    /// Withdraws the pre-votes in flight, but once per term, because the better candidate may be unable to win.
-    fn withdraw(&self, term: u64) {
+    /// Withdraws the pre-votes in flight, but once per term, because the better candidate may be unable to win, for
+    /// example if it can send but not receive.
+    pub(crate) fn withdraw(&self, term: u64) {
         self.0.fetch_max(term, Ordering::Relaxed);
     }
 
@@ -36,29 +38,22 @@ impl Withdrawals {
     }
 }
 
-/// Withdraws the replica's pre-votes in flight if its `response` grants `request` to a better candidate.
-pub(crate) fn on_pre_vote(replica: &Replica, request: &VoteRequest<Types>, response: &VoteResponse<Types>) {
-    let stored = replica.raft.metrics().borrow_watched().membership_config.clone();
-    if response.vote_granted && is_better(replica, stored.membership(), request, response) {
-        replica.withdrawals.withdraw(request.vote.leader_id.term);
-    }
-}
-
-/// Whether the sender of `request` is a better candidate than the replica, whose response is `own`.
+/// Whether the sender of `request` is a better candidate than replica `own_id`, whose response is `own`.
 ///
 /// Candidates are ordered by the latest log, then the home region, then the replica id. Ids are random, so the last
 /// criterion spreads the shards of a lost leader over the other nodes.
 pub(crate) fn is_better(
-    replica: &Replica,
+    own_id: u64,
+    home: Option<RegionIndex>,
     membership: &Membership,
     request: &VoteRequest<Types>,
     own: &VoteResponse<Types>,
 ) -> bool {
     let rank = |id: u64, log: Option<LogId>| {
-        let home = replica.home().zip(membership.get_node(&id));
+        let home = home.zip(membership.get_node(&id));
         (log, home.is_some_and(|(home, member)| member.region == home.0), Reverse(id))
     };
-    rank(request.vote.leader_id.voted_for, request.last_log_id) > rank(replica.id, own.last_log_id)
+    rank(request.vote.leader_id.voted_for, request.last_log_id) > rank(own_id, own.last_log_id)
 }
 
 #[cfg(test)]
@@ -66,7 +61,7 @@ mod tests {
     use futures::FutureExt as _;
 
     use super::*;
-    use crate::raft::types::Vote;
+    use crate::base::types::Vote;
 
     #[test]
     fn candidate_that_never_wins_costs_one_round_per_term() {

@@ -2,11 +2,11 @@
 //! batched per peer, and enables the election timer of any follower that has lost contact with its leader.
 //!
 //! openraft runs the election itself, with pre-vote. The other parts are:
-//! - timeouts and options: `raft_config` in [`crate::host`];
+//! - timeouts and options: [`crate::raft::config`];
 //! - which replicas may campaign: [`crate::Replica::update_candidacy`];
-//! - vote requests: sent by [`crate::raft::network`], handled by [`crate::transport::server`];
+//! - vote requests: sent by [`crate::raft::network`], handled by [`crate::peer_service`];
 //! - which of two simultaneous candidates continues: [`crate::raft::candidates`];
-//! - an early election when the leader's process has ended: [`crate::raft::failover`];
+//! - an early election when the leader's process has ended: [`crate::host::failover`];
 //! - leadership transfer: [`crate::Replica::step_down`] at shutdown, [`crate::cluster::membership`] for placement.
 //!
 //! openraft's per-replica timer fires five times per heartbeat and would dominate an idle node's CPU use. It is
@@ -19,31 +19,8 @@ use futures::FutureExt as _;
 use tokio::task::unconstrained;
 use tokio::time::{MissedTickBehavior, interval};
 
+use crate::base::timings::Timings;
 use crate::raft::state_machine::Raft;
-
-/// A voter counts as alive if it acknowledged a heartbeat within this time.
-pub(crate) const ALIVE_WITHIN: Duration = Duration::from_secs(1);
-
-/// Heartbeat interval and election timeout range.
-#[derive(Debug, Clone, Copy)]
-pub struct Timings {
-    pub heartbeat_ms: u64,
-    pub election_min_ms: u64,
-    pub election_max_ms: u64,
-}
-
-impl Timings {
-    /// How long a leader waits for the response to a heartbeat. openraft needs it below the minimum election timeout.
-    pub(crate) fn heartbeat_timeout_ms(&self) -> u64 {
-        self.heartbeat_ms.max(self.election_min_ms * 4 / 5)
-    }
-
-    /// The longest round trip between nodes at which a leader keeps its quorum. Heartbeats to one follower do not
-    /// overlap, so the lease, and the time within which a voter counts as alive, must span two round trips.
-    pub(crate) fn round_trip_max(&self) -> Duration {
-        Duration::from_millis(self.heartbeat_timeout_ms().min(self.election_max_ms / 2)).min(ALIVE_WITHIN / 2)
-    }
-}
 
 /// Decides when one replica needs openraft's election timer.
 #[derive(Debug, Default)]

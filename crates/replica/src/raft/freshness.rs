@@ -1,9 +1,13 @@
 //! Tracks a follower's staleness: the time since the latest append whose commit index it has applied. openraft does not
-//! expose this, so the peer server records each append.
+//! expose this, so the peer service records each append.
+//!
+//! An append counts from the time at which a quorum last acknowledged its leader, not from its arrival. An isolated
+//! leader therefore cannot make its followers look fresh.
 
 use std::collections::VecDeque;
 
 use kindred_core::env::Env;
+use kindred_core::mutant;
 use parking_lot::Mutex;
 
 /// Limit on appends whose commit index is not applied yet. When full, a new one replaces the newest.
@@ -49,11 +53,9 @@ impl Freshness {
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         let mut appends = self.appends.lock();
         appends.advance(applied_index);
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("follower-age-halved") {
-            return appends.fresh_at_ms.map(|at_ms| self.now_ms().saturating_sub(at_ms) / 2);
-        }
-        appends.fresh_at_ms.map(|at_ms| self.env.clock.monotonic_ms().saturating_sub(at_ms))
+        let age_ms = appends.fresh_at_ms.map(|at_ms| self.now_ms().saturating_sub(at_ms));
+        mutant!(let age_ms = crate::mutants::halve_follower_age(age_ms));
+        age_ms
     }
 }
 

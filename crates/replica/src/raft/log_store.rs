@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kindred_core::id::ShardId;
+use kindred_core::mutant;
 use kindred_store::codec;
 use kindred_store::engine::{self, Batch, Column, Engine, Write};
 use kindred_store::keys::{self, MetaKey};
@@ -20,14 +21,14 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::sync::Notify;
 
+use crate::base::codec::{Compact, entry_bytes};
+use crate::base::types::{LogEntry, LogId, Types, Vote};
 use crate::error::{Error, to_io_error};
 use crate::failpoints::{APPENDED, LinkFailpoints, SYNCED};
-use crate::raft::codec::{Compact, entry_bytes};
-use crate::raft::meta::{put_meta, read_meta};
 use crate::raft::purge::EntrySizes;
-use crate::raft::types::{LogEntry, LogId, Types, Vote};
 use crate::state::StorageContext;
 use crate::state::health::Health;
+use crate::state::meta::{put_meta, read_meta};
 
 /// Size of the in-memory tail that serves slightly lagging followers. Entries not yet durable may exceed it.
 const TAIL_ENTRIES_MAX: usize = 4_096;
@@ -105,8 +106,7 @@ impl LogStore {
     pub fn open(context: StorageContext, shard: ShardId) -> Result<Self, Error> {
         let StorageContext { engine, log_writer, health, failpoints, .. } = context;
         let writer = log_writer.chained();
-        #[cfg(kindred_mutants)]
-        let writer = if kindred_core::mutants::is("append-behind-a-full-disk") { log_writer } else { writer };
+        mutant!(let writer = crate::mutants::unchain_log_writer(writer, log_writer));
         let purged: Option<LogId> = read_meta(engine.as_ref(), shard, MetaKey::Purged)?;
         let last = last_log_id(engine.as_ref(), shard)?;
         let state = State {
@@ -284,11 +284,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote) -> io::Result<()> {
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("vote-rides-on-append") {
-            self.lock().vote = Some(*vote);
-            return Ok(());
-        }
+        mutant! { if crate::mutants::keep_vote_in_memory(|| self.lock().vote = Some(*vote)) { return Ok(()) } }
         self.write(vec![self.put_meta(MetaKey::Vote, vote)]).await?;
         self.lock().vote = Some(*vote);
         Ok(())
@@ -319,10 +315,7 @@ impl RaftLogStorage<Types> for LogStore {
                 batch.push(Write::Put(Column::Log, keys::log(self.0.shard, entry.log_id.index), encode_entry(&entry)));
                 state.push(entry);
             }
-            #[cfg(kindred_mutants)]
-            if let (true, Some(vote)) = (kindred_core::mutants::is("vote-rides-on-append"), &state.vote) {
-                batch.push(self.put_meta(MetaKey::Vote, vote));
-            }
+            mutant!(batch.extend(crate::mutants::vote_with_append(self.0.shard, state.vote)));
             if let Some(committed) = &state.committed {
                 batch.push(self.put_meta(MetaKey::Committed, committed));
             }

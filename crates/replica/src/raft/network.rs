@@ -18,22 +18,23 @@ use openraft::raft::{
 use openraft::{Instant as _, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
 use tokio::time::sleep;
 
-use crate::raft::append_stream::AppendStream;
-use crate::raft::candidates::Withdrawals;
-use crate::raft::codec::{
+use crate::base::codec::{
     AppendResult, Compact, Malformed, append_bytes, decode_append_result, decode_transfer_result,
 };
+use crate::base::types::{Member, Types, Vote};
+use crate::raft::append_stream::AppendStream;
+use crate::raft::candidates::Withdrawals;
 use crate::raft::snapshot::send_snapshot;
-use crate::raft::snapshot_data::{Snapshot, SnapshotData};
 use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::raft::state_machine::Raft;
-use crate::raft::types::{Member, Types, Vote};
+use crate::state::snapshot_data::{Snapshot, SnapshotData};
 use crate::transport::client::{CallError, ERROR_DELAY, PeerConnection, PeerPool, PendingCall};
 use crate::transport::frames::{Frame, Kind};
 
 pub(super) type RpcError = RPCError<Types>;
 
-/// Lower bound for append timeouts, so that an idle stream does not time out (docs/design/replication.md).
+/// Lower bound for the timeout of an append. openraft's own is as short as its heartbeat interval, but the response to
+/// an append also waits for the follower's disk.
 const APPEND_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// Creates the RPC clients of one replica.
@@ -158,7 +159,7 @@ impl RaftClient {
         self.raft.get().and_then(leader_age_ms)
     }
 
-    pub(super) fn may_hold_commits(&self) -> bool {
+    pub(super) fn may_defer_commits(&self) -> bool {
         self.peers.cluster_version() >= ClusterVersion::DEFERRED_COMMITS
     }
 
@@ -242,6 +243,8 @@ impl RaftNetworkV2<Types> for RaftClient {
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
+        // The stream is returned before its first request arrives. Otherwise an idle stream would exceed openraft's
+        // timeout for this call, and replication would stall while heartbeats continue.
         let client: &'s Self = self;
         let responses: BoxStream<'s, _> = if client.append_kind == Kind::Heartbeat {
             Box::pin(input.then(move |request| client.heartbeat(request)))

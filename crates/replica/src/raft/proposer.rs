@@ -1,5 +1,8 @@
 //! The leader's write path. Queued commands are batched into one entry and encoded once. Each shard has one entry in
 //! flight, so batches grow with load.
+//!
+//! An entry has a fixed cost on every replica: frames, task wake-ups and a sync. More entries in flight would cost more
+//! CPU than the idle time that they save.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,6 +12,7 @@ use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, HANDOFF_REFERENCE_BYTES_MAX};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::migration::slots::SlotMigrationStep;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Entry, Invocation};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_store::codec::encode_entry;
@@ -18,12 +22,12 @@ use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
-use crate::cluster::identity::Identity;
+use crate::base::types::{Data, Types};
 use crate::error::{NO_LEADER, RequestError};
 use crate::failpoints::{ANSWERED, PROPOSED};
+use crate::identity::Identity;
 use crate::raft::network::leader_age_ms;
 use crate::raft::state_machine::Raft;
-use crate::raft::types::{Data, Types};
 use crate::state::State;
 
 /// A batch of this size shares the fixed cost of an entry well enough, so it is proposed without yielding.
@@ -161,13 +165,7 @@ impl Proposer {
             Some((before, at_ms)) if before == term => now_ms.saturating_sub(at_ms),
             _ => 0,
         };
-        #[cfg(kindred_mutants)]
-        let elapsed_ms = match self.previous_wall_ms.replace(self.env.clock.wall_ms()) {
-            Some(before_ms) if kindred_core::mutants::is("apply-uncapped-wall") => {
-                self.env.clock.wall_ms().saturating_sub(before_ms)
-            }
-            _ => elapsed_ms,
-        };
+        mutant!(let elapsed_ms = crate::mutants::use_wall_clock(elapsed_ms, &mut self.previous_wall_ms, &self.env));
         self.previous = Some((term, now_ms));
         Some(Entry {
             elapsed_ms,

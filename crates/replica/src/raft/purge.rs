@@ -1,4 +1,6 @@
-//! Decides when a replica deletes the oldest entries of its log. Each replica decides for itself.
+//! Decides when a replica deletes the oldest entries of its log. Each replica decides for itself, from the positions
+//! that the other members report. A follower therefore keeps what another member lacks, and can supply it after an
+//! election. openraft's own policy counts only entries, whatever their size, so it is turned off.
 //!
 //! Only applied entries are purged, and openraft enforces that too. A purge that comes too early therefore costs a
 //! lagging member a snapshot, but never an entry.
@@ -7,12 +9,14 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_core::id::ShardId;
 use openraft::async_runtime::WatchReceiver as _;
 use tokio::time::timeout;
 
 use crate::raft::log_store::LogStore;
 use crate::raft::snapshot_throttle::SnapshotThrottle;
-use crate::replica::Replica;
+use crate::raft::state_machine::Raft;
+use crate::state::State;
 use crate::transport::client::PeerPool;
 
 /// The newest entries that a log keeps although every member has them.
@@ -22,7 +26,7 @@ const LAGGING_FACTOR: u64 = 512;
 /// A small limit on entries lowers [`RETAINED_BYTES`] to this much per entry, so that simulations reach both limits.
 const RETAINED_BYTES_PER_ENTRY: u64 = 64;
 /// The most that a log keeps for a member that is receiving a snapshot.
-const HELD_BYTES_MAX: u64 = 4 << 30;
+const PINNED_BYTES_MAX: u64 = 4 << 30;
 /// Peers report their log positions about as often.
 const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -110,50 +114,54 @@ impl EntrySizes {
     }
 }
 
-/// Purges the replica's log until aborted.
-pub(crate) async fn run(
-    replica: Arc<Replica>,
-    log: LogStore,
-    (peers, snapshots): (Arc<PeerPool>, Arc<SnapshotThrottle>),
-    retention: Retention,
-) {
-    // A leader postpones a purge while it sends the entries, so the log can start earlier than this.
-    let mut first = 0;
-    loop {
-        first = first.max(log.first_index());
-        let full_at = retention.full_at(first).max(log.last_index() + 1);
-        let _ = timeout(INTERVAL, log.wait_for_index(full_at)).await;
-        first = first.max(log.first_index());
-        let (range, applied) = ((first, log.last_index()), replica.state.applied_index());
-        let replicated = replicated_index(&replica, &peers);
-        let held = snapshots.held_index(replica.shard().0);
-        let point = log.with_sizes(|sizes| {
-            let limit = held.map_or(u64::MAX, |held| held.max(sizes.keeping(HELD_BYTES_MAX).unwrap_or(0)));
-            retention.purge_point(sizes, range, applied.min(limit), replicated)
-        });
-        if let Some(index) = point
-            && timeout(INTERVAL, purge(&replica, index)).await == Ok(true)
-        {
-            first = index + 1;
+/// Purges the logs of a node's replicas.
+pub(crate) struct Purger {
+    pub(crate) peers: Arc<PeerPool>,
+    pub(crate) snapshots: Arc<SnapshotThrottle>,
+    pub(crate) retention: Retention,
+}
+
+impl Purger {
+    /// Purges the replica's log until aborted.
+    pub(crate) async fn run(&self, raft: &Raft, state: &State, log: LogStore) {
+        // A leader postpones a purge while it sends the entries, so the log can start earlier than this.
+        let mut first = 0;
+        loop {
+            first = first.max(log.first_index());
+            let full_at = self.retention.full_at(first).max(log.last_index() + 1);
+            let _ = timeout(INTERVAL, log.wait_for_index(full_at)).await;
+            first = first.max(log.first_index());
+            let (range, applied) = ((first, log.last_index()), state.applied_index());
+            let replicated = replicated_index(raft, state.shard, &self.peers);
+            let pinned = self.snapshots.pinned_index(state.shard.0);
+            let point = log.with_sizes(|sizes| {
+                let limit = pinned.map_or(u64::MAX, |pinned| pinned.max(sizes.keeping(PINNED_BYTES_MAX).unwrap_or(0)));
+                self.retention.purge_point(sizes, range, applied.min(limit), replicated)
+            });
+            if let Some(index) = point
+                && timeout(INTERVAL, purge(raft, index)).await == Ok(true)
+            {
+                first = index + 1;
+            }
         }
     }
 }
 
 /// The highest index that every other member reports as durable. One that is unreachable or sends no reports has none.
-fn replicated_index(replica: &Replica, peers: &PeerPool) -> u64 {
-    let stored = replica.raft.metrics().borrow_watched().membership_config.clone();
-    let others = stored.membership().nodes().filter(|(id, _)| **id != replica.id);
+fn replicated_index(raft: &Raft, shard: ShardId, peers: &PeerPool) -> u64 {
+    let stored = raft.metrics().borrow_watched().membership_config.clone();
+    let others = stored.membership().nodes().filter(|(id, _)| **id != *raft.node_id());
     let durable = others.map(|(id, member)| {
-        let report = peers.get(&member.name).and_then(|peer| peer.replica_report(replica.shard()));
+        let report = peers.get(&member.name).and_then(|peer| peer.replica_report(shard));
         report.filter(|report| report.replica == *id).map_or(0, |report| report.durable_index)
     });
     durable.min().unwrap_or(u64::MAX)
 }
 
 /// Has openraft purge through `index`, which it does only behind a snapshot. Building one just notes the applied index.
-async fn purge(replica: &Replica, index: u64) -> bool {
-    let mut metrics = replica.raft.metrics();
-    if replica.raft.trigger().snapshot().await.is_err() {
+async fn purge(raft: &Raft, index: u64) -> bool {
+    let mut metrics = raft.metrics();
+    if raft.trigger().snapshot().await.is_err() {
         return false;
     }
     while metrics.borrow_watched().snapshot.is_none_or(|id| id.index < index) {
@@ -161,5 +169,5 @@ async fn purge(replica: &Replica, index: u64) -> bool {
             return false;
         }
     }
-    replica.raft.trigger().purge_log(index).await.is_ok()
+    raft.trigger().purge_log(index).await.is_ok()
 }

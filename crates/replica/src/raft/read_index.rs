@@ -1,13 +1,17 @@
 //! Shares one ReadIndex round among all waiting reads of a shard. A task runs the rounds, so a read that is cancelled
 //! or no longer polled delays no other.
 //!
-//! **Invariant:** a read is answered only by a round that started after the read arrived (I19).
+//! ReadIndex trusts no clock, unlike a lease.
+//!
+//! **Invariant:** a read is answered only by a round that started after the read arrived (I19). The acknowledgements of
+//! a round in flight may predate a write that a newer leader completed before the read arrived.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
+use kindred_core::mutant;
 use openraft::ReadPolicy;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
@@ -65,14 +69,7 @@ where
     loop {
         let mut waiters = Vec::new();
         let may_start = rounds.is_empty() || overdue.is_elapsed();
-        #[cfg(kindred_mutants)]
-        if !rounds.is_empty() && kindred_core::mutants::is("read-joins-round-in-flight") {
-            if let Some((result, finished)) = rounds.next().await {
-                notify(finished, result);
-                notify(std::iter::from_fn(|| queue.try_recv().ok()).collect(), result);
-            }
-            continue;
-        }
+        mutant! { if crate::mutants::join_round_in_flight(&mut rounds, &mut queue).await { continue } }
         tokio::select! {
             biased;
             Some((result, finished)) = rounds.next() => notify(finished, result),

@@ -1,5 +1,6 @@
 //! Snapshot transfer. The shard's key range is sent in checksummed, acknowledged chunks, so a broken connection costs
 //! only one chunk. The receiver stages them beside its live state and switches over in one write.
+//! One batch would need the whole shard in memory, and ingesting SST files would bypass the write-ahead log.
 //!
 //! ```text
 //! chunk    = vote ‖ meta (4 + n) ‖ snapshot (8) ‖ sequence (4) ‖ last (1) ‖ pairs (4) × pair
@@ -19,12 +20,12 @@ use parking_lot::Mutex;
 use rand::Rng as _;
 use tokio::time::sleep;
 
-use crate::raft::codec::{Compact, Malformed};
-use crate::raft::snapshot_data::{Cursor, Snapshot, SnapshotData};
+use crate::base::codec::{Compact, Malformed};
+use crate::base::types::{SnapshotMeta, Types, Vote};
 use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::raft::state_machine::Raft;
-use crate::raft::types::{SnapshotMeta, Types, Vote};
 use crate::state::State;
+use crate::state::snapshot_data::{Cursor, Snapshot, SnapshotData};
 use crate::transport::client::{CallError, ERROR_DELAY, PeerConnection};
 use crate::transport::frames::{Failure, Frame, Kind, PeerError};
 
@@ -117,7 +118,7 @@ pub async fn send_snapshot(
     vote: Vote,
     snapshot: Snapshot,
 ) -> Result<Vote, StreamingError<Types>> {
-    let id = crate::raft::runtime::Runtime::thread_rng().next_u64();
+    let id = crate::base::runtime::Runtime::thread_rng().next_u64();
     let mut cursor = Cursor::default();
     let (mut sequence, mut large) = (0, None);
     loop {

@@ -24,10 +24,10 @@ pub struct SnapshotThrottle {
     /// When the bytes sent so far are within the rate.
     next_send: Mutex<Instant>,
     permits: Semaphore,
-    holds: Mutex<BTreeMap<Receiver, LogHold>>,
+    pins: Mutex<BTreeMap<Receiver, LogPin>>,
 }
 
-struct LogHold {
+struct LogPin {
     /// The snapshot's last entry.
     index: u64,
     /// `None` while the snapshot is queued or being sent.
@@ -47,7 +47,7 @@ impl SnapshotThrottle {
             bytes_per_second: bytes_per_second.max(1),
             next_send: Mutex::new(Instant::now()),
             permits: Semaphore::new(LARGE_SNAPSHOTS_MAX),
-            holds: Mutex::default(),
+            pins: Mutex::default(),
         }
     }
 
@@ -71,7 +71,7 @@ impl SnapshotThrottle {
     /// Keeps the shard's log after `index`, and waits for the snapshot's turn. A voter does not wait, because its
     /// shard's quorum may depend on it.
     pub(crate) async fn begin_large(&self, receiver: Receiver, index: u64, is_voter: bool) -> LargeSnapshot<'_> {
-        self.holds.lock().insert(receiver, LogHold { index, until: None });
+        self.pins.lock().insert(receiver, LogPin { index, until: None });
         let mut large = LargeSnapshot { throttle: self, receiver, permit: None };
         if !is_voter {
             // The semaphore is never closed.
@@ -81,17 +81,17 @@ impl SnapshotThrottle {
     }
 
     /// The highest log index that the shard may purge without a receiver needing a second snapshot.
-    pub(crate) fn held_index(&self, shard: u32) -> Option<u64> {
-        let mut holds = self.holds.lock();
-        holds.retain(|_, hold| hold.until.is_none_or(|until| Instant::now() < until));
-        holds.range((shard, 0)..=(shard, u64::MAX)).map(|(_, hold)| hold.index).min()
+    pub(crate) fn pinned_index(&self, shard: u32) -> Option<u64> {
+        let mut pins = self.pins.lock();
+        pins.retain(|_, pin| pin.until.is_none_or(|until| Instant::now() < until));
+        pins.range((shard, 0)..=(shard, u64::MAX)).map(|(_, pin)| pin.index).min()
     }
 }
 
 impl Drop for LargeSnapshot<'_> {
     fn drop(&mut self) {
-        if let Some(hold) = self.throttle.holds.lock().get_mut(&self.receiver) {
-            hold.until = Some(Instant::now() + CATCH_UP);
+        if let Some(pin) = self.throttle.pins.lock().get_mut(&self.receiver) {
+            pin.until = Some(Instant::now() + CATCH_UP);
         }
     }
 }
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn large_snapshots_queue_and_hold_the_log_until_after_they_end() {
+    async fn large_snapshots_queue_and_pin_the_log_until_after_they_end() {
         let throttle = SnapshotThrottle::new(1_000);
         let (first, second) =
             (throttle.begin_large((7, 1), 30, false).await, throttle.begin_large((7, 2), 20, false).await);
@@ -127,9 +127,9 @@ mod tests {
         assert!(throttle.begin_large((8, 2), 5, true).now_or_never().is_some(), "a voter skips the queue");
         drop(second);
         assert!(throttle.begin_large((8, 1), 5, false).now_or_never().is_some());
-        assert_eq!([7, 9].map(|shard| throttle.held_index(shard)), [Some(20), None]);
+        assert_eq!([7, 9].map(|shard| throttle.pinned_index(shard)), [Some(20), None]);
         sleep(CATCH_UP).await;
-        assert_eq!([7, 8].map(|shard| throttle.held_index(shard)), [Some(30), None]);
+        assert_eq!([7, 8].map(|shard| throttle.pinned_index(shard)), [Some(30), None]);
         drop(first);
     }
 }

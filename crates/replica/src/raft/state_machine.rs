@@ -5,17 +5,18 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _};
+use kindred_core::mutant;
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::state::ApplyResult;
 use kindred_store::codec::decode_entry;
 use openraft::storage::{EntryResponder, RaftSnapshotBuilder, RaftStateMachine};
 use openraft::{EntryPayload, OptionalSend};
 
+use crate::base::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
 use crate::error::{Error, to_io_error};
 use crate::failpoints::APPLIED;
 use crate::raft::log_store::LogStore;
-use crate::raft::snapshot_data::{Snapshot, SnapshotData};
-use crate::raft::types::{LogEntry, LogId, Replies, SnapshotMeta, StoredMembership, Types};
+use crate::state::snapshot_data::{Snapshot, SnapshotData};
 use crate::state::{EntryChanges, State, StateSnapshot};
 
 /// Applying an entry of this size takes about as long as a sync.
@@ -63,7 +64,7 @@ impl StateMachine {
             }
         }
         self.state.commit(change)?;
-        if let Some(observer) = self.state.observer.get().filter(|_| !events.is_empty()) {
+        if let Some(observer) = self.state.context.observer.get().filter(|_| !events.is_empty()) {
             observer.applied(self.state.shard, &events, is_proposer);
         }
         Ok(replies)
@@ -72,8 +73,7 @@ impl StateMachine {
     /// Computes an entry's changes and replies. Catches panics, so that a broken invariant stops only this replica.
     fn apply_commands(&self, data: &bytes::Bytes, log_index: u64) -> Result<ApplyResult, Error> {
         let entry = decode_entry(data)?;
-        #[cfg(kindred_mutants)]
-        let entry = self.state.mutant_restamp(entry);
+        mutant!(let entry = crate::mutants::restamp(&self.state, entry));
         let applied = self
             .state
             .read(|view, _| catch_unwind(AssertUnwindSafe(|| apply(view, &entry, log_index, self.state.region))));

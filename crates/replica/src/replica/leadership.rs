@@ -3,13 +3,16 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use kindred_core::mutant;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
+use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::time::timeout;
 
-use super::Replica;
-use crate::raft::election::ALIVE_WITHIN;
-use crate::raft::types::Member;
+use crate::base::timings::ALIVE_WITHIN;
+use crate::base::types::{Member, Membership, Types};
+use crate::raft::candidates::is_better;
+use crate::replica::Replica;
 use crate::transport::client::{CallError, PeerPool};
 use crate::transport::frames::{Frame, Kind};
 
@@ -34,10 +37,7 @@ impl Replica {
 
     /// Whether this node is so low on disk space that it avoids leading.
     pub(crate) fn is_short_of_disk(&self) -> bool {
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("leader-keeps-a-full-disk") {
-            return false;
-        }
+        mutant! { if crate::mutants::leads_with_full_disk() { return false } }
         self.disk_space.is_low()
     }
 
@@ -57,12 +57,39 @@ impl Replica {
         !self.is_stepping_down() && self.may_lead() && !self.is_short_of_disk()
     }
 
+    /// Sends a heartbeat if this replica leads, and otherwise advances its election timer.
+    pub(crate) fn tick(&self, quiet_ticks: u32) {
+        let leads = self.is_leader();
+        self.election_timer.tick(&self.raft, leads, quiet_ticks);
+        if leads {
+            self.record_leader_age();
+        }
+    }
+
     /// Enables or disables campaigning. A replica that lacks the region keys or disk space campaigns only if the shard
     /// `is_leaderless`, since it may be the only one with an up-to-date log. It then catches the others up and
     /// transfers leadership ([`crate::cluster::membership`]).
     pub fn update_candidacy(&self, is_leaderless: bool) {
         let campaigns = self.wants_to_lead() || (is_leaderless && !self.is_stepping_down());
         self.raft.runtime_config().elect(campaigns);
+    }
+
+    /// Whether the sender of `request` is a better candidate than this replica, whose response is `own`.
+    pub(crate) fn is_outranked(
+        &self,
+        membership: &Membership,
+        request: &VoteRequest<Types>,
+        own: &VoteResponse<Types>,
+    ) -> bool {
+        is_better(self.id, self.home, membership, request, own)
+    }
+
+    /// Withdraws this replica's pre-votes in flight if its `response` grants `request` to a better candidate.
+    pub(crate) fn on_pre_vote(&self, request: &VoteRequest<Types>, response: &VoteResponse<Types>) {
+        let stored = self.raft.metrics().borrow_watched().membership_config.clone();
+        if response.vote_granted && self.is_outranked(stored.membership(), request, response) {
+            self.withdrawals.withdraw(request.vote.leader_id.term);
+        }
     }
 
     /// Transfers leadership to the first of these voters that is alive, caught up and willing. False if there is none.
@@ -147,15 +174,5 @@ impl Replica {
             true
         };
         timeout(time_limit, elected).await.unwrap_or(false)
-    }
-
-    /// Mutant: a read lease measured from when responses arrived instead of when requests were sent.
-    #[cfg(kindred_mutants)]
-    pub(super) fn mutant_has_lease_from_replies(&self) -> bool {
-        let lease = Duration::from_millis(self.raft.config().election_timeout_max);
-        let followed_at = |c: &Candidate| self.peers.get(&c.member.name)?.append_acked_at(self.shard().0);
-        let candidates = self.candidates();
-        let follows = |c: &&Candidate| c.id == self.id || followed_at(c).is_some_and(|at| at.elapsed() < lease);
-        candidates.iter().filter(follows).count() * 2 > candidates.len()
     }
 }

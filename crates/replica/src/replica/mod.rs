@@ -1,6 +1,12 @@
 //! One replica of one shard: submissions, reads and staleness.
 
+pub(crate) mod batch_verifier;
+pub(crate) mod disk_space;
+pub(crate) mod internal;
+pub(crate) mod join_queue;
+pub(crate) mod keyring;
 mod leadership;
+mod verified;
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -12,6 +18,7 @@ use kindred_core::env::Env;
 use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_core::limits::{PROPOSALS_QUEUED_MAX, PROPOSE_WITHIN_MS_MAX, TICK_INTERVAL_MS};
 use kindred_core::model::Rejection;
+use kindred_core::mutant;
 use kindred_core::state_machine::authenticate::{AuthenticationContext, examine};
 use kindred_core::state_machine::command::{Command, Invocation, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
@@ -24,12 +31,8 @@ use openraft::async_runtime::WatchReceiver as _;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, timeout_at};
 
-use crate::cluster::identity::Identity;
-use crate::cluster::membership::JoinQueue;
 use crate::error::{Error, NO_LEADER, RequestError};
-use crate::host::batch_verifier::BatchVerifier;
-use crate::host::disk_space::DiskSpace;
-use crate::host::region_keys::Keyring;
+use crate::identity::Identity;
 use crate::raft::candidates::Withdrawals;
 use crate::raft::election::ElectionTimer;
 use crate::raft::freshness::Freshness;
@@ -39,9 +42,11 @@ use crate::raft::proposer::{Proposal, Proposer};
 use crate::raft::read_index::{ReadIndex, Unconfirmed};
 use crate::raft::snapshot::SnapshotReceiver;
 use crate::raft::state_machine::{Raft, StateMachine};
+use crate::replica::batch_verifier::BatchVerifier;
+use crate::replica::disk_space::DiskSpace;
+use crate::replica::join_queue::JoinQueue;
+use crate::replica::keyring::Keyring;
 use crate::state::State;
-#[cfg(kindred_mutants)]
-use crate::transport::client::PeerPool;
 
 /// A proposal that has not committed this long after its deadline is reported as having an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -55,12 +60,13 @@ pub struct Replica {
     pub state: Arc<State>,
     pub freshness: Freshness,
     pub election_timer: ElectionTimer,
-    pub(crate) withdrawals: Withdrawals,
+    withdrawals: Withdrawals,
     pub snapshot_receiver: SnapshotReceiver,
     pub(crate) join_queue: JoinQueue,
     home: Option<RegionIndex>,
     stepping_down: AtomicBool,
-    /// Throttles bulk session reads, since one ReadIndex round wakes all waiters at once.
+    /// Throttles bulk session reads, since one ReadIndex round wakes all waiters at once. They could delay
+    /// heartbeats for long enough to cause an election.
     bulk_throttle: BulkThrottle,
     cluster: ClusterId,
     keyring: Arc<Keyring>,
@@ -71,14 +77,12 @@ pub struct Replica {
     proposer: tokio::task::JoinHandle<()>,
     verifier: BatchVerifier,
     #[cfg(kindred_mutants)]
-    confirmed: parking_lot::Mutex<Option<Instant>>,
-    #[cfg(kindred_mutants)]
-    peers: Arc<PeerPool>,
+    lease: crate::mutants::ReadLease,
 }
 
 pub struct ReplicaParts {
     pub id: u64,
-    /// The shard's home region; `None` for the directory shard.
+    /// The shard's home region; `None` for the metadata shard and the directory shards.
     pub home: Option<RegionIndex>,
     pub cluster: ClusterId,
     pub(crate) keyring: Arc<Keyring>,
@@ -93,8 +97,7 @@ pub struct ReplicaParts {
 impl Replica {
     pub async fn start(parts: ReplicaParts, config: Arc<openraft::Config>, network: Network) -> Result<Self, Error> {
         let machine = StateMachine::new(parts.state.clone(), parts.log.clone());
-        #[cfg(kindred_mutants)]
-        let peers = network.peers.clone();
+        mutant!(let lease = crate::mutants::ReadLease::new(network.peers.clone()));
         let (raft_cell, is_proposing) = (network.raft.clone(), network.is_proposing.clone());
         let withdrawals = network.withdrawals.clone();
         let started = Raft::new(parts.id, config, network, parts.log, machine).await;
@@ -124,9 +127,7 @@ impl Replica {
             proposer: tokio::spawn(proposer.run(queue)),
             verifier: parts.verifier,
             #[cfg(kindred_mutants)]
-            confirmed: parking_lot::Mutex::default(),
-            #[cfg(kindred_mutants)]
-            peers,
+            lease,
         })
     }
 
@@ -134,7 +135,7 @@ impl Replica {
         self.state.shard
     }
 
-    /// The shard's home region; `None` for the directory shard.
+    /// The shard's home region; `None` for the metadata shard and the directory shards.
     pub fn home(&self) -> Option<RegionIndex> {
         self.home
     }
@@ -227,7 +228,7 @@ impl Replica {
             }
         };
         // Internal commands bypass this check, because ticks are what frees space.
-        if !self.disk_space.admits(&invocation.command) {
+        if !self.disk_space.has_room_for(&invocation.command) {
             return Err(ShardError::DiskFull.into());
         }
         let span = self.span("raft commit");
@@ -315,34 +316,13 @@ impl Replica {
 
     /// ReadIndex: confirms that this replica is the leader and has applied everything committed before the call.
     pub async fn read_index(&self) -> Result<(), RequestError> {
-        #[cfg(kindred_mutants)]
-        if self.mutant_skips_read_index() {
-            return Ok(());
-        }
+        mutant! { if self.lease.skips_read_index(self) { return Ok(()) } }
         self.read_index.confirm().await.map_err(|error| match error {
             Unconfirmed::NotLeader => self.not_leader(),
             Unconfirmed::Unavailable => NO_LEADER.into(),
         })?;
-        #[cfg(kindred_mutants)]
-        self.confirmed.lock().replace(Instant::now());
+        mutant!(self.lease.record_confirmation());
         Ok(())
-    }
-
-    #[cfg(kindred_mutants)]
-    fn mutant_skips_read_index(&self) -> bool {
-        let before = *self.confirmed.lock();
-        let is_recent = before.is_some_and(|at| at.elapsed() < Duration::from_secs(5));
-        let trusts = kindred_core::mutants::is("read-from-role")
-            || (kindred_core::mutants::is("read-index-reused") && is_recent)
-            || (kindred_core::mutants::is("lease-read-in-transfer") && self.mutant_has_lease())
-            || (kindred_core::mutants::is("lease-from-reply") && self.mutant_has_lease_from_replies());
-        trusts && self.is_leader()
-    }
-
-    /// Mutant: a read lease that ignores leadership transfers.
-    #[cfg(kindred_mutants)]
-    fn mutant_has_lease(&self) -> bool {
-        leader_age_ms(&self.raft).is_some_and(|age_ms| age_ms < self.raft.config().election_timeout_max)
     }
 
     /// Answers a query after a ReadIndex round. Fails unless this replica is the leader.
@@ -369,8 +349,7 @@ impl Replica {
         let Some(age_ms) = self.age_ms() else {
             return Err(NO_LEADER.into());
         };
-        #[cfg(kindred_mutants)]
-        let age_ms = if self.is_leader() && kindred_core::mutants::is("leader-age-is-zero") { 0 } else { age_ms };
+        mutant!(let age_ms = crate::mutants::zero_leader_age(self, age_ms));
         self.run_query(query, age_ms)
     }
 
@@ -389,10 +368,9 @@ impl Replica {
         });
         let observed = self.ok_or_unavailable(result)?;
         Ok(match query {
-            Query::Sign { key, encrypted, message } => ReadResult {
-                answer: Answer::Signed(self.keyring.sign(self.home, (key, encrypted), message)),
-                ..observed
-            },
+            Query::Sign { key, encrypted, message } => {
+                ReadResult { answer: Answer::Signed(self.keyring.sign(self.home, key, encrypted, message)), ..observed }
+            }
             _ => observed,
         })
     }
@@ -419,7 +397,7 @@ impl Replica {
     }
 
     /// Records a leader's age, so that the replica still knows it after it has stopped leading.
-    pub(crate) fn record_leader_age(&self) {
+    fn record_leader_age(&self) {
         let now_ms = self.freshness.now_ms();
         if let Some(at_ms) = self.age_ms().and_then(|age_ms| now_ms.checked_sub(age_ms)) {
             let applied_index = self.state.applied_index();

@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, Digest, PublicKey, SessionId, TicketId};
 use kindred_core::model::{Account, Deletion, RevocationBatch, Stub, Ticket, TicketOutcome, TicketState, Tombstone};
+use kindred_core::mutant;
 use kindred_core::state_machine::outcome::OutboxItem;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Record, Timer, ValidationView, View};
 use kindred_store::state::StateView;
@@ -136,10 +137,7 @@ impl RecordCache {
     }
 
     fn evict_index(&self, namespace: Namespace, id: &AccountId) {
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("roll-outlives-a-change") {
-            return;
-        }
+        mutant! { if crate::mutants::keeps_stale_session_index() { return } }
         self.indexes.remove(&(namespace, id.clone()));
     }
 }

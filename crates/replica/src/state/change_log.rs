@@ -1,5 +1,5 @@
 //! The aggregates that a replica's latest entries touched, for the watchers on nodes that lack the shard. Also the
-//! payloads of KIND_CHANGES. The other side is [`crate::host::changes`].
+//! payloads of KIND_CHANGES. The other side is [`crate::routing::changes`].
 //!
 //! **Invariant:** a reply lists every change after the poll's cursor, or says that anything may have changed.
 
@@ -13,10 +13,10 @@ use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use crate::raft::codec::{Compact, Malformed, compact_struct, read_list, write_list};
+use crate::base::codec::{Compact, Malformed, compact_struct, read_list, write_list};
 
 /// How long a poll is held if nothing that it wants changes.
-pub(crate) const HOLD: Duration = Duration::from_secs(1);
+pub(crate) const LONG_POLL_WAIT: Duration = Duration::from_secs(1);
 /// Changes are recorded for this long after the latest poll.
 const RECORD_FOR: Duration = Duration::from_secs(5);
 /// Changes kept per replica.
@@ -79,10 +79,10 @@ struct Ring {
     /// `None` while nothing is recorded.
     polled_at: Option<Instant>,
     /// At most one poll per node.
-    held: BTreeMap<String, HeldPoll>,
+    waiting: BTreeMap<String, WaitingPoll>,
 }
 
-struct HeldPoll {
+struct WaitingPoll {
     wanted: Option<BTreeSet<ChangeKey>>,
     /// Dropping it ends the poll.
     _release: oneshot::Sender<()>,
@@ -94,7 +94,13 @@ fn is_wanted(wanted: Option<&BTreeSet<ChangeKey>>, key: ChangeKey) -> bool {
 
 impl Ring {
     fn at(applied_index: u64) -> Self {
-        Self { floor: applied_index, applied_index, changes: VecDeque::new(), polled_at: None, held: BTreeMap::new() }
+        Self {
+            floor: applied_index,
+            applied_index,
+            changes: VecDeque::new(),
+            polled_at: None,
+            waiting: BTreeMap::new(),
+        }
     }
 
     /// The changes after a cursor, if all of them are known.
@@ -124,7 +130,7 @@ impl ChangeLog {
                 ring.floor = oldest;
             }
             ring.changes.push_back((index, key));
-            ring.held.retain(|_, poll| !is_wanted(poll.wanted.as_ref(), key));
+            ring.waiting.retain(|_, poll| !is_wanted(poll.wanted.as_ref(), key));
         }
     }
 
@@ -133,19 +139,19 @@ impl ChangeLog {
         *self.0.lock() = Ring::at(applied_index);
     }
 
-    /// Waits for a wanted change after the cursor, for at most [`HOLD`]. Ends the caller's previous poll.
+    /// Waits for a wanted change after the cursor, for at most [`LONG_POLL_WAIT`]. Ends the caller's previous poll.
     pub(crate) async fn poll(&self, caller: &str, ChangesRequest { after, wanted }: ChangesRequest) -> ChangesReply {
         let (release, released) = oneshot::channel();
         {
             let mut ring = self.0.lock();
             ring.polled_at = Some(Instant::now());
             let is_due = ring.since(after).is_none_or(|mut keys| keys.any(|key| is_wanted(wanted.as_ref(), key)));
-            ring.held.insert(caller.to_owned(), HeldPoll { wanted, _release: release });
+            ring.waiting.insert(caller.to_owned(), WaitingPoll { wanted, _release: release });
             if is_due {
-                ring.held.remove(caller);
+                ring.waiting.remove(caller);
             }
         }
-        let _ = timeout(HOLD, released).await;
+        let _ = timeout(LONG_POLL_WAIT, released).await;
         let ring = self.0.lock();
         let changed = ring.since(after).map(Iterator::collect);
         ChangesReply { applied_index: ring.applied_index, changed }

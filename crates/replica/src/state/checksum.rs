@@ -1,20 +1,21 @@
 //! Checksums of a replica's whole state, computed in the background.
 //!
 //! Shard time is replicated, so all replicas pass each multiple of [`ROUND_MS`] at the same log entry. Each takes a
-//! snapshot there and hashes it. [`crate::host::divergence`] compares the results.
+//! snapshot there and hashes it. [`crate::lifecycle::divergence`] compares the results.
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::id::Digest;
+use kindred_core::id::{Digest, ShardId};
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
 use crate::error::Error;
-use crate::raft::snapshot_data::{Cursor, SnapshotData};
 use crate::state::size::SlotSizes;
+use crate::state::snapshot_data::{Cursor, SnapshotData};
 use crate::state::{State, StateSnapshot};
 
 /// Shard time between checksums of a small shard.
@@ -58,8 +59,12 @@ impl Checksums {
         self.schedule.lock().latest
     }
 
+    pub(super) fn owned_bytes(&self, shard: ShardId, map: &ShardMap) -> Option<u64> {
+        Some(self.schedule.lock().slot_sizes.as_mut()?.owned_by(shard, map))
+    }
+
     /// Starts a checksum if shard time has just entered a round in which this shard takes part.
-    pub(super) fn on_applied(&self, (before_ms, now_ms): (u64, u64), state: &State) {
+    pub(super) fn on_applied(&self, before_ms: u64, now_ms: u64, state: &State) {
         let round = now_ms / ROUND_MS;
         if round == before_ms / ROUND_MS {
             return;
@@ -73,14 +78,6 @@ impl Checksums {
             schedule.is_running = schedule.pending.is_some();
             self.wakeup.notify_one();
         }
-    }
-}
-
-impl State {
-    /// The bytes in the slots that the shard owns now, as of the latest checksum. `None` before the first.
-    pub(crate) fn bytes(&self) -> Option<u64> {
-        let map = self.shard_map.latest();
-        Some(self.checksums.schedule.lock().slot_sizes.as_mut()?.owned_by(self.shard, &map))
     }
 }
 

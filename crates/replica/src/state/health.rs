@@ -3,6 +3,8 @@
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kindred_core::mutant;
+
 use crate::error::Error;
 
 /// Whether a replica's data is corrupt, and whether its writes are blocked. Neither flag is ever cleared.
@@ -49,4 +51,13 @@ impl Health {
         }
         Ok(())
     }
+}
+
+/// The error for a replica that no longer has the entry at `index`, although it once had it on disk.
+pub(crate) fn log_went_backwards(index: u64) -> Result<(), Error> {
+    mutant! { if crate::mutants::accepts_older_copy() { return Ok(()) } }
+    Err(Error::Diverged(format!(
+        "its log has gone backwards and lacks entry {index}, which it had stored; the data directory was restored from \
+         an older copy, or the disk lost writes"
+    )))
 }

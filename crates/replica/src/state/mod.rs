@@ -4,10 +4,13 @@ pub mod cache;
 pub(crate) mod change_log;
 pub(crate) mod checksum;
 pub mod health;
+pub(crate) mod meta;
 pub(crate) mod release_tap;
 pub(crate) mod shard_map;
 mod size;
 pub(crate) mod slot_scan;
+pub(crate) mod snapshot_data;
+pub(crate) mod stored;
 pub mod timer_floor;
 pub(crate) mod watchers;
 
@@ -20,10 +23,9 @@ use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::env::Env;
 use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
+use kindred_core::mutant;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::state::{Change, Key, Record, Shard};
-#[cfg(kindred_mutants)]
-use kindred_core::state_machine::{command::Entry, query::Answer};
 use kindred_store::engine::{Batch, Column, Durability, Engine, Read, Write};
 use kindred_store::keys::{self, MetaKey};
 use kindred_store::log_writer::LogWriter;
@@ -32,15 +34,15 @@ use kindred_wire::routing::health::ObserverSlot;
 use parking_lot::{Mutex, RwLock};
 use tokio::sync::watch;
 
+use crate::base::codec::{Compact as _, compact_struct};
+use crate::base::types::{LogId, StoredMembership};
 use crate::error::Error;
 use crate::failpoints::LinkFailpoints;
-use crate::raft::codec::{Compact, compact_struct};
-use crate::raft::meta::{put_meta, read_meta};
-use crate::raft::types::{LogId, StoredMembership};
 use crate::state::cache::{CachedView, Namespace, RecordCache};
 use crate::state::change_log::ChangeLog;
 use crate::state::checksum::Checksums;
 use crate::state::health::Health;
+use crate::state::meta::{put_meta, read_meta};
 use crate::state::release_tap::ReleaseTap;
 use crate::state::shard_map::SharedShardMap;
 use crate::state::slot_scan::WriteTap;
@@ -53,27 +55,20 @@ pub const FIRST_GENERATION: u32 = 1;
 pub struct State {
     pub shard: ShardId,
     pub region: RegionIndex,
-    engine: Arc<dyn Engine>,
-    env: Env,
+    pub(crate) context: StorageContext,
     live: RwLock<LiveState>,
     watchers: Watchers<Aggregate>,
     pub(crate) change_log: ChangeLog,
     effects: watch::Sender<u64>,
     entries_applied: AtomicU64,
     has_suspensions: AtomicBool,
-    health: Arc<Health>,
-    log_writer: LogWriter,
-    records: Arc<RecordCache>,
-    failpoints: LinkFailpoints,
-    shard_map: SharedShardMap,
-    pub(crate) observer: ObserverSlot,
     write_tap: WriteTap,
     release_tap: ReleaseTap,
     pub(crate) checksums: Checksums,
     /// The next generation for staging a snapshot. Never reused within a process.
     next_generation: Mutex<u32>,
     #[cfg(kindred_mutants)]
-    before_latest: Mutex<Option<Box<dyn Read>>>,
+    late_label: crate::mutants::LateLabel,
 }
 
 pub struct StorageContext {
@@ -98,7 +93,7 @@ pub struct LiveState {
     pub time_ms: u64,
     /// Local monotonic time at which `time_ms` was applied.
     seen_at_ms: u64,
-    namespace: Namespace,
+    pub(crate) namespace: Namespace,
     pub(crate) timer_floor: TimerFloor,
 }
 
@@ -132,7 +127,7 @@ pub fn decode_membership(record: &Bytes) -> Option<StoredMembership> {
 impl State {
     /// Opens the shard's state and deletes leftovers of interrupted snapshots.
     pub fn open(context: StorageContext, shard: ShardId, region: RegionIndex) -> Result<Self, Error> {
-        let StorageContext { engine, log_writer, env, health, records, failpoints, shard_map, observer } = context;
+        let StorageContext { engine, env, records, shard_map, .. } = &context;
         let stored = read_meta::<AppliedMeta>(engine.as_ref(), shard, MetaKey::Applied)?;
         let (generation, applied, membership) = match stored {
             Some(stored) => (stored.generation, stored.applied, stored.membership),
@@ -146,50 +141,43 @@ impl State {
         });
         engine.commit(leftovers, Durability::Buffered)?;
         let Shard { time_ms, suspended_accounts, .. } =
-            load_shard(StateView::new(engine.as_ref(), shard, generation), &shard_map)?;
+            load_shard(StateView::new(engine.as_ref(), shard, generation), shard_map)?;
         let (seen_at_ms, namespace) = (env.clock.monotonic_ms(), records.new_namespace());
         let timer_floor = TimerFloor::default();
         let live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace, timer_floor };
         Ok(Self {
             shard,
             region,
-            engine,
-            env,
+            context,
             live: RwLock::new(live),
             watchers: Watchers::default(),
             change_log: ChangeLog::new(applied.map_or(0, |id| id.index)),
             effects: watch::Sender::new(0),
             entries_applied: AtomicU64::new(0),
             has_suspensions: AtomicBool::new(suspended_accounts > 0),
-            health,
-            log_writer,
-            records,
-            failpoints,
-            shard_map,
-            observer,
             write_tap: WriteTap::default(),
             release_tap: ReleaseTap::default(),
             checksums: Checksums::default(),
             next_generation: Mutex::new(generation + 1),
             #[cfg(kindred_mutants)]
-            before_latest: Mutex::default(),
+            late_label: Default::default(),
         })
     }
 
     pub fn failpoints(&self) -> &LinkFailpoints {
-        &self.failpoints
+        &self.context.failpoints
     }
 
     /// Runs `read` on a consistent view. This blocks applying entries, so keep it short.
     pub fn read<T>(&self, read: impl FnOnce(&CachedView<'_>, &LiveState) -> T) -> T {
         let live = self.live.read();
-        let stored = StateView::new(self.engine.as_ref(), self.shard, live.generation);
-        read(&CachedView::new(stored, &self.records, live.namespace, &live.timer_floor), &live)
+        let stored = StateView::new(self.context.engine.as_ref(), self.shard, live.generation);
+        read(&CachedView::new(stored, &self.context.records, live.namespace, &live.timer_floor), &live)
     }
 
     /// The shard time that an entry proposed now would get. Capped, so that an isolated replica does not run ahead.
     pub fn estimate_time_ms(&self, live: &LiveState) -> u64 {
-        let since_ms = self.env.clock.monotonic_ms().saturating_sub(live.seen_at_ms);
+        let since_ms = self.context.env.clock.monotonic_ms().saturating_sub(live.seen_at_ms);
         live.time_ms + since_ms.min(SHARD_TIME_STEP_MS_MAX)
     }
 
@@ -206,6 +194,11 @@ impl State {
     /// The number of entries applied since the process started.
     pub fn entries_applied(&self) -> u64 {
         self.entries_applied.load(Ordering::Relaxed)
+    }
+
+    /// The bytes in the slots that the shard owns now, as of the latest checksum. `None` before the first.
+    pub(crate) fn bytes(&self) -> Option<u64> {
+        self.checksums.owned_bytes(self.shard, &self.context.shard_map.latest())
     }
 
     /// Whether the shard holds suspensions for accounts of other regions.
@@ -227,52 +220,54 @@ impl State {
     /// Waits for any write in progress and blocks all further writes.
     pub fn retire(&self) {
         let guard = self.live.write();
-        self.health.retire();
+        self.context.health.retire();
         drop(guard);
         self.wake_watchers();
     }
 
     pub fn health(&self) -> &Arc<Health> {
-        &self.health
+        &self.context.health
     }
 
     /// Waits until the log writes queued so far have ended. A failure is reported to whichever task made the write.
     pub(crate) async fn wait_for_log_writes(&self) {
-        let _ = self.log_writer.write(Batch::new()).await;
+        let _ = self.context.log_writer.write(Batch::new()).await;
     }
 
     /// Atomically commits an entry's changes and the applied index.
     pub fn commit(&self, change: EntryChanges) -> Result<(), Error> {
         let mut live = self.live.write();
-        self.health.check()?;
+        self.context.health.check()?;
         let membership = change.membership.unwrap_or_else(|| live.membership.clone());
         self.record_releases(&change.changes);
         live.timer_floor.lower(&change.changes);
         let mut batch = writes(self.shard, live.generation, &change.changes);
         let record = AppliedMeta { generation: live.generation, applied: Some(change.log_id), membership };
         batch.push(put_meta(self.shard, MetaKey::Applied, &record));
-        #[cfg(kindred_mutants)]
-        let batch = self.mutant_split_batch(batch)?;
+        mutant!(self.late_label.before_commit(self.context.engine.as_ref())?);
+        mutant!(let batch = crate::mutants::commit_applied_index_apart(self.context.engine.as_ref(), batch)?);
         self.write_tap.record_writes(&batch);
-        self.engine.commit(batch, Durability::Buffered)?;
+        // No sync is needed. State and log share one ordered write-ahead log, so this batch is durable before any purge
+        // that depends on it, and after a power loss the Raft log replays what is missing.
+        self.context.engine.commit(batch, Durability::Buffered)?;
         // The shard record sorts first and changes in every entry that has commands.
         if let Some((Key::Shard, Some(Record::Shard(shard)))) = change.changes.first() {
             self.has_suspensions.store(shard.suspended_accounts > 0, Ordering::Relaxed);
         }
         // The map sorts last. Publish it now, so that a caller that gets `WrongShard` can find the new owner.
         if let Some((Key::Map, Some(Record::Map(map)))) = change.changes.last() {
-            self.shard_map.observe(map);
+            self.context.shard_map.observe(map);
         }
-        self.records.apply_changes(live.namespace, change.changes);
+        self.context.records.apply_changes(live.namespace, change.changes);
         live.membership = record.membership;
         live.applied = Some(change.log_id);
-        let times_ms = (live.time_ms, change.time_ms.unwrap_or(live.time_ms));
+        let (before_ms, now_ms) = (live.time_ms, change.time_ms.unwrap_or(live.time_ms));
         if let Some(time_ms) = change.time_ms {
             live.time_ms = time_ms;
-            live.seen_at_ms = self.env.clock.monotonic_ms();
+            live.seen_at_ms = self.context.env.clock.monotonic_ms();
         }
         drop(live);
-        self.checksums.on_applied(times_ms, self);
+        self.checksums.on_applied(before_ms, now_ms, self);
         self.entries_applied.fetch_add(1, Ordering::Relaxed);
         self.watchers.notify(&change.touched);
         self.change_log.record(change.log_id.index, &change.touched);
@@ -285,11 +280,9 @@ impl State {
     pub fn freeze(&self) -> Result<StateSnapshot, Error> {
         let live = self.live.read();
         let (applied, membership, generation) = (live.applied, live.membership.clone(), live.generation);
-        #[cfg(kindred_mutants)]
-        if let Some(read) = self.before_latest.lock().take() {
-            return Ok(StateSnapshot { read, applied, membership, generation });
-        }
-        Ok(StateSnapshot { read: self.engine.snapshot()?, applied, membership, generation })
+        mutant!(let late = self.late_label.take());
+        mutant! { if let Some(read) = late { return Ok(StateSnapshot { read, applied, membership, generation }) } }
+        Ok(StateSnapshot { read: self.context.engine.snapshot()?, applied, membership, generation })
     }
 
     /// Allocates a generation for staging a snapshot.
@@ -302,16 +295,16 @@ impl State {
 
     /// Adds key-value pairs, without the key prefix, to a staged generation.
     pub fn stage_pairs(&self, generation: u32, pairs: Vec<(Bytes, Bytes)>) -> Result<(), Error> {
-        self.health.check()?;
+        self.context.health.check()?;
         let (prefix, _) = keys::state_range(self.shard, generation);
         let put = |(key, value): (Bytes, Bytes)| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value);
-        Ok(self.engine.commit(pairs.into_iter().map(put).collect(), Durability::Buffered)?)
+        Ok(self.context.engine.commit(pairs.into_iter().map(put).collect(), Durability::Buffered)?)
     }
 
     /// Deletes an abandoned staged generation.
     pub fn unstage(&self, generation: u32) -> Result<(), Error> {
         let (first, last) = keys::state_range(self.shard, generation);
-        Ok(self.engine.commit(vec![Write::DeleteRange(Column::State, first, last)], Durability::Buffered)?)
+        Ok(self.context.engine.commit(vec![Write::DeleteRange(Column::State, first, last)], Durability::Buffered)?)
     }
 
     /// Durably makes a staged generation live and deletes all others.
@@ -321,64 +314,25 @@ impl State {
         applied: Option<LogId>,
         membership: StoredMembership,
     ) -> Result<(), Error> {
-        self.health.check()?;
+        self.context.health.check()?;
         let Shard { time_ms, suspended_accounts, .. } =
-            load_shard(StateView::new(self.engine.as_ref(), self.shard, generation), &self.shard_map)?;
+            load_shard(StateView::new(self.context.engine.as_ref(), self.shard, generation), &self.context.shard_map)?;
         let record = AppliedMeta { generation, applied, membership: membership.clone() };
         // Use the log writer, which terminates the node if a sync fails. Readers see the old state until the switch.
-        self.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
+        self.context.log_writer.write(vec![put_meta(self.shard, MetaKey::Applied, &record)]).await?;
         {
             let mut live = self.live.write();
-            let (seen_at_ms, namespace) = (self.env.clock.monotonic_ms(), self.records.new_namespace());
-            #[cfg(kindred_mutants)]
-            let namespace =
-                if kindred_core::mutants::is("cache-outlives-install") { live.namespace } else { namespace };
+            let (seen_at_ms, namespace) = (self.context.env.clock.monotonic_ms(), self.context.records.new_namespace());
+            mutant!(let namespace = crate::mutants::keep_cache_namespace(live.namespace, namespace));
             let timer_floor = TimerFloor::default();
             *live = LiveState { generation, applied, membership, time_ms, seen_at_ms, namespace, timer_floor };
             self.write_tap.invalidate();
             self.has_suspensions.store(suspended_accounts > 0, Ordering::Relaxed);
-            self.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;
+            self.context.engine.commit(delete_other_generations(self.shard, generation), Durability::Buffered)?;
         }
         self.wake_watchers();
         self.effects.send_modify(|n| *n += 1);
         Ok(())
-    }
-}
-
-#[cfg(kindred_mutants)]
-impl State {
-    /// Restamps the entry with local time or entropy.
-    pub fn mutant_restamp(&self, entry: Entry) -> Entry {
-        if kindred_core::mutants::is("apply-local-clock") {
-            let live = self.live.read();
-            return Entry { elapsed_ms: self.estimate_time_ms(&live) - live.time_ms, ..entry };
-        }
-        if kindred_core::mutants::is("apply-local-entropy") {
-            return Entry { entropy: self.env.random(), ..entry };
-        }
-        entry
-    }
-
-    /// Mutant: breaks the atomicity of a commit. Returns the part of the batch that remains to be written.
-    fn mutant_split_batch(&self, mut batch: Batch) -> Result<Batch, Error> {
-        if kindred_core::mutants::is("snapshot-label-late") {
-            let before = self.engine.snapshot()?;
-            *self.before_latest.lock() = Some(before);
-        }
-        if kindred_core::mutants::is("applied-index-apart") {
-            let applied = batch.pop().into_iter().collect();
-            self.engine.commit(batch, Durability::Buffered)?;
-            return Ok(applied);
-        }
-        Ok(batch)
-    }
-
-    /// Caches a response from another replica.
-    pub fn mutant_cache_answer(&self, answer: &Answer) {
-        if let (true, Answer::Account(Some(account))) = (kindred_core::mutants::is("forwarded-read-cached"), answer) {
-            let record = Some(Record::Account(account.clone()));
-            self.records.apply_changes(self.live.read().namespace, vec![(Key::Account(account.id.clone()), record)]);
-        }
     }
 }
 

@@ -79,7 +79,7 @@ impl State {
         let mut records = Vec::new();
         for key in deleted {
             let key = Bytes::from(keys::state(self.shard, releases.generation, key));
-            let Some(value) = self.engine.get(Column::State, &key).ok()? else { continue };
+            let Some(value) = self.context.engine.get(Column::State, &key).ok()? else { continue };
             kindred_store::codec::verify_checksum(&value).ok()?;
             let spend = |left: usize| left.checked_sub(key.len() + value.len());
             releases.budget.fetch_update(Ordering::Relaxed, Ordering::Relaxed, spend).ok()?;

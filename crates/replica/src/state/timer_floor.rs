@@ -6,6 +6,7 @@
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use kindred_core::mutant;
 use kindred_core::state_machine::state::{Change, Key, ReadError, Timer};
 use kindred_store::state::StateView;
 
@@ -27,11 +28,7 @@ impl TimerFloor {
         }
         let timers = stored.timers_between(from_ms, until_ms, limit)?;
         let floor_ms = timers.first().map_or(until_ms.saturating_add(1), |(due_ms, _)| *due_ms);
-        #[cfg(kindred_mutants)]
-        let floor_ms = match timers.last() {
-            Some((due_ms, _)) if kindred_core::mutants::is("timer-floor-passes-timers") => due_ms + 1,
-            _ => floor_ms,
-        };
+        mutant!(let floor_ms = crate::mutants::raise_floor_past_timers(floor_ms, &timers));
         self.0.fetch_max(floor_ms, Ordering::Relaxed);
         Ok(timers)
     }

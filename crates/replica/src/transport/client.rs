@@ -11,6 +11,7 @@ use bytes::Bytes;
 use kindred_core::cluster::settings::FIXED;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
+use kindred_core::mutant;
 use kindred_wire::calls::calls_to_node;
 use kindred_wire::net::Net;
 use kindred_wire::shards::NodeInfo;
@@ -20,18 +21,19 @@ use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use crate::cluster::identity::Identity;
-use crate::cluster::reports::{LogPositions, PeerReport, Reports};
-use crate::raft::codec::Compact as _;
-use crate::raft::election::Timings;
+use crate::base::codec::Compact as _;
+use crate::base::timings::Timings;
+use crate::identity::Identity;
+use crate::identity::hello::Hello;
 use crate::transport::frames::proto::ReplicaReport;
 use crate::transport::frames::proto::peer_client::PeerClient;
 use crate::transport::frames::{
-    FRAMES_QUEUED_MAX, Failure, Frame, Frames, Hello, Kind, MESSAGE_BYTES_MAX, PeerError, batch_frames,
+    FRAMES_QUEUED_MAX, Failure, Frame, Frames, Kind, MESSAGE_BYTES_MAX, PeerError, batch_frames,
 };
+use crate::transport::reports::{LogPositions, PeerReport, Reports};
 use crate::transport::round_trip::RoundTrip;
 
-/// Delay before a transport error is returned, so that callers that retry immediately do not spin.
+/// Delay before a transport error is returned, because openraft retries at once and would spin.
 pub const ERROR_DELAY: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 const PING_INTERVAL: Duration = Duration::from_millis(250);
@@ -75,6 +77,8 @@ pub struct PeerConnection {
     timings: Timings,
     state: Mutex<State>,
     correlation: AtomicU64,
+    #[cfg(kindred_mutants)]
+    pub(crate) append_acks: crate::mutants::AppendAcks,
 }
 
 #[derive(Default)]
@@ -93,9 +97,6 @@ struct State {
     /// The address of the latest connection that succeeded.
     last_address: Option<String>,
     last_received: Option<Instant>,
-    /// Time of the latest successful append response, by shard.
-    #[cfg(kindred_mutants)]
-    append_acked: BTreeMap<u32, Instant>,
 }
 
 /// An in-flight request. Dropping it discards the response.
@@ -229,12 +230,7 @@ impl PeerConnection {
         let mut state = self.lock();
         state.last_received = Some(Instant::now());
         for frame in frames.frames {
-            #[cfg(kindred_mutants)]
-            if matches!(frame.kind(), Kind::Append | Kind::Heartbeat)
-                && matches!(crate::raft::codec::decode_append_result(frame.payload.clone()), Ok(Ok(_)))
-            {
-                state.append_acked.insert(frame.shard, Instant::now());
-            }
+            mutant!(self.append_acks.record(&frame));
             if matches!(frame.kind(), Kind::Hello | Kind::Ping)
                 && frame.failure() == Failure::None
                 && let Some(report) = PeerReport::decode(&frame.report)
@@ -246,11 +242,6 @@ impl PeerConnection {
                 let _ = response.send(Ok(frame));
             }
         }
-    }
-
-    #[cfg(kindred_mutants)]
-    pub(crate) fn append_acked_at(&self, shard: u32) -> Option<Instant> {
-        self.lock().append_acked.get(&shard).copied()
     }
 
     /// The address for a connection attempt. Attempt 0 uses the one that the peer advertised.
@@ -352,7 +343,7 @@ impl PeerConnection {
         let first = first.map_err(describe_status)?.ok_or("the peer closed the connection")?;
         let (peer, NodeInfo { build, settings, .. }) = self.check_hello(&first)?;
         tracing::info!(peer = self.name, version = build.version, commit = build.commit, "connected to a peer");
-        for difference in self.reports.settings().differences(&settings).filter(|found| !FIXED.contains(&found.key)) {
+        for difference in self.reports.settings.differences(&settings).filter(|found| !FIXED.contains(&found.key)) {
             let difference = difference.describe("on this node", &format!("on node {}", self.name));
             tracing::warn!(difference, "a setting that should be the same on all nodes differs");
         }
@@ -502,6 +493,8 @@ impl PeerPool {
             timings: self.timings,
             state: Mutex::default(),
             correlation: AtomicU64::new(0),
+            #[cfg(kindred_mutants)]
+            append_acks: Default::default(),
         });
         let task = self.tasks.spawn("peer connection", connection.clone().run(self.net.clone()));
         connections.insert(name.to_owned(), (connection, task));
@@ -515,6 +508,16 @@ impl PeerPool {
 
     pub fn get(&self, name: &str) -> Option<Arc<PeerConnection>> {
         self.connections.read().get(name).map(|(connection, _)| connection.clone())
+    }
+
+    /// What a node reports about itself: this node, or a connected peer.
+    pub(crate) fn info_of(&self, name: &str) -> Option<NodeInfo> {
+        if name == self.reports.identity.name { Some(self.reports.info()) } else { self.get(name)?.info() }
+    }
+
+    /// Names each peer that the latest attempt could not connect to, and the reason.
+    pub(crate) fn disconnected_reasons(&self) -> Vec<String> {
+        self.all().iter().filter_map(|peer| peer.disconnected_reason()).collect()
     }
 
     /// All peer connections, ordered by node name.

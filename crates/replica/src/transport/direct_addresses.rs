@@ -1,7 +1,11 @@
 //! The IP addresses at which peers listen now. A restarted node may have a new one long before DNS caches return it.
 //!
 //! An address is only a hint. It comes from the handshake of an accepted peer, the advertised address remains the
-//! fallback, and a connection is used only if the expected node answers.
+//! fallback, and a connection is used only if the expected node answers: an old address may belong to another node with
+//! the same certificate.
+//!
+//! Handshakes also relay the addresses of other nodes, and each node keeps them across restarts. The last node of a
+//! rolling update needs both, because all its peers have just moved.
 
 use core::net::SocketAddr;
 use std::collections::BTreeMap;

@@ -2,13 +2,14 @@
 
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
-use kindred_core::id::{ClusterId, ShardId};
+use kindred_core::id::ShardId;
 use kindred_wire::routing::subscribers::{AckQuery, GatewayId, LogPosition};
+use kindred_wire::shards::ShardError;
 use kindred_wire::trace::{Carrier, Span};
 use tokio::sync::mpsc;
 
-use crate::cluster::incarnation::Incarnations;
-use crate::raft::codec::{Compact, Malformed, compact_struct, read_bytes};
+use crate::base::codec::{Compact, Malformed, compact_struct, read_bytes};
+use crate::error::RequestError;
 
 #[allow(clippy::all, clippy::pedantic, clippy::unwrap_used)]
 pub mod proto {
@@ -100,33 +101,6 @@ impl From<Malformed> for PeerError {
     }
 }
 
-impl Compact for ClusterId {
-    fn write_to(&self, out: &mut BytesMut) {
-        out.extend_from_slice(self.as_bytes());
-    }
-    fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
-        ClusterId::from_slice(&read_bytes(input, Self::LEN)?).ok_or(Malformed("cluster id"))
-    }
-}
-
-/// Version of the handshake. Nodes with different values refuse to connect, so releases leave it unchanged and add
-/// frames and commands under a new cluster version instead.
-pub const FORMAT: u16 = 1;
-
-/// A node's identity, sent in the handshake and in pings.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Hello {
-    /// The sender's [`FORMAT`]. Must remain the first field in every version.
-    pub format: u16,
-    /// The sender's cluster, or `None` if it has not joined one.
-    pub cluster: Option<ClusterId>,
-    pub node_id: u64,
-    pub name: String,
-    pub incarnations: Incarnations,
-}
-
-compact_struct!(Hello: format, cluster, node_id, name, incarnations);
-
 compact_struct!(ShardId: 0);
 compact_struct!(LogPosition: incarnation, log_index);
 compact_struct!(AckQuery: shard, position, more_than, timeout_ms);
@@ -156,4 +130,19 @@ pub fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> 
         }
         Some((Frames { frames }, queue))
     })
+}
+
+impl From<RequestError> for PeerError {
+    fn from(error: RequestError) -> Self {
+        match error {
+            RequestError::NotLeader(leader) => {
+                let detail = leader.map(|name| name.encode()).unwrap_or_default();
+                Self { failure: Failure::NotLeader, detail }
+            }
+            RequestError::Shard(ShardError::Unavailable { .. }) => Failure::Unavailable.into(),
+            RequestError::Shard(ShardError::Overloaded { .. }) => Failure::Overloaded.into(),
+            RequestError::Shard(ShardError::OutcomeUnknown) => Failure::Unknown.into(),
+            RequestError::Shard(ShardError::DiskFull) => Failure::DiskFull.into(),
+        }
+    }
 }

@@ -1,8 +1,7 @@
-//! The node-to-node protocol, which multiplexes all shards over one stream per peer.
+//! Connections to peers. The protocol multiplexes all shards over one stream per peer; [`crate::peer_service`] answers.
 
 pub(crate) mod client;
 pub(crate) mod direct_addresses;
 pub(crate) mod frames;
-pub mod payloads;
+pub(crate) mod reports;
 mod round_trip;
-pub(crate) mod server;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::raft::election::Timings;
+use crate::base::timings::Timings;
 
 /// The round trip is the shortest of this many pings, which leaves out scheduling delays.
 const SAMPLES: usize = 4;

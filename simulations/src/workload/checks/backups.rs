@@ -15,7 +15,8 @@ use kindred_core::limits::INCARNATION_NUMBERS;
 use kindred_core::model::{Account, DirectoryState};
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_node::vault::KekVault;
-use kindred_replica::recovery::{self, RestoreTarget};
+use kindred_replica::disaster_recovery;
+use kindred_replica::restore::{self, RestoreTarget};
 use kindred_replica::state::FIRST_GENERATION;
 use kindred_store::simulated::SimEngine;
 use kindred_store::state::StateView;
@@ -125,7 +126,7 @@ fn restore_and_check(
     before: &Reads,
 ) -> Result<(), SimError> {
     let messages = || messages.iter().cloned().map(Ok::<_, Infallible>);
-    let (backup, env) = (recovery::verify_backup(messages())?, clock::env(spec.seed, RESTORE_RNG_STREAM));
+    let (backup, env) = (restore::verify_backup(messages())?, clock::env(spec.seed, RESTORE_RNG_STREAM));
     let keks = Setup { regions: clients.regions.len(), ..Setup::new(spec.seed, Network::default()) }.keks(0, false);
     let target = RestoreTarget {
         name: "restored".into(),
@@ -135,8 +136,8 @@ fn restore_and_check(
         min_incarnation: 0,
     };
     let disk = SimEngine::new();
-    let report = recovery::restore(&*disk, &backup, &target, messages(), &env, &mut |_| {})?;
-    let map = recovery::latest_map(&[&*disk], &ShardMap::initial(&clients.regions, 1))?;
+    let report = restore::restore(&*disk, &backup, &target, messages(), &env, &mut |_| {})?;
+    let map = disaster_recovery::latest_map(&[&*disk], &ShardMap::initial(&clients.regions, 1))?;
     let accounts = restored_accounts(&disk, &map)?;
     if report.accounts != accounts.len() as u64 {
         return Err(format!("the restore reports {} accounts but has {}", report.accounts, accounts.len()).into());

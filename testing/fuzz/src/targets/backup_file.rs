@@ -12,7 +12,7 @@ use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{ClusterId, ShardId};
 use kindred_core::state_machine::state::{Key, Record};
-use kindred_replica::recovery::verify_backup;
+use kindred_replica::restore::verify_backup;
 use kindred_store::{codec, keys};
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
 use kindred_wire::pb::admin::v1::{self as pb, TakeBackupReply};

@@ -11,7 +11,7 @@ use kindred_core::account::set_digest;
 use kindred_core::id::{AccountId, SessionId};
 use kindred_core::limits::{COMPANION_LIMIT_MAX, DISPLAY_NAME_BYTES_MAX};
 use kindred_core::model::Device;
-use kindred_replica::recovery::verify_backup;
+use kindred_replica::restore::verify_backup;
 use kindred_tests::users::{device_info, wait_verdict};
 use kindred_tests::{TestUsers, ValidationResult, WAIT_TIMEOUT, eventually, failpoints, run_long_test};
 use kindred_wire::convert::{device, raw};

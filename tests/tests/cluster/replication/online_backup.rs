@@ -17,7 +17,8 @@ use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
 use kindred_core::state_machine::state::{Key, Record, View as _};
 use kindred_node::vault::KekVault;
-use kindred_replica::recovery::{self, RecoveryReport, RestoreTarget};
+use kindred_replica::disaster_recovery::{self, RecoveryReport};
+use kindred_replica::restore::{self, RestoreTarget};
 use kindred_replica::state::FIRST_GENERATION;
 use kindred_rocks::RocksEngine;
 use kindred_store::engine::{Column, Engine, Read as _};
@@ -83,8 +84,8 @@ fn target(cluster: &Cluster, name: &str) -> RestoreTarget {
 }
 
 fn restore(engine: &dyn Engine, backup: &[TakeBackupReply], target: &RestoreTarget) -> Result<RecoveryReport, String> {
-    let restored = recovery::verify_backup(messages(backup))
-        .and_then(|summary| recovery::restore(engine, &summary, target, messages(backup), &env::real(), &mut |_| {}));
+    let restored = restore::verify_backup(messages(backup))
+        .and_then(|summary| restore::restore(engine, &summary, target, messages(backup), &env::real(), &mut |_| {}));
     restored.map_err(|error| error.to_string())
 }
 
@@ -96,7 +97,7 @@ fn data_dir(cluster: &Cluster, node: usize) -> PathBuf {
 fn restored_sessions(cluster: &Cluster, backup: &[TakeBackupReply]) -> BTreeMap<AccountId, Vec<SessionId>> {
     let (disk, mut found) = (SimEngine::new(), BTreeMap::new());
     let report = restore(&*disk, backup, &target(cluster, "scratch")).unwrap();
-    let map = recovery::latest_map(&[&*disk], &cluster.shard_map()).unwrap();
+    let map = disaster_recovery::latest_map(&[&*disk], &cluster.shard_map()).unwrap();
     for (shard, _) in map.shards() {
         for account in StateView::new(&*disk, shard, FIRST_GENERATION).accounts(None, usize::MAX).unwrap() {
             assert_eq!(map.account(account.home, &account.id), Some(shard), "{}", account.id);
@@ -251,7 +252,7 @@ fn fenced_slots_count_only_until_the_destination_knows_of_the_fence() {
     let moved = Slots::range(512..640);
     fenced.regions[0].shards = vec![(SOURCE, started.slots(SOURCE).without(&moved)), (SPLIT, moved)];
     let merged_back = ShardMap { epoch: started.epoch + 20, transfer: None, ..started.clone() };
-    let verify = |split| recovery::verify_backup(messages(&backup_of_maps(&fenced, split)));
+    let verify = |split| restore::verify_backup(messages(&backup_of_maps(&fenced, split)));
     verify(&started).unwrap();
     verify(&fenced).unwrap();
     // The source's copy lacks the writes that the destination acknowledged before it gave the slots back.
@@ -299,7 +300,7 @@ async fn backup_needs_an_operator_and_a_quorum_and_is_logged() {
         let (mut cluster, all, _) = start_with_users().await;
         assert_eq!(all.take_backup().await.err().and_then(|error| error.reason()), Some(Reason::CallerNotAllowed));
         cluster.nodes[0].kill();
-        let summary = recovery::verify_backup(messages(&backup(&cluster, TAKER).await)).unwrap();
+        let summary = restore::verify_backup(messages(&backup(&cluster, TAKER).await)).unwrap();
         let line = wait_logged(&cluster.nodes[TAKER], r#"Backups/TakeBackup" outcome="OK""#).await;
         assert!(line.contains(&format!(r#"counts="exported={}""#, summary.records)), "{line}");
         assert!(line.contains(r#"operator="operator""#), "{line}");
@@ -390,10 +391,10 @@ async fn interrupted_restore_is_not_served_and_can_be_repeated_under_a_new_name(
         let (dir, to) = (data_dir(&cluster, 3), target(&cluster, &cluster.nodes[3].name));
         let _ = std::fs::remove_dir_all(&dir);
 
-        let summary = recovery::verify_backup(messages(&backup)).unwrap();
+        let summary = restore::verify_backup(messages(&backup)).unwrap();
         let broken = backup[..backup.len() - 1].iter().cloned().map(Ok).chain([Err("the download failed")]);
         let failed =
-            recovery::restore(&*RocksEngine::open(&dir).unwrap(), &summary, &to, broken, &env::real(), &mut |_| {});
+            restore::restore(&*RocksEngine::open(&dir).unwrap(), &summary, &to, broken, &env::real(), &mut |_| {});
         assert_eq!(failed.unwrap_err().to_string(), "the download failed");
         cluster.nodes[3].spawn().unwrap();
         assert_eq!(cluster.nodes[3].wait_exit(WAIT_TIMEOUT).await.unwrap().code(), Some(2));
@@ -440,7 +441,7 @@ async fn damaged_backup_or_wrong_configuration_is_refused_before_writing() {
         users.register(&all, "ann", REGIONS[1]).await.unwrap();
         let (good, to) = (backup(&cluster, TAKER).await, target(&cluster, "a"));
         cluster.kill_all();
-        assert_eq!(recovery::verify_backup(messages(&good)).unwrap().accounts, 1);
+        assert_eq!(restore::verify_backup(messages(&good)).unwrap().accounts, 1);
         (1..good.len()).for_each(|kept| assert_refused(&good[..kept], &to, "truncated"));
         type Damage = fn(&mut Backup);
         let damages: [(Damage, &str); 14] = [

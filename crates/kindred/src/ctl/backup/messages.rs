@@ -1,10 +1,10 @@
-//! Feeds a backup's messages to `kindred_replica::recovery`, with progress on standard error.
+//! Feeds a backup's messages to `kindred_replica::restore`, with progress on standard error.
 
 use anyhow::Context as _;
 use indicatif::ProgressBar;
 use kindred_backup::{Backup, Error, Reader};
 use kindred_cli::output::{Exit, thousands};
-use kindred_replica::recovery::{BackupSummary, verify_backup};
+use kindred_replica::restore::{BackupSummary, verify_backup};
 use kindred_wire::pb::admin::v1::TakeBackupReply;
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
 use prost::Message as _;

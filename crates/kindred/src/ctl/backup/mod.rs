@@ -11,7 +11,7 @@ use kindred_cli::connect::ClusterArgs;
 use kindred_cli::output::{self, Exit, Output, fields, lines, table, thousands, timestamp};
 use kindred_cli::records::printable;
 use kindred_core::id::ClusterId;
-use kindred_replica::recovery::BackupSummary;
+use kindred_replica::restore::BackupSummary;
 use serde_json::{Value, json};
 
 #[derive(Debug, clap::Subcommand)]

@@ -21,7 +21,8 @@ use kindred_cli::region_keys::KekFile;
 use kindred_core::id::{ClusterId, RegionIndex};
 use kindred_core::limits::INCARNATIONS_MAX;
 use kindred_node::vault::KekVault;
-use kindred_replica::recovery::{self, BackupSummary, RecoveryReport, RestoreTarget};
+use kindred_replica::disaster_recovery::RecoveryReport;
+use kindred_replica::restore::{self, BackupSummary, RestoreTarget};
 use kindred_rocks::RocksEngine;
 use kindred_wire::pasted;
 use serde_json::json;
@@ -93,7 +94,7 @@ pub(super) fn run(args: &Args, output: Output) -> anyhow::Result<()> {
     // let a restarting container exhaust them.
     let reserved = read_note(&config.node.data_dir).filter(|note| note.backup.cluster == cluster);
     let reserved = reserved.map(|note| note.incarnation).filter(|number| listing.is_only_reserved(cluster, *number));
-    let before_reserved = reserved.map(|number| number.saturating_sub(recovery::INCARNATIONS_SKIPPED + 1));
+    let before_reserved = reserved.map(|number| number.saturating_sub(restore::INCARNATIONS_SKIPPED + 1));
     let latest = before_reserved.unwrap_or_else(|| listing.latest_incarnation(cluster));
     let target = target(&config, latest.max(args.after_incarnation.unwrap_or_default())).map_err(Exit::usage)?;
     let job = Job { args, data_dir: &config.node.data_dir, location, key, backup, target, reserved };
@@ -137,7 +138,7 @@ fn has_data(data_dir: &Path, if_empty: bool) -> anyhow::Result<bool> {
             true => Some(RocksEngine::open(data_dir).context("is the node stopped?")?),
             false => RocksEngine::open_read_only(data_dir)?,
         };
-        Ok(engine.map(|engine| recovery::can_restore_into(&*engine)).transpose()? == Some(false))
+        Ok(engine.map(|engine| restore::can_restore_into(&*engine)).transpose()? == Some(false))
     };
     match check() {
         // The node reports a store that it cannot read, with the right advice.
@@ -187,7 +188,7 @@ struct Job<'a> {
 impl Job<'_> {
     fn preview(&self, output: Output) -> anyhow::Result<()> {
         let summary = messages::verify(&self.backup, self.location.read(&self.backup, &self.key))?;
-        let incarnation = recovery::plan_restore(&summary, &self.target).map_err(recovery_error)?;
+        let incarnation = restore::plan_restore(&summary, &self.target).map_err(recovery_error)?;
         let description = Description { location: &self.location, backup: self.backup, summary: &summary };
         if output == Output::Json {
             let mut value = description.json();
@@ -212,7 +213,7 @@ impl Job<'_> {
     fn restore(&self, output: Output) -> anyhow::Result<()> {
         let mut copy = self.copy()?;
         let summary = messages::verify(&self.backup, copy.read(&self.key))?;
-        let incarnation = recovery::plan_restore(&summary, &self.target).map_err(recovery_error)?;
+        let incarnation = restore::plan_restore(&summary, &self.target).map_err(recovery_error)?;
         if !self.args.no_marker && self.reserved != Some(incarnation) {
             self.location
                 .reserve(summary.cluster, incarnation)
@@ -242,7 +243,7 @@ impl Job<'_> {
         let (env, mut progress) = (kindred_client::env::real(), Progress::new("records written"));
         let source = messages::decode(copy.read(&self.key).map_err(exit_error)?);
         let report = messages::consume(source, |messages| {
-            recovery::restore(&*engine, summary, &self.target, messages, &env, &mut |at| progress.set(at.records))
+            restore::restore(&*engine, summary, &self.target, messages, &env, &mut |at| progress.set(at.records))
         });
         report.context("the restore did not finish; it can be repeated")
     }

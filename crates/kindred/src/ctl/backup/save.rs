@@ -14,7 +14,7 @@ use kindred_cli::output::{self, Exit, Output};
 use kindred_cli::process::signals::{self, Hangup, unless_interrupted};
 use kindred_client::Client;
 use kindred_core::id::ClusterId;
-use kindred_replica::recovery::{BackupSummary, verify_backup};
+use kindred_replica::restore::{BackupSummary, verify_backup};
 use kindred_wire::caller::Role;
 use kindred_wire::pb::admin::v1::TakeBackupReply;
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;

@@ -1,0 +1,23 @@
+//! Mistakes in a leader's background work.
+
+use kindred_core::mutants;
+
+/// Leaves a link unfinished if its frontend has abandoned it.
+pub(crate) fn never_resumes_saga() -> bool {
+    mutants::is("saga-never-resumed")
+}
+
+/// Expires an approved ticket before its deadline instead of finishing the link.
+pub(crate) fn expires_tickets_early() -> bool {
+    mutants::is("sweep-unchecked")
+}
+
+/// Aborts an account migration after the fence, when the destination may already own the account.
+pub(crate) fn aborts_after_fence(is_fenced: bool) -> bool {
+    is_fenced && mutants::is("two-owners-after-a-partition")
+}
+
+/// Treats an unlink as `refused` if the home region does not respond, which lifts the suspension.
+pub(crate) fn refuse_unanswered_unlink<T>(outcome: Option<T>, refused: T) -> Option<T> {
+    outcome.or_else(|| mutants::is("suspension-lost").then_some(refused))
+}

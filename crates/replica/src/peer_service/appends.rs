@@ -1,0 +1,77 @@
+//! Passes appends and heartbeats to openraft, and records what they show about the replica's freshness and its log.
+
+use bytes::Bytes;
+use kindred_core::mutant;
+use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse, StreamAppendError};
+
+use crate::base::codec::{AppendResult, encode_append_result};
+use crate::base::types::{LogId, Types, log_id};
+use crate::replica::Replica;
+use crate::state::health::log_went_backwards;
+use crate::transport::frames::{Failure, PeerError};
+
+pub(super) type Append = AppendEntriesRequest<Types>;
+
+/// Freshness information captured when an append arrives.
+#[derive(Clone, Copy)]
+pub(super) struct LeaderContact {
+    /// Local time at which a quorum last acknowledged the leader, if known.
+    at_ms: Option<u64>,
+    commit_index: u64,
+}
+
+impl LeaderContact {
+    pub(super) fn now(replica: &Replica, request: &Append, leader_age_ms: Option<u64>) -> Self {
+        let now_ms = replica.freshness.now_ms();
+        mutant!(let leader_age_ms = crate::mutants::ignore_leader_age(leader_age_ms));
+        let at_ms = leader_age_ms.and_then(|age_ms| now_ms.checked_sub(age_ms));
+        Self { at_ms, commit_index: request.leader_commit.map_or(0, |id| id.index) }
+    }
+
+    /// Records contact with the leader, if the replica accepted the append.
+    fn record(self, replica: &Replica, appended: &AppendResult) {
+        if appended.is_err() {
+            return;
+        }
+        replica.election_timer.record_leader_contact();
+        if let Some(at_ms) = self.at_ms {
+            replica.freshness.record_append(at_ms, self.commit_index, replica.state.applied_index());
+        }
+    }
+}
+
+pub(super) async fn append(
+    replica: &Replica,
+    request: Append,
+    contact: LeaderContact,
+    is_heartbeat: bool,
+) -> Result<Bytes, PeerError> {
+    let before = request.prev_log_id;
+    let last = request.entries.last().map(|entry| entry.log_id).or(before);
+    let response = replica.raft.append_entries(request).await.map_err(|_| Failure::Unavailable)?;
+    let appended = to_append_result(response, before, last);
+    // A heartbeat follows the last entry that this replica has acknowledged to the same leader.
+    if is_heartbeat
+        && let Err(StreamAppendError::Conflict(missing)) = &appended
+        && let Err(error) = log_went_backwards(missing.index)
+    {
+        replica.state.health().record_error(&error);
+        return Err(Failure::Unavailable.into());
+    }
+    contact.record(replica, &appended);
+    Ok(encode_append_result(&appended))
+}
+
+/// Converts a unary append response to a stream result. `before` and `last` are the log ids bounding the request.
+fn to_append_result(
+    response: AppendEntriesResponse<Types>,
+    before: Option<LogId>,
+    last: Option<LogId>,
+) -> AppendResult {
+    match response {
+        AppendEntriesResponse::Success => Ok(last),
+        AppendEntriesResponse::PartialSuccess(last) => Ok(last),
+        AppendEntriesResponse::Conflict => Err(StreamAppendError::Conflict(before.unwrap_or_else(|| log_id(0, 0)))),
+        AppendEntriesResponse::HigherVote(vote) => Err(StreamAppendError::HigherVote(vote)),
+    }
+}

@@ -1,0 +1,155 @@
+//! Restores a backup into an empty data directory, which becomes the whole cluster. It is a disaster recovery whose
+//! shards come from the backup instead of from surviving replicas (docs/design/backup.md).
+//!
+//! **Invariant:** from the first write until the batch that activates all shards, the identity record is a marker that
+//! no release accepts.
+
+mod verify;
+
+use std::fmt::Display;
+use std::sync::Arc;
+
+use kindred_core::cluster::settings::{FIXED, Settings};
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::crypto::region_keys::KeyStage;
+use kindred_core::env::Env;
+use kindred_core::id::{RegionIndex, ShardId};
+use kindred_core::limits::INCARNATIONS_MAX;
+use kindred_store::engine::{Column, Durability, Engine, Write};
+use kindred_store::keys;
+use kindred_wire::pb::admin::v1::{BackupRecord, TakeBackupReply};
+use kindred_wire::token::signing::Vault;
+
+use self::verify::{Messages, as_text, read_backup};
+use crate::disaster_recovery::rebuild::Rebuild;
+use crate::disaster_recovery::{Progress, RecoveryReport, unrecoverable};
+use crate::error::Error;
+use crate::identity::incarnation::{Incarnation, Incarnations};
+use crate::identity::{ClusterIdentity, DataFormat, StoredIdentity, random_id};
+use crate::state::FIRST_GENERATION;
+
+pub use verify::{BACKUP_FORMAT, BackupSummary, verify_backup};
+
+/// Incarnations that a restore leaves unused, for recoveries that neither the backup nor the operator knows of.
+pub const INCARNATIONS_SKIPPED: u64 = 15;
+
+/// The node that a backup is restored to, from its configuration.
+#[derive(Clone)]
+pub struct RestoreTarget {
+    /// Any name, whether or not the backed-up cluster had it.
+    pub name: String,
+    pub region: RegionIndex,
+    /// The settings that the node will start with: `kindred_node::shared_settings`.
+    pub settings: Settings,
+    /// The node's key-encryption keys.
+    pub vault: Arc<dyn Vault>,
+    /// One more than the highest incarnation that the cluster is known to have reached, or 0 if none is known.
+    pub min_incarnation: u64,
+}
+
+/// Whether a backup may be restored into the data directory: it belongs to no cluster, or a restore was interrupted.
+pub fn can_restore_into(engine: &dyn Engine) -> Result<bool, Error> {
+    match StoredIdentity::read(engine) {
+        Ok(stored) => Ok(stored.is_none_or(|stored| stored.cluster_identity.cluster.is_none())),
+        Err(Error::RestoreUnfinished) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Checks that the backup fits the node, and returns the incarnation that [`restore`] would start.
+///
+/// Returns [`Error::Unrecoverable`] with the setting or the region key that does not fit.
+pub fn plan_restore(backup: &BackupSummary, target: &RestoreTarget) -> Result<u64, Error> {
+    if let Some(difference) = target.settings.recorded().differences(&backup.settings).next() {
+        let difference = difference.describe("in the configuration", "in the backup");
+        return unrecoverable(format!("{difference}; restore with the settings that the cluster had"));
+    }
+    check_keys(backup, target.vault.as_ref())?;
+    let incarnation = target.min_incarnation.max(backup.incarnation + 1).saturating_add(INCARNATIONS_SKIPPED);
+    if incarnation > INCARNATIONS_MAX {
+        return unrecoverable(format!(
+            "the restored cluster would be in incarnation {incarnation}, and the limit is {INCARNATIONS_MAX}"
+        ));
+    }
+    Ok(incarnation)
+}
+
+/// A node may lack the keys of some regions, but those that it has must be the right ones.
+fn check_keys(backup: &BackupSummary, vault: &dyn Vault) -> Result<(), Error> {
+    let regions = &backup.map.regions;
+    if !regions.iter().any(|region| vault.has_region(&region.name)) {
+        return unrecoverable("cluster.key_encryption_key has no key for any region; use the cluster's key file");
+    }
+    for key in backup.region_keys.keys.iter().filter(|key| key.stage == KeyStage::Active) {
+        let Some(region) = regions.get(usize::from(key.region.0)).map(|region| &region.name) else { continue };
+        if vault.has_region(region) && vault.decrypt(key.purpose, region, &key.id, &key.encrypted).is_none() {
+            return unrecoverable(format!(
+                "cluster.key_encryption_key cannot decrypt the keys of region {region} in the backup; use the key \
+                 file that the cluster had when the backup was taken"
+            ));
+        }
+    }
+    Ok(())
+}
+
+/// Restores `backup`, which [`verify_backup`] returned for the same `messages`. They are checked again.
+///
+/// Writes nothing unless [`can_restore_into`] and [`plan_restore`] agree. After a later error or a crash, no node
+/// starts from the data directory, and the restore can be repeated.
+pub fn restore<E: Display>(
+    engine: &dyn Engine,
+    backup: &BackupSummary,
+    target: &RestoreTarget,
+    messages: impl IntoIterator<Item = Result<TakeBackupReply, E>>,
+    env: &Env,
+    on_progress: &mut dyn FnMut(Progress),
+) -> Result<RecoveryReport, Error> {
+    let incarnation = plan_restore(backup, target)?;
+    if !can_restore_into(engine)? {
+        return unrecoverable("the data directory already belongs to a cluster; restore into an empty one");
+    }
+    let rebuild = Rebuild::new(engine, identity(backup, target, env), env, incarnation, on_progress);
+    restore_with(rebuild.of_backup(target.region), backup, &mut as_text(messages))
+}
+
+fn restore_with(
+    mut rebuild: Rebuild<'_>,
+    backup: &BackupSummary,
+    messages: &mut Messages<'_>,
+) -> Result<RecoveryReport, Error> {
+    // Remove what an interrupted restore left.
+    let (first, end) = (0_u32.to_be_bytes(), keys::NODE.0.to_be_bytes());
+    let clear = Column::ALL.map(|column| Write::DeleteRange(column, first.to_vec(), end.to_vec()));
+    let batch = clear.into_iter().chain([StoredIdentity::restore_marker()]).collect();
+    rebuild.engine.commit(batch, Durability::Synced)?;
+    let read = read_backup(messages, &mut |chunk| {
+        let shard = ShardId(chunk.shard);
+        let (prefix, _) = keys::state_range(shard, FIRST_GENERATION);
+        let put = |BackupRecord { key, value }| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value);
+        rebuild.write(shard, chunk.records.into_iter().map(put).collect())
+    })?;
+    if read != *backup {
+        return unrecoverable("the backup changed after it was verified; repeat the restore");
+    }
+    for (shard, (term, index)) in &backup.shards {
+        rebuild.adopt(*shard, backup.map.home(*shard), *term, *index)?;
+    }
+    let map = rebuild.reconcile_slots(&backup.map)?;
+    rebuild.reconcile_homes(&map)?;
+    rebuild.activate()
+}
+
+/// A new node of the backed-up cluster, still in the backup's incarnation.
+fn identity(backup: &BackupSummary, target: &RestoreTarget, env: &Env) -> StoredIdentity {
+    let format = match backup.cluster_version {
+        ClusterVersion::INITIAL => DataFormat::default(),
+        version => DataFormat { version, settings: backup.settings.only(&FIXED) },
+    };
+    StoredIdentity {
+        format,
+        node_id: random_id(env),
+        name: target.name.clone(),
+        cluster_identity: ClusterIdentity { cluster: Some(backup.cluster), bootstrapping: false },
+        incarnations: Incarnations::new(Incarnation { number: backup.incarnation, tag: 0 }),
+    }
+}

@@ -1,0 +1,195 @@
+//! Implements `LocalReplicas::changed`. For a shard that this node does not serve, all watchers share one long poll to
+//! the replica that also answers this node's local reads ([`crate::state::change_log`]).
+//!
+//! A poll names the aggregates that are watched, and only those end it early. Otherwise every entry would cost a
+//! message to every node.
+//!
+//! **Invariant:** a watcher wakes for every change that the source applies after the watcher has subscribed. A new
+//! source may lag the previous one, so a change of source wakes all watchers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kindred_core::id::ShardId;
+use kindred_core::state_machine::outcome::Aggregate;
+use kindred_wire::shards::BoxFuture;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, oneshot};
+use tokio::time::{Instant, MissedTickBehavior, sleep, sleep_until, timeout};
+
+use crate::base::codec::Compact as _;
+use crate::host::placement::Placement;
+use crate::host::running::RunningReplicas;
+use crate::routing::routes::Routes;
+use crate::state::change_log::{ChangeKey, ChangesReply, ChangesRequest, LONG_POLL_WAIT};
+use crate::state::watchers::{Watcher, Watchers};
+use crate::transport::client::PeerConnection;
+use crate::transport::frames::{Frame, Kind};
+
+/// Minimum time between the starts of two polls, so that a busy shard's changes are batched.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(5);
+const POLL_TIMEOUT: Duration = LONG_POLL_WAIT.saturating_add(Duration::from_secs(1));
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// Polling stops after this long without a watcher.
+const IDLE_AFTER: Duration = Duration::from_secs(5);
+/// A poll names the watched aggregates up to this many. With more, any change ends it.
+const WANTED_MAX: usize = 256;
+/// How often local replicas are checked for having stopped serving.
+const SERVING_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The watchers of the shards that this node does not serve.
+#[derive(Default)]
+pub(crate) struct RemoteWatchers {
+    shards: Mutex<BTreeMap<ShardId, RemoteShard>>,
+    /// Signals a new entry in `shards`.
+    added: Notify,
+}
+
+#[derive(Default)]
+struct RemoteShard {
+    watchers: Watchers<ChangeKey>,
+    is_followed: bool,
+    /// What the poll in flight wants. Dropping the sender replaces that poll.
+    wanted: Option<(BTreeSet<ChangeKey>, oneshot::Sender<()>)>,
+}
+
+impl RemoteWatchers {
+    fn watch(&self, shard: ShardId, key: ChangeKey) -> Watcher<ChangeKey> {
+        let mut shards = self.shards.lock();
+        let remote = shards.entry(shard).or_default();
+        remote.wanted.take_if(|(wanted, _)| !wanted.contains(&key));
+        if !remote.is_followed {
+            self.added.notify_one();
+        }
+        remote.watchers.watch(key)
+    }
+
+    /// Returns the shards that need a task to follow them.
+    fn take_new(&self) -> Vec<ShardId> {
+        let mut shards = self.shards.lock();
+        let is_new = |remote: &mut RemoteShard| !std::mem::replace(&mut remote.is_followed, true);
+        shards.iter_mut().filter_map(|(shard, remote)| is_new(remote).then_some(*shard)).collect()
+    }
+
+    /// Returns the watched keys, and a future that completes once another is watched. `None` if there are too many.
+    fn wanted(&self, shard: ShardId) -> Option<(BTreeSet<ChangeKey>, oneshot::Receiver<()>)> {
+        let mut shards = self.shards.lock();
+        let remote = shards.get_mut(&shard)?;
+        let (keys, (sender, is_outdated)) = (remote.watchers.keys(WANTED_MAX)?, oneshot::channel());
+        remote.wanted = Some((keys.clone(), sender));
+        Some((keys, is_outdated))
+    }
+
+    fn notify(&self, shard: ShardId, changed: Option<&BTreeSet<ChangeKey>>) {
+        match (self.shards.lock().get(&shard), changed) {
+            (Some(remote), Some(keys)) => remote.watchers.notify(keys),
+            (Some(remote), None) => remote.watchers.notify_all(),
+            (None, _) => {}
+        }
+    }
+
+    fn is_watched(&self, shard: ShardId) -> bool {
+        self.shards.lock().get(&shard).is_some_and(|remote| !remote.watchers.is_empty())
+    }
+
+    /// Wakes any watchers, so that they subscribe anew.
+    fn remove(&self, shard: ShardId) {
+        let removed = self.shards.lock().remove(&shard);
+        removed.iter().for_each(|remote| remote.watchers.notify_all());
+    }
+}
+
+/// Wakes the watchers of local and remote shards.
+pub(crate) struct ChangeWatches {
+    pub(crate) running: Arc<RunningReplicas>,
+    pub(crate) placement: Arc<Placement>,
+    pub(crate) routes: Arc<Routes>,
+    pub(crate) remote: RemoteWatchers,
+}
+
+impl ChangeWatches {
+    pub(crate) fn watch(&self, shard: ShardId, aggregate: Aggregate, limit: Duration) -> BoxFuture<'static, ()> {
+        fn wait<K: Ord + Send + 'static>(mut watcher: Watcher<K>, limit: Duration) -> BoxFuture<'static, ()> {
+            Box::pin(async move { _ = timeout(limit, watcher.changed()).await })
+        }
+        if self.placement.is_remote(shard) {
+            return wait(self.remote.watch(shard, ChangeKey::of(&aggregate)), limit);
+        }
+        match self.running.get(shard) {
+            Some(replica) => wait(replica.state.watch(aggregate), limit),
+            None => Box::pin(sleep(limit)),
+        }
+    }
+
+    /// Follows each remote shard while it has watchers.
+    pub(crate) async fn run(self: Arc<Self>) {
+        let mut followers = FuturesUnordered::new();
+        let mut checks = tokio::time::interval(SERVING_CHECK_INTERVAL);
+        checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                () = self.remote.added.notified() => {
+                    followers.extend(self.remote.take_new().into_iter().map(|shard| self.follow(shard)));
+                }
+                _ = checks.tick() => self.wake_stranded_watchers(),
+                Some(()) = followers.next() => {}
+            }
+        }
+    }
+
+    /// A replica that no longer serves may receive no more entries, so its watchers must subscribe elsewhere.
+    fn wake_stranded_watchers(&self) {
+        let stranded = self.running.all().into_iter().filter(|replica| self.placement.is_remote(replica.shard()));
+        stranded.for_each(|replica| replica.state.wake_watchers());
+    }
+
+    async fn follow(&self, shard: ShardId) {
+        let (watchers, mut watched_at) = (&self.remote, Instant::now());
+        // The source's name and its applied index.
+        let mut cursor: Option<(String, u64)> = None;
+        let mut was_replaced = false;
+        while self.placement.is_remote(shard) && watched_at.elapsed() < IDLE_AFTER {
+            let started = Instant::now();
+            match self.routes.route(shard).readers.first().cloned() {
+                Some(source) => {
+                    let after = cursor.as_ref().filter(|(name, _)| name == source.name()).map(|(_, index)| *index);
+                    // A replacement wants everything, or a stream of new watchers could replace every poll in flight.
+                    let is_narrow = after.is_some() && !std::mem::take(&mut was_replaced);
+                    let (wanted, is_outdated) = is_narrow.then(|| watchers.wanted(shard)).flatten().unzip();
+                    let is_outdated = async {
+                        match is_outdated {
+                            Some(is_outdated) => _ = is_outdated.await,
+                            None => std::future::pending().await,
+                        }
+                    };
+                    tokio::select! {
+                        biased;
+                        reply = poll(&source, shard, ChangesRequest { after, wanted }) => match reply {
+                            Some(ChangesReply { applied_index, changed }) => {
+                                cursor = Some((source.name().to_owned(), applied_index));
+                                watchers.notify(shard, changed.as_ref());
+                            }
+                            None => sleep(RETRY_DELAY).await,
+                        },
+                        () = is_outdated => was_replaced = true,
+                    }
+                }
+                None => sleep(RETRY_DELAY).await,
+            }
+            sleep_until(started + POLL_INTERVAL_MIN).await;
+            if watchers.is_watched(shard) {
+                watched_at = Instant::now();
+            }
+        }
+        watchers.remove(shard);
+    }
+}
+
+async fn poll(source: &Arc<PeerConnection>, shard: ShardId, request: ChangesRequest) -> Option<ChangesReply> {
+    let frame = Frame::request(shard.0, 0, Kind::Changes, request.encode());
+    ChangesReply::decode(source.call(frame, POLL_TIMEOUT).await.ok()?).ok()
+}

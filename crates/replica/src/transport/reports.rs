@@ -1,0 +1,174 @@
+//! The report that a node attaches to handshakes and pings: its build, its settings and its replicas' positions.
+//!
+//! Peers remember how far each replica's log has reached, and return that in the next handshake. A replica that finds
+//! its log shorter was restored from an older copy. It may have forgotten votes and acknowledged entries, so it is
+//! rebuilt under a new id. A conflict on a heartbeat shows such a loss too, but not on a former leader or after a
+//! change of leader. The handshake comes before any vote.
+//!
+//! **Invariant:** a replica id never serves again once its log is known to have gone backwards (I26).
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use kindred_core::cluster::settings::Settings;
+use kindred_core::cluster::version::{Build, ClusterVersion};
+use kindred_core::id::ShardId;
+use kindred_wire::shards::NodeInfo;
+use prost::Message as _;
+
+use crate::identity::Identity;
+use crate::transport::direct_addresses::DirectAddresses;
+use crate::transport::frames::proto::{NodeReport, ReplicaReport};
+
+/// A peer's report, decoded.
+#[derive(Clone)]
+pub(crate) struct PeerReport {
+    pub(crate) info: NodeInfo,
+    pub(crate) replicas: Vec<ReplicaReport>,
+    pub(crate) map_epoch: u64,
+    remembered: Vec<ReplicaReport>,
+    direct_address: String,
+    relayed_addresses: BTreeMap<String, String>,
+    /// The node that a handshake is meant for; empty if the sender does not say.
+    pub(crate) recipient: String,
+}
+
+impl PeerReport {
+    /// Decodes the `report` field of a frame, which the first release leaves empty.
+    pub(crate) fn decode(report: &Bytes) -> Option<Self> {
+        let is_first_release = report.is_empty();
+        let report = NodeReport::decode(report.clone()).ok()?;
+        let supports = ClusterVersion(report.supported_version);
+        let build = Build { version: report.version, commit: report.commit, supports };
+        let info = NodeInfo {
+            build: if is_first_release { Build::first_release() } else { build },
+            cluster_version: ClusterVersion(report.cluster_version).max(ClusterVersion::INITIAL),
+            settings: Settings(report.settings),
+            is_short_of_disk: report.is_short_of_disk,
+            has_wrong_keys: report.has_wrong_keys,
+        };
+        Some(Self {
+            info,
+            replicas: report.replicas,
+            map_epoch: report.map_epoch,
+            remembered: report.remembered,
+            direct_address: report.direct_address,
+            relayed_addresses: report.relayed_addresses,
+            recipient: report.recipient,
+        })
+    }
+}
+
+/// The highest durable index that each replica of one node has reported, by shard.
+#[derive(Default)]
+pub(crate) struct LogPositions(BTreeMap<u32, ReplicaReport>);
+
+impl LogPositions {
+    /// Keeps the higher index for a known replica. A new replica of a shard replaces the earlier one.
+    pub(crate) fn observe(&mut self, reports: &[ReplicaReport]) {
+        for &ReplicaReport { shard, replica, durable_index, .. } in reports {
+            let known = self.0.get(&shard).filter(|known| known.replica == replica);
+            let durable_index = durable_index.max(known.map_or(0, |known| known.durable_index));
+            self.0.insert(shard, ReplicaReport { shard, replica, durable_index, ..ReplicaReport::default() });
+        }
+    }
+
+    pub(crate) fn get(&self, shard: ShardId) -> Option<&ReplicaReport> {
+        self.0.get(&shard.0)
+    }
+
+    pub(crate) fn to_vec(&self) -> Vec<ReplicaReport> {
+        self.0.values().copied().collect()
+    }
+}
+
+/// The parts of a node's report that the layers above the transport know.
+pub(crate) trait ReportSource: Send + Sync {
+    fn is_short_of_disk(&self) -> bool;
+    fn has_wrong_keys(&self) -> bool;
+    fn map_epoch(&self) -> u64;
+    /// The open replicas, ordered by shard.
+    fn replicas(&self) -> Vec<ReplicaReport>;
+    /// Marks for a rebuild every replica whose log is shorter than a peer remembers.
+    fn check_positions(&self, remembered: &[ReplicaReport]);
+}
+
+/// Builds this node's reports and checks those of its peers.
+pub struct Reports {
+    pub(crate) identity: Arc<Identity>,
+    pub(crate) build: Build,
+    pub(crate) settings: Settings,
+    pub(crate) direct_addresses: DirectAddresses,
+    pub(crate) source: Arc<dyn ReportSource>,
+}
+
+impl Reports {
+    pub(crate) fn info(&self) -> NodeInfo {
+        NodeInfo {
+            build: self.build.clone(),
+            cluster_version: self.identity.cluster_version(),
+            settings: self.settings.clone(),
+            is_short_of_disk: self.source.is_short_of_disk(),
+            has_wrong_keys: self.source.has_wrong_keys(),
+        }
+    }
+
+    /// Encodes this node's report for a ping response or a refused handshake.
+    pub(crate) fn encode(&self) -> Bytes {
+        self.report().encode_to_vec().into()
+    }
+
+    /// Encodes this node's report for a handshake with `recipient`. `remembered` are that node's own positions.
+    pub(crate) fn encode_handshake(&self, recipient: &str, remembered: Vec<ReplicaReport>) -> Bytes {
+        let others = self.direct_addresses.first_hand().into_iter().filter(|(name, _)| name != recipient);
+        let report = NodeReport {
+            remembered,
+            direct_address: self.direct_addresses.local(),
+            relayed_addresses: others.map(|(name, address)| (name, address.to_string())).collect(),
+            recipient: recipient.to_owned(),
+            ..self.report()
+        };
+        report.encode_to_vec().into()
+    }
+
+    fn report(&self) -> NodeReport {
+        let NodeInfo { build, cluster_version, settings, is_short_of_disk, has_wrong_keys } = self.info();
+        NodeReport {
+            version: build.version,
+            commit: build.commit,
+            supported_version: build.supports.0,
+            cluster_version: cluster_version.0,
+            settings: settings.0,
+            is_short_of_disk,
+            has_wrong_keys,
+            map_epoch: self.source.map_epoch(),
+            replicas: self.source.replicas(),
+            ..NodeReport::default()
+        }
+    }
+
+    /// Takes in the handshake of the accepted peer `name`.
+    pub(crate) fn on_handshake(&self, name: &str, peer: &PeerReport) {
+        self.source.check_positions(&peer.remembered);
+        self.direct_addresses.observe(name, &peer.direct_address, &peer.relayed_addresses);
+    }
+
+    /// Why a peer's binary cannot take part in this node's cluster, if it cannot.
+    pub(crate) fn too_old_reason(&self, name: &str, peer: &NodeInfo) -> Option<String> {
+        let (supported, needed) = (peer.build.supports, self.identity.cluster_version());
+        (supported < needed).then(|| {
+            format!(
+                "the binary of node {name} is too old: it supports cluster version {supported}, but the cluster has \
+                 version {needed}; upgrade it"
+            )
+        })
+    }
+
+    /// Why this node must not exchange anything with the peer, if it must not.
+    pub(crate) fn conflict_reason(&self, name: &str, peer: &NodeInfo) -> Option<String> {
+        let conflict = self.settings.conflict(&peer.settings);
+        let conflict = conflict.map(|conflict| conflict.describe("on this node", &format!("on node {name}")));
+        conflict.or_else(|| self.too_old_reason(name, peer))
+    }
+}

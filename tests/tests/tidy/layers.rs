@@ -1,0 +1,91 @@
+//! The layers of `kindred-replica`, which its `lib.rs` describes.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+
+use crate::{assert_no_problems, files, without_comment};
+
+const SOURCES: &str = "crates/replica/src";
+
+/// The top-level modules, highest layer first. A module may import only from later rows, so none is part of a cycle.
+const LAYERS: &[&[&str]] = &[
+    &["replicas"],
+    &["peer_service"],
+    &["readiness", "backup"],
+    &["restore"],
+    &["lifecycle", "disaster_recovery"],
+    &["leader"],
+    &["cluster"],
+    &["routing"],
+    &["host"],
+    &["replica"],
+    &["raft"],
+    &["state", "transport"],
+    &["identity"],
+    &["error", "failpoints"],
+    &["base", "metrics"],
+];
+
+/// The crate root, and the modules that a normal build does not contain.
+const OUTSIDE_LAYERS: [&str; 4] = ["lib", "fuzz", "golden", "mutants"];
+
+#[test]
+fn replica_modules_import_only_from_lower_layers() {
+    let sources = files(SOURCES, "rs");
+    let found: BTreeSet<_> = sources.iter().map(|(path, _)| module_path(path).swap_remove(0)).collect();
+    let listed: BTreeSet<_> = LAYERS.concat().into_iter().chain(OUTSIDE_LAYERS).collect();
+    assert_eq!(found, listed, "LAYERS must list every top-level module of {SOURCES}");
+    assert_no_problems(sources.iter().flat_map(|(path, text)| forbidden_imports(path, text)).collect());
+}
+
+#[test]
+fn replica_documents_its_layers() {
+    let (_, text) = files(SOURCES, "rs").into_iter().find(|(path, _)| path.ends_with("src/lib.rs")).unwrap();
+    let rows = text.lines().filter_map(|line| line.strip_prefix("//! | `")?.split_once("` |"));
+    let documented: Vec<Vec<_>> = rows.map(|(modules, _)| modules.split("`, `").collect()).collect();
+    assert_eq!(documented, LAYERS);
+}
+
+#[test]
+fn layer_lint_finds_every_way_to_name_another_module() {
+    for (file, code, is_forbidden) in [
+        ("raft/purge.rs", "use crate::state::State;", false),
+        ("raft/purge.rs", "use super::log_store::LogStore;", false),
+        ("raft/purge.rs", "/// See [`crate::host`].", false),
+        ("raft/purge.rs", "use crate::host::running::RunningReplicas;", true),
+        ("raft/purge.rs", "fn run(replica: &crate::Replica) {}", true),
+        ("raft/purge.rs", "use crate::{host, state};", true),
+        ("raft/purge.rs", "use super::super::host;", true),
+        ("raft/mod.rs", "use super::host;", true),
+        ("raft/mod.rs", "mod tests {\n    use super::*;\n}", false),
+        ("state/mod.rs", "use crate::transport::frames::Frame;", true),
+    ] {
+        let problems = forbidden_imports(&Path::new(SOURCES).join(file), code);
+        assert_eq!(!problems.is_empty(), is_forbidden, "{file}: {code}");
+    }
+}
+
+/// The names of the modules from the crate root down to the file.
+fn module_path(file: &Path) -> Vec<&str> {
+    let parts = file.strip_prefix(SOURCES).unwrap().iter().map(|part| part.to_str().unwrap().trim_end_matches(".rs"));
+    parts.filter(|part| *part != "mod").collect()
+}
+
+fn forbidden_imports(file: &Path, text: &str) -> Vec<String> {
+    let layer = |module: &str| LAYERS.iter().position(|row| row.contains(&module));
+    let modules = module_path(file);
+    let Some(own) = layer(modules[0]) else { return Vec::new() };
+    let (mut problems, mut depth) = (Vec::new(), modules.len());
+    for (index, line) in text.lines().map(without_comment).enumerate() {
+        depth += usize::from(line == "mod tests {");
+        let up_to_root = "super::".repeat(depth);
+        for path in line.split("crate::").skip(1).chain(line.split(&up_to_root).skip(1)) {
+            let name = path.split(|c: char| !c.is_alphanumeric() && c != '_').next().unwrap_or_default();
+            if name != modules[0] && !OUTSIDE_LAYERS.contains(&name) && layer(name).is_none_or(|other| other <= own) {
+                let (file, number) = (file.display(), index + 1);
+                problems.push(format!("{file}:{number}: `{name}` is not a module in a layer below `{}`", modules[0]));
+            }
+        }
+    }
+    problems
+}
