@@ -15,7 +15,7 @@ use tokio::time::{Instant, timeout};
 
 use crate::base::codec::{Compact, Malformed, compact_struct, read_list, write_list};
 
-/// How long a poll is held if nothing that it wants changes.
+/// How long a poll waits if nothing that it wants changes.
 pub(crate) const LONG_POLL_WAIT: Duration = Duration::from_secs(1);
 /// Changes are recorded for this long after the latest poll.
 const RECORD_FOR: Duration = Duration::from_secs(5);
