@@ -42,6 +42,8 @@ pub mod device;
 pub mod dpop;
 pub mod env;
 pub mod gateway;
+#[cfg(kindred_mutants)]
+mod mutants;
 pub mod revocations;
 mod rpc;
 pub mod tokens;
@@ -70,7 +72,9 @@ pub use chain::{ChainError, View};
 pub use device::{Device, LinkedDevice, Qr, request_id};
 pub use gateway::{Gateway, Verdict};
 pub use kindred_core::id::{KeyType, PublicKey};
-pub use rpc::account_recovery::RecoveryProgress;
+pub use rpc::account_recovery::AccountRecoveryProgress;
+#[doc(hidden)]
+pub use rpc::account_recovery::AccountRecoveryProgress as RecoveryProgress;
 pub use rpc::admin::AccountExport;
 pub use rpc::backup::BackupStream;
 pub use rpc::calls::Approve;

@@ -51,7 +51,7 @@ impl TokenRefresher {
     pub fn start(client: &Client, env: &Env, linked: LinkedDevice, audience: Audience) -> Self {
         let (sender, state) = watch::channel(TokenState::default());
         let (renew_now, mut task) = (Arc::new(Notify::new()), JoinSet::new());
-        task.spawn(refresh_loop((client.clone(), env.clone()), linked, audience, sender, renew_now.clone()));
+        task.spawn(refresh_loop(client.clone(), env.clone(), linked, audience, sender, renew_now.clone()));
         Self { state, renew_now, _task: Arc::new(task) }
     }
 
@@ -93,7 +93,8 @@ impl TokenRefresher {
 
 /// Renews the device's token until its session ends.
 async fn refresh_loop(
-    (client, env): (Client, Env),
+    client: Client,
+    env: Env,
     linked: LinkedDevice,
     audience: Audience,
     sender: watch::Sender<TokenState>,

@@ -72,7 +72,7 @@ bytes_id!(
 );
 bytes_id!(
     /// Identifies an account recovery. Derived from the log entry that started it.
-    RecoveryId, 16
+    AccountRecoveryId, 16
 );
 bytes_id!(
     /// Identifies a region key: the public key of a token key, or a MAC made with a ticket key.
@@ -246,6 +246,10 @@ impl fmt::Display for ShardId {
         write!(f, "{}", self.0)
     }
 }
+
+/// The name in release 0.2.0.
+#[doc(hidden)]
+pub use AccountRecoveryId as RecoveryId;
 
 #[cfg(test)]
 mod tests {

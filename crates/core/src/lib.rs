@@ -13,8 +13,8 @@
 //! protobuf or async. **Invariant:** the state machine never iterates over a hash map, and takes time and randomness
 //! only from the log entry.
 //!
-//! Start with [`model`], then read `command`, `state`, `apply`, `invariants`, `authenticate` and `query` in [`state_machine`].
-//! A link is applied in `state_machine/apply/account.rs`.
+//! Start with [`model`], then read `command`, `state`, `apply`, `invariants`, `authenticate` and `query` in
+//! [`state_machine`]. A link is applied in `state_machine/apply/account.rs`.
 //!
 //! - [`id`], [`limits`], [`env`](mod@env): identifiers, every bound, and the interfaces for time and randomness.
 //! - [`code`], [`reconcile`]: pairing by typed code; comparing a client's view with the session set.

@@ -198,12 +198,12 @@ pub const PLACED_MAX: usize = 256;
 /// Longest value of a shared setting that an operator changes.
 pub const SETTING_BYTES_MAX: usize = 128;
 
-/// Counter range of one incarnation ([`crate::disaster_recovery::incarnation`]), for log indexes and account versions. It lasts
-/// 34 years at 1,000 entries per second.
+/// Counter range of one incarnation ([`crate::disaster_recovery::incarnation`]), for log indexes and account versions.
+/// It lasts 34 years at 1,000 entries per second.
 pub const INCARNATION_NUMBERS: u64 = 1 << 40;
 /// Most disaster recoveries of a cluster; a restore counts as 16.
 pub const INCARNATIONS_MAX: u64 = (1 << 12) - 1;
-/// Token status-list indexes that a recovery skips, because tokens of lost sessions may refer to them.
+/// Token status-list indexes that a disaster recovery skips, because tokens of lost sessions may refer to them.
 pub const STATUS_INDEXES_SKIPPED: u64 = 1 << 20;
 
 /// Most replayed revocations in one command.

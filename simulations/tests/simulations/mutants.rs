@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use kindred_simulations::mutants::{Registry, directory};
 
-const LIST: &str = "crates/core/src/mutants.rs";
+const LIST: &str = "crates/core/src/mutants/mod.rs";
 
 /// Bugs that the registry must cover. These strings equal the `listed` values in `simulations/mutants/*.toml`.
 const REQUIRED_BUGS: [&str; 37] = [

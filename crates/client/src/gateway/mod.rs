@@ -17,11 +17,11 @@ mod connections;
 #[cfg(test)]
 mod fuzz;
 mod hashes;
-mod keys;
+pub(crate) mod keys;
 mod prefetch;
 mod revocation_filter;
 mod revocation_replay;
-mod revocation_set;
+pub(crate) mod revocation_set;
 mod state;
 mod state_file;
 #[cfg(test)]

@@ -51,7 +51,7 @@ impl RevocationReplay {
             let (state, client) = (state.clone(), client.clone());
             state.update_revocations(|revoked, _| _ = revoked.replay_positions.entry(shard).or_insert(before));
             self.in_flight.push(Box::pin(async move {
-                let lost = lost_revocations(&state, (shard, incarnation), &in_snapshot).await;
+                let lost = lost_revocations(&state, shard, incarnation, &in_snapshot).await;
                 remind(&client, shard, &lost).await;
                 state.update_revocations(|revoked, _| _ = revoked.replay_positions.remove(&shard));
             }));
@@ -68,11 +68,12 @@ impl RevocationReplay {
 /// The revocations from earlier incarnations that are missing from the new snapshot.
 async fn lost_revocations(
     state: &GatewayState,
-    (shard, incarnation): (u32, u64),
+    shard: u32,
+    incarnation: u64,
     in_snapshot: &BTreeSet<SessionId>,
 ) -> Vec<EndedSession> {
     let (mut lost, shards) = (Vec::new(), state.revoked().shards().clone());
-    // A recovery may undo a shard's creation, which returns its accounts to their previous shard.
+    // A disaster recovery may undo a shard's creation, which returns its accounts to their previous shard.
     let belongs_to_shard = |at: u32| at == shard || !shards.contains_key(&at);
     for slice in 0..SLICES {
         let now_ms = state.now_ms();

@@ -8,6 +8,7 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use kindred_core::id::SessionId;
+use kindred_core::mutant;
 
 use super::hashes::{SessionHash, session_hash};
 use super::revocation_filter::RevocationFilter;
@@ -34,8 +35,8 @@ pub(crate) struct RevocationSet {
     shards: BTreeMap<u32, Option<i64>>,
     /// The positions from which the feed resumes.
     pub(crate) positions: BTreeMap<u32, Position>,
-    /// The pre-recovery positions of shards with an unfinished revocation replay. The state file stores these instead,
-    /// so that a restarted gateway repeats the replay.
+    /// For shards with an unfinished revocation replay, the positions before the disaster recovery. The state file
+    /// stores these instead, so that a restarted gateway repeats the replay.
     pub(crate) replay_positions: BTreeMap<u32, Position>,
     /// Whether every shard's revocations have been complete at least once.
     is_complete: bool,
@@ -88,13 +89,7 @@ struct Entry {
 
 impl RevocationSet {
     pub(crate) fn get(&self, session: &SessionId) -> Option<SignedOut> {
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("filter-unconfirmed") {
-            // Mutant: treats a hit in a small filter as a revocation, without the exact lookup.
-            let all = self.sessions.0.iter().flat_map(BTreeMap::values);
-            let similar = all.map(|entry| entry.ended).find(|ended| ended.session.0[0] % 16 == session.0[0] % 16);
-            return similar.map(|ended| SignedOut { session: *session, ..ended });
-        }
+        mutant! { if crate::mutants::filter_unconfirmed() { return crate::mutants::similar_revocation(self, session) } }
         self.sessions.partition(session_hash(session)).get(session).map(|entry| entry.ended)
     }
 
@@ -138,10 +133,7 @@ impl RevocationSet {
     }
 
     pub(crate) fn apply(&mut self, event: FeedEvent, now_ms: i64) {
-        #[cfg(kindred_mutants)]
-        if kindred_core::mutants::is("snapshot-removes") && matches!(event, FeedEvent::Snapshot { .. }) {
-            self.sessions = Sessions::default();
-        }
+        mutant! { if crate::mutants::snapshot_removes(&event) { self.sessions = Sessions::default() } }
         match event {
             // Only a heartbeat advances the completeness time.
             FeedEvent::Ended { shard, sessions, .. } | FeedEvent::Snapshot { shard, sessions, .. } => {

@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use arc_swap::ArcSwap;
 use kindred_core::env::Env;
 use kindred_core::id::{PublicKey, SessionId};
+use kindred_core::mutant;
 use kindred_wire::pb::edge::v1::GetKeysReply;
 use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::{Audience, LEEWAY_S, TOKEN_BYTES_MAX, TokenError, claims, verify_with_details};
@@ -160,8 +161,7 @@ impl GatewayState {
 
     fn denied_at(&self, hash: SessionHash, session: &SessionId) -> Option<Verdict> {
         let may_be_denied = self.filter.may_contain(hash);
-        #[cfg(kindred_mutants)]
-        let may_be_denied = may_be_denied || kindred_core::mutants::is("filter-unconfirmed");
+        mutant!(let may_be_denied = may_be_denied || crate::mutants::filter_unconfirmed());
         if !may_be_denied {
             return None;
         }
@@ -210,14 +210,10 @@ impl GatewayState {
     /// Installs the keys if [`Keys::next`] accepts them, and returns whether it did.
     pub(crate) fn replace_keys(&self, reply: GetKeysReply) -> bool {
         let before = self.keys.load();
-        let Some(next) = before.next(reply) else { return false };
-        #[cfg(kindred_mutants)]
-        if before.set.version > 0 && kindred_core::mutants::is("token-cache-outlives-key") {
-            self.keys.store(Arc::new(next));
-            return true;
-        }
+        let Some(next) = before.next(reply).map(Arc::new) else { return false };
+        mutant! { if crate::mutants::token_cache_outlives_key(&self.keys, &before, &next) { return true } }
         self.published_keys.replace(&next);
-        self.keys.store(Arc::new(next));
+        self.keys.store(next);
         self.update_readiness();
         true
     }

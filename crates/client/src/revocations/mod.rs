@@ -300,7 +300,7 @@ impl Feed {
                 }
                 let reported = std::mem::take(&mut ended.suspensions);
                 if !reported.is_empty() {
-                    return self.split_suspensions(reported, (shard, reply.position, Event::Ended(ended))).map(Some);
+                    return self.split_suspensions(reported, shard, reply.position, Event::Ended(ended)).map(Some);
                 }
                 let sessions = sessions(&ended.revocations)?;
                 self.positions.insert(shard, position);
@@ -309,7 +309,7 @@ impl Feed {
             Event::Snapshot(mut part) => {
                 let reported = std::mem::take(&mut part.suspensions);
                 if !reported.is_empty() {
-                    return self.split_suspensions(reported, (shard, reply.position, Event::Snapshot(part))).map(Some);
+                    return self.split_suspensions(reported, shard, reply.position, Event::Snapshot(part)).map(Some);
                 }
                 let sessions = sessions(&part.revocations)?;
                 let position = reply.position.filter(|_| part.last);
@@ -337,7 +337,9 @@ impl Feed {
     fn split_suspensions(
         &mut self,
         reported: Vec<pb::SuspensionNotice>,
-        (shard, position, event): (u32, Option<Position>, Event),
+        shard: u32,
+        position: Option<Position>,
+        event: Event,
     ) -> Result<FeedEvent, Status> {
         let sessions: Option<_> = reported.iter().map(|notice| SuspendedSession::decode(notice, 0)).collect();
         let sessions = sessions.ok_or_else(|| invalid_message("session"))?;

@@ -3,7 +3,7 @@
 use kindred_core::account::account_recovery::{
     METHOD_CANCEL, METHOD_COMPLETE, METHOD_START, cancel_hash, complete_hash, start_hash,
 };
-use kindred_core::id::{AccountId, RecoveryId, RequestId};
+use kindred_core::id::{AccountId, AccountRecoveryId, RequestId};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::convert::{self, Invalid, raw};
 use kindred_wire::pb::account::v1 as pb;
@@ -16,7 +16,7 @@ use crate::{Client, Device, Error, LinkedDevice};
 
 /// The state of a new device's account recovery.
 #[derive(Clone)]
-pub enum RecoveryProgress {
+pub enum AccountRecoveryProgress {
     /// The device is the primary.
     Recovered(Box<LinkedDevice>),
     /// The waiting period is not over. Ask again after `ready_in_ms`.
@@ -57,7 +57,7 @@ impl Client {
         device: &Device,
         account: &AccountId,
         request: RequestId,
-    ) -> Result<RecoveryProgress, Error> {
+    ) -> Result<AccountRecoveryProgress, Error> {
         let hash = complete_hash(account, &device.key());
         let message = || pb::CompleteRecoveryRequest {
             proof: Some(device.sign_possession(METHOD_COMPLETE, request, account, &hash)),
@@ -68,11 +68,16 @@ impl Client {
         let reply = self.signed(&[device.signing(Topic::Account(account.clone()))], message, call).await?;
         Ok(match reply.outcome.ok_or(Invalid("outcome"))? {
             Outcome::Recovered(pb::Recovered { session, auth_epoch, home_region }) => {
-                RecoveryProgress::Recovered(Box::new(device.linked(account, &session, auth_epoch, &home_region)?))
+                AccountRecoveryProgress::Recovered(Box::new(device.linked(
+                    account,
+                    &session,
+                    auth_epoch,
+                    &home_region,
+                )?))
             }
-            Outcome::Waiting(pending) => RecoveryProgress::Waiting(pending),
-            Outcome::None(pb::NoRecovery { objected: true }) => RecoveryProgress::Objected,
-            Outcome::None(_) => RecoveryProgress::Absent,
+            Outcome::Waiting(pending) => AccountRecoveryProgress::Waiting(pending),
+            Outcome::None(pb::NoRecovery { objected: true }) => AccountRecoveryProgress::Objected,
+            Outcome::None(_) => AccountRecoveryProgress::Absent,
         })
     }
 
@@ -81,7 +86,7 @@ impl Client {
     pub async fn cancel_recovery(
         &self,
         linked: &LinkedDevice,
-        recovery: &RecoveryId,
+        recovery: &AccountRecoveryId,
         request: RequestId,
     ) -> Result<bool, Error> {
         let hash = cancel_hash(&linked.account, recovery);

@@ -13,8 +13,9 @@
 
 use crate::crypto::canonical::Canonical;
 use crate::crypto::request_hash::{TAG_ARGUMENTS, with_device};
-use crate::id::{AccountId, Digest, PublicKey, RecoveryId, SessionId};
+use crate::id::{AccountId, AccountRecoveryId, Digest, PublicKey, SessionId};
 use crate::model::{Account, Device, Role, Session};
+use crate::mutant;
 
 pub const METHOD_START: &str = "kindred.account.v1.AccountRecovery/StartRecovery";
 pub const METHOD_COMPLETE: &str = "kindred.account.v1.AccountRecovery/CompleteRecovery";
@@ -23,7 +24,7 @@ pub const METHOD_CANCEL: &str = "kindred.account.v1.AccountRecovery/CancelRecove
 /// A request to replace the primary without its key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccountRecovery {
-    pub id: RecoveryId,
+    pub id: AccountRecoveryId,
     /// Key of the new primary.
     pub device_key: PublicKey,
     pub device: Device,
@@ -51,7 +52,7 @@ impl AccountRecovery {
 
 /// What [`AccountRecoveryStep::Complete`] would find for one device key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecoveryStatus<'a> {
+pub enum AccountRecoveryStatus<'a> {
     /// The key is already the primary's.
     Recovered(SessionId),
     Waiting(&'a AccountRecovery),
@@ -65,31 +66,41 @@ pub enum RecoveryStatus<'a> {
 
 impl Account {
     /// The recovery to which devices can object.
-    pub fn pending_recovery(&self, now_ms: u64) -> Option<&AccountRecovery> {
+    pub fn pending_account_recovery(&self, now_ms: u64) -> Option<&AccountRecovery> {
         self.account_recovery.as_deref().filter(|recovery| recovery.is_pending(now_ms))
     }
 
-    pub fn recovery_status(&self, device_key: &PublicKey, now_ms: u64) -> RecoveryStatus<'_> {
+    pub fn account_recovery_status(&self, device_key: &PublicKey, now_ms: u64) -> AccountRecoveryStatus<'_> {
         let linked = self.live_sessions().find(|session| session.device_key == *device_key);
         if let Some(primary) = linked.filter(|session| session.role == Role::Primary) {
-            return RecoveryStatus::Recovered(primary.id);
+            return AccountRecoveryStatus::Recovered(primary.id);
         }
         let Some(recovery) = self.account_recovery.as_deref().filter(|recovery| recovery.device_key == *device_key)
         else {
-            return RecoveryStatus::Absent;
+            return AccountRecoveryStatus::Absent;
         };
         let (has_objection, is_waiting) = (recovery.has_objection, now_ms < recovery.ready_at_ms);
-        #[cfg(kindred_mutants)]
-        let has_objection = has_objection && !crate::mutants::is("account-recovery-ignores-objection");
-        #[cfg(kindred_mutants)]
-        let is_waiting = is_waiting && !crate::mutants::is("account-recovery-skips-wait");
+        mutant!(let has_objection = has_objection && !crate::mutants::account_recovery_ignores_objection());
+        mutant!(let is_waiting = is_waiting && !crate::mutants::account_recovery_skips_wait());
         match linked {
-            _ if has_objection => RecoveryStatus::Objected(recovery),
-            _ if now_ms >= recovery.expires_at_ms => RecoveryStatus::Absent,
-            Some(companion) => RecoveryStatus::KeyLinked(companion.id),
-            None if is_waiting => RecoveryStatus::Waiting(recovery),
-            None => RecoveryStatus::Ready(recovery),
+            _ if has_objection => AccountRecoveryStatus::Objected(recovery),
+            _ if now_ms >= recovery.expires_at_ms => AccountRecoveryStatus::Absent,
+            Some(companion) => AccountRecoveryStatus::KeyLinked(companion.id),
+            None if is_waiting => AccountRecoveryStatus::Waiting(recovery),
+            None => AccountRecoveryStatus::Ready(recovery),
         }
+    }
+
+    /// The name in release 0.2.0.
+    #[doc(hidden)]
+    pub fn pending_recovery(&self, now_ms: u64) -> Option<&AccountRecovery> {
+        self.pending_account_recovery(now_ms)
+    }
+
+    /// The name in release 0.2.0.
+    #[doc(hidden)]
+    pub fn recovery_status(&self, device_key: &PublicKey, now_ms: u64) -> AccountRecoveryStatus<'_> {
+        self.account_recovery_status(device_key, now_ms)
     }
 }
 
@@ -100,7 +111,7 @@ pub enum AccountRecoveryStep {
     /// By the new key. `ends` must list [`AccountRecovery::sessions_to_end`] (I2).
     Complete { device_key: PublicKey, ends: Vec<SessionId> },
     /// An objection, by a live session.
-    Cancel { recovery: RecoveryId },
+    Cancel { recovery: AccountRecoveryId },
 }
 
 impl AccountRecoveryStep {
@@ -136,10 +147,14 @@ pub fn complete_hash(account: &AccountId, device_key: &PublicKey) -> Digest {
 }
 
 /// Hashes the arguments of CancelRecovery: account, recovery id.
-pub fn cancel_hash(account: &AccountId, recovery: &RecoveryId) -> Digest {
+pub fn cancel_hash(account: &AccountId, recovery: &AccountRecoveryId) -> Digest {
     arguments(account).bytes(recovery.as_bytes()).digest()
 }
 
 fn arguments(account: &AccountId) -> Canonical {
     Canonical::new(TAG_ARGUMENTS).bytes(account.as_bytes())
 }
+
+/// The name in release 0.2.0.
+#[doc(hidden)]
+pub use AccountRecoveryStatus as RecoveryStatus;

@@ -68,11 +68,11 @@ pub(crate) fn export_page(view: &dyn View, after: Option<&AccountId>, now_ms: u6
         stored.insert(id, Stored::Deleted(deletion));
     }
     let (mut page, mut deleted, mut bytes) = (ExportPage::default(), Vec::new(), 0);
-    let clocks = (now_ms, Shard::of(view)?.idle_ms);
+    let idle_ms = Shard::of(view)?.idle_ms;
     for (id, stored) in stored.into_iter().take(EXPORT_ACCOUNTS_MAX) {
         let (bundle, list) = match stored {
-            Stored::Live(account) => (read(view, *account, clocks)?, &mut page.bundles),
-            Stored::Deleted(deletion) => (read_deleted(view, &id, &deletion, clocks)?, &mut deleted),
+            Stored::Live(account) => (read(view, *account, now_ms, idle_ms)?, &mut page.bundles),
+            Stored::Deleted(deletion) => (read_deleted(view, &id, &deletion, now_ms, idle_ms)?, &mut deleted),
         };
         match bundle {
             Some(bundle) => {
@@ -96,7 +96,8 @@ fn read_deleted(
     view: &dyn View,
     id: &AccountId,
     deletion: &Deletion,
-    (time_ms, idle_ms): (u64, u64),
+    time_ms: u64,
+    idle_ms: u64,
 ) -> Result<Option<Bundle>, ReadError> {
     let mut stubs = view.stubs(id, BUNDLE_RECORDS_MAX + 1)?;
     // Tombstones that await erasure hold personal data, which must not reach the file.
@@ -129,7 +130,7 @@ fn read_deleted(
 }
 
 /// Reads the account's records into a bundle; `None` if they exceed the bundle limits.
-fn read(view: &dyn View, account: Account, (time_ms, idle_ms): (u64, u64)) -> Result<Option<Bundle>, ReadError> {
+fn read(view: &dyn View, account: Account, time_ms: u64, idle_ms: u64) -> Result<Option<Bundle>, ReadError> {
     let mut tombstones = view.tombstones(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     let mut stubs = view.stubs(&account.id, BUNDLE_RECORDS_MAX + 1)?;
     let mut outcomes: BTreeMap<_, _> = view.outcomes(&account.id, BUNDLE_RECORDS_MAX + 1)?.into_iter().collect();
@@ -253,7 +254,7 @@ impl Bundle {
             }
         }
         let issued = u64::try_from(numbers.len()).unwrap_or(u64::MAX);
-        // A larger value could overflow in the next recovery.
+        // A larger value could overflow in the next disaster recovery.
         let is_bounded = account.next_session_seq <= COUNTER_MAX;
         if issued == 0 || !is_bounded || !is_complete_sequence(&numbers, account.next_session_seq) {
             return Err("next_session_seq");

@@ -3,14 +3,12 @@
 //!
 //! The table also determines the [`EndReason`] of a sign-out; a caller can never choose it.
 
-use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::permissions;
 use crate::account::suspension::SignedUnlink;
-use crate::cluster::registry::RegistryStep;
 use crate::crypto::canonical::DeviceProof;
-use crate::crypto::region_keys::KeyStep;
 use crate::id::SessionId;
 use crate::model::{Account, EndReason, Rejection, Role, Session};
+use crate::mutant;
 use crate::state_machine::command::Command;
 
 /// Who performs an action, relative to its target. Each kind is a column of the permission table.
@@ -105,55 +103,7 @@ impl Action {
 
     /// The action of a command. The Link command is bookkeeping; [`Action::Link`] is checked against its approver.
     pub fn of(command: &Command) -> Self {
-        match command {
-            Command::Unlink { .. } => Self::Unlink,
-            Command::UnlinkOthers { .. } => Self::UnlinkOthers,
-            Command::Revoke { .. } => Self::Revoke,
-            Command::ReplacePrimary { .. } => Self::ReplacePrimary,
-            Command::AccountRecovery { step: AccountRecoveryStep::Cancel { .. }, .. } => Self::ObjectToRecovery,
-            Command::AccountRecovery { .. } => Self::RecoverAccount,
-            Command::Delete { .. } => Self::Delete,
-            Command::SetLimit { .. } => Self::SetLimit,
-            Command::Lock { .. } => Self::Lock,
-            Command::Pin { .. } => Self::Pin,
-            Command::RotateDeviceKey { .. } => Self::RotateDeviceKey,
-            Command::Scan { .. } | Command::ScanCode { .. } | Command::Approve { .. } | Command::Deny { .. } => {
-                Self::Decide
-            }
-            Command::Register { .. } | Command::Open { .. } | Command::Cancel { .. } => Self::Begin,
-            Command::Install { .. } => Self::Install,
-            Command::Sweep { .. } => Self::Sweep,
-            Command::Connect { .. } => Self::Connect,
-            Command::Suspend { .. } => Self::Suspend,
-            Command::RegionKeys(KeyStep::Rotate { .. } | KeyStep::Retire(_)) => Self::RotateKeys,
-            Command::RegionKeys(KeyStep::Publish { .. } | KeyStep::Advance) => Self::Bookkeeping,
-            Command::Registry(
-                RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } | RegistryStep::Finalize { .. },
-            ) => Self::Bookkeeping,
-            Command::Registry(RegistryStep::Assign { .. } | RegistryStep::PinLeader { .. }) => Self::Bookkeeping,
-            Command::Registry(RegistryStep::Linking(step)) if step.is_automatic() => Self::Bookkeeping,
-            Command::Registry(_) => Self::PlaceNodes,
-            Command::MoveHome { .. } => Self::MoveHome,
-            Command::Handoff { .. } => Self::Handoff,
-            Command::Claim { .. }
-            | Command::ReportHandoffs(_)
-            | Command::ConfirmClaim { .. }
-            | Command::MarkDeleted { .. }
-            | Command::Expire { .. }
-            | Command::Settle { .. }
-            | Command::Link { .. }
-            | Command::DecideTicket { .. }
-            | Command::Tick
-            | Command::AckEffects { .. }
-            | Command::AttachCode { .. }
-            | Command::HoldCode { .. }
-            | Command::DetachCode { .. }
-            | Command::Repair(_)
-            | Command::Touch { .. }
-            | Command::Move(_)
-            | Command::Transfer(_)
-            | Command::Lift { .. } => Self::Bookkeeping,
-        }
+        command.properties().action
     }
 }
 
@@ -172,11 +122,10 @@ impl Target {
 
     /// Classifies a session; `None` is the whole account.
     pub fn of(session: Option<&Session>) -> Self {
+        mutant! { if session.is_some_and(crate::mutants::pin_ignored) { return Self::Companion } }
         match session {
             None => Self::Whole,
             Some(Session { role: Role::Primary, .. }) => Self::Primary,
-            #[cfg(kindred_mutants)]
-            Some(_) if crate::mutants::is("pin-ignored") => Self::Companion,
             Some(Session { pinned: true, .. }) => Self::Pinned,
             Some(_) => Self::Companion,
         }
@@ -323,18 +272,20 @@ pub fn authorize(
     now_ms: u64,
 ) -> Result<Permission, Rejection> {
     let kind = actor_kind(actor, target, now_ms);
-    authorize_kind(account, action, (kind, actor), target)
+    mutant!(let kind = crate::mutants::quarantine_ignored(kind));
+    authorize_kind(account, action, kind, actor, target)
 }
 
 /// Like [`authorize`], for a device key that has no session.
 pub fn authorize_key(account: &Account, action: Action, target: Option<&Session>) -> Result<Permission, Rejection> {
-    authorize_kind(account, action, (ActorKind::Key, None), target)
+    authorize_kind(account, action, ActorKind::Key, None, target)
 }
 
 fn authorize_kind(
     account: &Account,
     action: Action,
-    (kind, actor): (ActorKind, Option<&Session>),
+    kind: ActorKind,
+    actor: Option<&Session>,
     target: Option<&Session>,
 ) -> Result<Permission, Rejection> {
     let permission = match rule(action, Target::of(target), kind) {
@@ -362,8 +313,6 @@ fn actor_kind(actor: Option<&Session>, target: Option<&Session>, now_ms: u64) ->
         None => ActorKind::Operator,
         Some(actor) if target.is_some_and(|target| target.id == actor.id) => ActorKind::Itself,
         Some(Session { role: Role::Primary, .. }) => ActorKind::Primary,
-        #[cfg(kindred_mutants)]
-        Some(_) if crate::mutants::is("quarantine-ignored") => ActorKind::Companion,
         Some(actor) if now_ms < actor.quarantine_until_ms => ActorKind::Quarantined,
         Some(_) => ActorKind::Companion,
     }

@@ -6,6 +6,7 @@ use crate::cluster::version::ClusterVersion;
 use crate::id::{RegionIndex, ShardId};
 use crate::limits::{LEARNERS_MAX, POLICIES_MAX, VOTERS_DEFAULT, VOTERS_MAX};
 use crate::model::Rejection;
+use crate::mutant;
 
 /// The nodes that should store a shard. Each list is sorted by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -51,10 +52,7 @@ impl Registry {
 
     /// Whether the cluster version allows assignments.
     pub(super) fn allows_assignments(&self) -> bool {
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("assigned-before-finalize") {
-            return true;
-        }
+        mutant! { if crate::mutants::assigned_before_finalize() { return true } }
         self.cluster_version >= ClusterVersion::PARTIAL_PLACEMENT
     }
 

@@ -1,7 +1,10 @@
 //! The cluster version, which decides the log commands, stored records and peer frames that nodes may write.
 //!
 //! A release that adds one of these adds a version and writes the new form only once the cluster has reached it. An
-//! operator raises the version after upgrading every node (docs/design/compatibility.md).
+//! operator raises the version after upgrading every node (docs/how-to/upgrade.md).
+//!
+//! Versions 1 and 2 are closed, because releases have shipped them. A new format gets a constant of its own with the
+//! value 3, and the first one also raises [`ClusterVersion::LATEST`].
 //!
 //! **Invariant:** the cluster version never falls, and rises only if every member supports the new one (I25).
 
@@ -38,7 +41,7 @@ impl ClusterVersion {
     /// Adds assignments of shards to nodes, replica policies, and the frames for shards that a node does not store.
     pub const PARTIAL_PLACEMENT: Self = Self(2);
     /// The highest version that this build supports.
-    pub const LATEST: Self = Self::RECORDED_SETTINGS;
+    pub const LATEST: Self = Self(2);
 }
 
 impl Default for ClusterVersion {

@@ -15,6 +15,7 @@ use crate::limits::{
     REGION_KEY_AHEAD_MS, REGION_KEY_AHEAD_MS_MIN, REGION_KEY_PASSIVE_MS, REGION_KEY_ROTATION_MS, REGION_KEYS_AHEAD,
     REGION_KEYS_MAX,
 };
+use crate::mutant;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Purpose {
@@ -107,7 +108,7 @@ impl RegionKeys {
         let mut next = self.clone();
         match step {
             KeyStep::Publish { purpose, region, id, encrypted } => {
-                next.publish((*purpose, *region), *id, encrypted, now_ms);
+                next.publish(*purpose, *region, *id, encrypted, now_ms);
             }
             KeyStep::Rotate { from, at_once } => next.rotate_early(from, *at_once, now_ms),
             KeyStep::Retire(id) => next.keys.retain(|key| key.id != *id),
@@ -122,7 +123,7 @@ impl RegionKeys {
 
     /// Adds a key if the region needs one. It activates one rotation period after the last published key, and no
     /// earlier than [`REGION_KEY_AHEAD_MS`] from now.
-    fn publish(&mut self, (purpose, region): (Purpose, RegionIndex), id: RegionKeyId, encrypted: &[u8], now_ms: u64) {
+    fn publish(&mut self, purpose: Purpose, region: RegionIndex, id: RegionKeyId, encrypted: &[u8], now_ms: u64) {
         if !self.needs_key(purpose, region) || self.keys.iter().any(|key| key.id == id) {
             return;
         }
@@ -166,20 +167,11 @@ impl RegionKeys {
             }
             self.keys[next].stage = KeyStage::Active;
         }
+        mutant!(self.keys.retain(|key| !crate::mutants::key_dropped_early(key)));
         self.keys.retain(|key| match key.stage {
-            #[cfg(kindred_mutants)]
-            KeyStage::Passive { .. } if mutant_drops_key(key.purpose) => false,
             KeyStage::Passive { since_ms } => now_ms < since_ms + REGION_KEY_PASSIVE_MS,
             KeyStage::Published { .. } | KeyStage::Active => true,
         });
-    }
-}
-
-#[cfg(kindred_mutants)]
-fn mutant_drops_key(purpose: Purpose) -> bool {
-    match purpose {
-        Purpose::Token => crate::mutants::is("signing-key-dropped-early"),
-        Purpose::Ticket => crate::mutants::is("ticket-key-dropped-early"),
     }
 }
 

@@ -41,6 +41,7 @@ pub const METHOD_ROTATE: &str = "kindred.session.v1.Session/RotateDeviceKey";
 /// and ScanCode also need `reference`, the ref or the typed letters, and return `None` without it. For Approve, the
 /// hash is that of an Ed25519 approver; see [`approve_by`]. For Open, `reference` is the location that the device
 /// signed, if a gateway replaced it.
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 pub fn of_command(command: &Command, reference: Option<&[u8]>) -> Option<(&'static str, Digest)> {
     Some(match command {
         Command::Register { account, device_key, device, .. } => {

@@ -1,4 +1,4 @@
-//! Incarnations keep counters unique across a recovery that lost acknowledged writes. See
+//! Incarnations keep counters unique across a disaster recovery that lost acknowledged writes. See
 //! `docs/how-to/disaster-recovery.md`.
 //!
 //! ```text
@@ -9,10 +9,10 @@
 //! `record_version` and both epochs. Numbers issued in the lost log tail are therefore never reissued (I4, I24),
 //! earlier approvals and proofs are void (I22), and a client that saw lost state finds its view outdated.
 //!
-//! Only a recovery sets the low bits of `auth_epoch` to 0. Zero therefore means that the account existed at the
-//! recovery and that nothing has raised its epoch since. Lost sessions are readmitted only in that case (I22).
+//! Only a disaster recovery sets the low bits of `auth_epoch` to 0. Zero therefore means that the account existed at
+//! the recovery and that nothing has raised its epoch since. Lost sessions are readmitted only in that case (I22).
 //!
-//! **Invariant:** a recovery ends no session and changes no session record.
+//! **Invariant:** a disaster recovery ends no session and changes no session record.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,8 +21,9 @@ use crate::cluster::registry::{NodeState, Registry};
 use crate::cluster::version::ClusterVersion;
 use crate::crypto::region_keys::RegionKeys;
 use crate::limits::{INCARNATION_NUMBERS, REVOCATION_TTL_MS, STATUS_INDEXES_SKIPPED};
-use crate::linking::limits::IDS_SKIPPED_BY_RECOVERY;
+use crate::linking::limits::IDS_SKIPPED_BY_DISASTER_RECOVERY;
 use crate::model::{Account, MigrationState};
+use crate::mutant;
 use crate::state_machine::state::{AccountPayload, Key, Record, Shard};
 
 /// The incarnation that a log index or a term belongs to.
@@ -46,13 +47,13 @@ const fn next_incarnation(number: u64) -> u64 {
     number.saturating_add(INCARNATION_NUMBERS)
 }
 
-/// Whether the last recovery is so recent that tokens and revocations from before it may still be in use.
+/// Whether the last disaster recovery is so recent that tokens and revocations from before it may still be in use.
 pub const fn is_in_repair_window(shard: &Shard) -> bool {
     shard.recovered_ms > 0 && shard.time_ms < shard.recovered_ms.saturating_add(REVOCATION_TTL_MS)
 }
 
-/// Whether lost sessions may be readmitted: the account existed at the recovery and has had no UnlinkOthers, Lock or
-/// ReplacePrimary since.
+/// Whether lost sessions may be readmitted: the account existed at the disaster recovery and has had no UnlinkOthers,
+/// Lock or ReplacePrimary since.
 pub const fn allows_readmission(account: &Account) -> bool {
     account.auth_epoch.is_multiple_of(INCARNATION_NUMBERS)
 }
@@ -65,17 +66,13 @@ pub fn is_complete_sequence(numbers: &BTreeSet<u64>, next: u64) -> bool {
     counted && next % INCARNATION_NUMBERS == issued + 1 && numbers.last().is_none_or(|last| *last < next)
 }
 
-/// The account after a recovery: same sessions, all counters in the next incarnation, and any outbound migration
-/// cancelled. Pass `is_again` if the shard [`is_in_repair_window`] of an earlier recovery, so that sessions locked out
-/// since then stay locked out.
+/// The account after a disaster recovery: same sessions, all counters in the next incarnation, and any outbound
+/// migration cancelled. Pass `is_again` if the shard [`is_in_repair_window`] of an earlier disaster recovery, so that
+/// sessions locked out since then stay locked out.
 #[must_use]
 pub fn account(account: Account, is_again: bool) -> Account {
     let next_session_seq = next_incarnation(account.next_session_seq);
-    #[cfg(kindred_mutants)]
-    let next_session_seq = match crate::mutants::is("recovery-reuses-seq") {
-        true => account.next_session_seq,
-        false => next_session_seq,
-    };
+    mutant!(let next_session_seq = crate::mutants::disaster_recovery_reuses_seq(&account, next_session_seq));
     Account {
         next_session_seq,
         set_version: next_incarnation(account.set_version),
@@ -105,8 +102,8 @@ pub fn payload(staged: AccountPayload, is_again: bool) -> AccountPayload {
     AccountPayload { home_epoch: next_incarnation(staged.home_epoch), records, ..staged }
 }
 
-/// The shard record after a recovery. Time resumes 1 ms after its last known value, so that new records are strictly
-/// younger than old ones.
+/// The shard record after a disaster recovery. Time resumes 1 ms after its last known value, so that new records are
+/// strictly younger than old ones.
 #[must_use]
 pub fn shard(shard: Shard) -> Shard {
     let time_ms = shard.time_ms + 1;
@@ -114,14 +111,15 @@ pub fn shard(shard: Shard) -> Shard {
     Shard { time_ms, recovered_ms: time_ms, last_status_index, ..shard }
 }
 
-/// The region keys after a recovery. The version rises so that gateways that saw a lost version accept this one.
+/// The region keys after a disaster recovery. The version rises so that gateways that saw a lost version accept this
+/// one.
 #[must_use]
 pub fn region_keys(keys: RegionKeys) -> RegionKeys {
     RegionKeys { version: next_incarnation(keys.version), ..keys }
 }
 
-/// The registry after a recovery: the survivor and the decommissioned nodes. Other nodes are removed so that they can
-/// rejoin with an empty data directory; the incarnation fences their old ones.
+/// The registry after a disaster recovery: the survivor and the decommissioned nodes. Other nodes are removed so that
+/// they can rejoin with an empty data directory; the incarnation fences their old ones.
 #[must_use]
 pub fn registry(mut registry: Registry, survivor: &str) -> Registry {
     registry.nodes.retain(|name, node| name == survivor || node.state == NodeState::Gone);
@@ -133,8 +131,8 @@ pub fn registry(mut registry: Registry, survivor: &str) -> Registry {
     // The survivor has every shard.
     registry.assignments.clear();
     if registry.cluster_version >= ClusterVersion::LINKING_POLICY {
-        registry.linking.last_policy_version += IDS_SKIPPED_BY_RECOVERY;
-        registry.linking.last_incident_id += IDS_SKIPPED_BY_RECOVERY;
+        registry.linking.last_policy_version += IDS_SKIPPED_BY_DISASTER_RECOVERY;
+        registry.linking.last_incident_id += IDS_SKIPPED_BY_DISASTER_RECOVERY;
     }
     registry.version = next_incarnation(registry.version);
     registry

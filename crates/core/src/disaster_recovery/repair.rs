@@ -1,5 +1,5 @@
-//! Repairs state that a recovery lost ([`crate::disaster_recovery::incarnation`]). Gateways replay revocations, and devices
-//! present tokens of lost sessions.
+//! Repairs state that a disaster recovery lost ([`crate::disaster_recovery::incarnation`]). Gateways replay
+//! revocations, and devices present tokens of lost sessions.
 //!
 //! ```text
 //!   gateway replays revocations ─► Record: block readmission ─► session is live ─► Revoke, with a tombstone

@@ -23,6 +23,7 @@ use crate::limits::{
     HANDOFF_REFERENCE_BYTES_MAX, HANDOFF_REFERENCES_MAX, HANDOFF_STALL_MS, HANDOFF_TIMEOUT_MS_MAX,
     HANDOFF_TIMEOUT_MS_MIN, HANDOFF_TOTAL_MS,
 };
+use crate::mutant;
 
 /// The latest attempt to send history to one session.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -236,20 +237,13 @@ impl Handoff {
             return;
         }
         self.chunks_acked = self.chunks_acked.max(report.chunks_acked).min(self.manifest.chunks);
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("late-report-lowers-progress") {
-            self.chunks_acked = report.chunks_acked.min(self.manifest.chunks);
-        }
+        mutant!(crate::mutants::late_report_lowers_progress(self, report));
         self.chunks_sent = self.chunks_sent.max(report.chunks_sent).min(self.manifest.chunks).max(self.chunks_acked);
         for (liveness, seen_ms) in [
             (&mut self.source_liveness, report.source_seen_ms),
             (&mut self.companion_liveness, report.companion_seen_ms),
         ] {
-            #[cfg(kindred_mutants)]
-            let seen_ms = match crate::mutants::is("heartbeat-counts-for-both") {
-                true => report.source_seen_ms.max(report.companion_seen_ms),
-                false => seen_ms,
-            };
+            mutant!(let seen_ms = crate::mutants::heartbeat_counts_for_both(report, seen_ms));
             if let Some(seen_ms) = seen_ms {
                 *liveness = Liveness { seen_ms: liveness.seen_ms.max(seen_ms.min(now_ms)), has_responded: true };
             }

@@ -3,6 +3,7 @@
 use super::{Handoff, Liveness, Side, State};
 use crate::limits::{HANDOFF_FIRST_HEARTBEAT_MS, HANDOFF_TOTAL_MS, QUARANTINE_MS};
 use crate::model::Session;
+use crate::mutant;
 
 /// A side that has work left and has been silent for too long.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,12 +18,7 @@ impl Handoff {
         match self.state {
             State::Transferring => {
                 let owner = self.sides_with_work().find(|side| now_ms >= self.stalls_at_ms(*side))?;
-                #[cfg(kindred_mutants)]
-                let owner = match (crate::mutants::is("stall-blames-other-side"), owner) {
-                    (true, Side::Source) => Side::Companion,
-                    (true, Side::Companion) => Side::Source,
-                    (false, owner) => owner,
-                };
+                mutant!(let owner = crate::mutants::stall_blames_other_side(owner));
                 Some(Stall { owner, silent_ms: now_ms.saturating_sub(self.liveness(owner).seen_ms) })
             }
             State::Expired(stall) => stall,

@@ -28,7 +28,11 @@ pub const INCIDENT_TICKETS_PER_SECOND_DEFAULT: u32 = 50;
 /// Most new tickets per second that an incident can admit.
 pub const INCIDENT_TICKETS_PER_SECOND_MAX: u32 = 100_000;
 /// Policy versions and incident ids that a disaster recovery skips, because lost writes may have used them.
-pub const IDS_SKIPPED_BY_RECOVERY: u64 = 1_000;
+pub const IDS_SKIPPED_BY_DISASTER_RECOVERY: u64 = 1_000;
 
 // An unattended rollout keeps all its events.
 const _: () = assert!(EVENTS_KEPT > STAGES_MAX + 3 && STAGES_MAX <= u8::MAX as usize);
+
+/// The name in release 0.2.0.
+#[doc(hidden)]
+pub use IDS_SKIPPED_BY_DISASTER_RECOVERY as IDS_SKIPPED_BY_RECOVERY;

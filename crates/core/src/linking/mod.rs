@@ -22,6 +22,7 @@ pub use validation::{LinkingError, duration};
 
 use crate::id::{PublicKey, RegionIndex};
 use crate::model::Device;
+use crate::mutant;
 use terms::Trial;
 
 /// The replicated state, stored in the node registry and changed only by [`Linking::after`].
@@ -46,11 +47,7 @@ impl Linking {
     /// The policy for a ticket that `device` opens in `region`, and the ticket's part in the rollout, if it has one.
     pub fn assign(&self, region: RegionIndex, device: &Device, key: &PublicKey) -> (&LinkingPolicy, Option<Trial>) {
         let rollout = self.rollout();
-        #[cfg(kindred_mutants)]
-        let rollout = match crate::mutants::is("rollback-keeps-candidate") {
-            true => self.rollouts.last().filter(|rollout| rollout.state != RolloutState::Completed),
-            false => rollout,
-        };
+        mutant!(let rollout = crate::mutants::rollback_keeps_candidate(self, rollout));
         let Some(rollout) = rollout else { return (&self.active, None) };
         let Some(stage) = rollout.current_stage().filter(|stage| stage.selects(region, device)) else {
             return (&self.active, None);

@@ -9,6 +9,7 @@
 use crate::cluster::shard_map::{ShardMap, SlotMigration};
 use crate::cluster::slots::Slots;
 use crate::id::ShardId;
+use crate::mutant;
 
 /// Records that an aborted migration may have left in a shard that does not own their slots.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +39,7 @@ impl ShardMap {
         if !moved.is_empty() {
             next.leftovers.push(Leftovers { shard: from, slots: moved, start_epoch, kept_for: Some(to) });
         }
-        #[cfg(kindred_mutants)]
-        let remaining = if crate::mutants::is("abort-keeps-staged-records") { Slots::default() } else { remaining };
+        mutant!(let remaining = crate::mutants::abort_keeps_staged_records(remaining));
         // Listed even if no slot remains, because the entry also makes the destination learn this map.
         next.leftovers.push(Leftovers { shard: to, slots: remaining, start_epoch, kept_for: None });
         Some(next)

@@ -14,6 +14,7 @@ use crate::id::{AccountId, RegionIndex};
 use crate::limits::{ACCOUNT_PAYLOAD_BYTES_MAX, ACCOUNT_PAYLOAD_RECORDS_MAX};
 use crate::migration::time_rebase::TimeRebase;
 use crate::model::{DirectoryEntry, DirectoryState, OutboundMove, Redirect, TicketOutcome, TicketState, is_blocked};
+use crate::mutant;
 use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{AccountPayload, Key, ReadError, Record, Shard, View};
 
@@ -123,8 +124,7 @@ impl AccountPayload {
         let Some(OutboundMove { home_epoch, .. }) = account.migration.outbound else { return Ok(None) };
         let Shard { time_ms, idle_ms, .. } = Shard::of(view)?;
         let records = trim_to_fit(view.account_records(id, usize::MAX)?);
-        #[cfg(kindred_mutants)]
-        let records = mutant_drop_records(records);
+        mutant!(let records = crate::mutants::move_forgets_records(records));
         Ok(Some(Self { account: id.clone(), from: account.home, shard: None, home_epoch, time_ms, idle_ms, records }))
     }
 
@@ -165,17 +165,6 @@ fn trim_to_fit(all: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
         kept.push((key, record));
     }
     kept
-}
-
-#[cfg(kindred_mutants)]
-fn mutant_drop_records(mut records: Vec<(Key, Record)>) -> Vec<(Key, Record)> {
-    if crate::mutants::is("move-forgets-tombstones") {
-        records.retain(|(key, _)| !matches!(key, Key::Tombstone(..) | Key::Stub(..) | Key::KeyIndex(..)));
-    }
-    if crate::mutants::is("move-forgets-handoffs") {
-        records.retain(|(key, _)| !matches!(key, Key::Handoff(..)));
-    }
-    records
 }
 
 impl Record {

@@ -3,6 +3,7 @@
 use super::{Actor, MigrationState, Session, SharedSession};
 use crate::account::account_recovery::AccountRecovery;
 use crate::id::{AccountId, ClaimId, Digest, RegionIndex, RequestId, SessionId};
+use crate::mutant;
 
 /// An account and its session set.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,7 +36,7 @@ pub struct Account {
     /// Recent non-membership changes, oldest first.
     pub audit_trail: Vec<AuditEvent>,
     /// The latest account recovery, unless it completed or was cancelled. It may have expired or met an objection; see
-    /// [`Account::pending_recovery`].
+    /// [`Account::pending_account_recovery`].
     pub account_recovery: Option<Box<AccountRecovery>>,
 }
 
@@ -79,7 +80,8 @@ pub enum DirectoryState {
     Home { home_epoch: u64 },
     /// The account was deleted. The id stays reserved, and the home region keeps the stubs of its sessions.
     Deleted,
-    /// A recovery gave up the account's shard. The id stays reserved; only an import can bring the account back.
+    /// A disaster recovery gave up the account's shard. The id stays reserved; only an import can bring the account
+    /// back.
     Lost,
 }
 
@@ -126,7 +128,6 @@ pub enum AuditKind {
 /// Whether a migration blocks this read or write.
 pub(crate) fn is_blocked(account: &Account, is_write: bool) -> bool {
     let outbound = account.migration.outbound.as_ref();
-    #[cfg(kindred_mutants)]
-    let outbound = outbound.filter(|outbound| outbound.is_fenced || !crate::mutants::is("move-copies-before-freeze"));
+    mutant!(let outbound = crate::mutants::move_copies_before_freeze(outbound));
     outbound.is_some_and(|outbound| is_write || outbound.is_fenced)
 }

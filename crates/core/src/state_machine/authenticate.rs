@@ -7,7 +7,6 @@
 
 use std::sync::Arc;
 
-use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::permissions::{self, Action};
 use crate::code::Code;
 use crate::crypto::canonical::{DeviceProof, approval_bytes, proof_bytes};
@@ -15,13 +14,14 @@ use crate::crypto::nonce::issued_at_ms;
 use crate::crypto::request_hash;
 use crate::crypto::signatures::{SignedMessage, verify_all};
 use crate::crypto::ticket_keys::TicketKeys;
-use crate::id::{AccountId, ClusterId, Digest, PublicKey, ShardId, Signature, TicketId};
+use crate::id::{AccountId, ClusterId, Digest, PublicKey, SessionId, ShardId, Signature, TicketId};
 use crate::limits::OPEN_NONCE_TTL_MS;
 use crate::migration::account::redirect_for;
-use crate::model::{Method, Rejection, Ticket, TicketState};
+use crate::model::{Method, Rejection, Scan, Ticket, TicketState};
 use crate::state_machine::apply::{rejection_for, reply_key, stored_reply, ticket_of};
 use crate::state_machine::command::{Command, Invocation, Principal, Submission};
 use crate::state_machine::outcome::{CommitResult, Outcome};
+use crate::state_machine::properties::{Properties, Signer};
 use crate::state_machine::query::window;
 use crate::state_machine::state::{Key, ReadError, Record, Shard, View, record};
 
@@ -30,8 +30,8 @@ use crate::state_machine::state::{Key, ReadError, Record, Shard, View, record};
 pub struct AuthenticationContext<'a> {
     pub cluster: &'a ClusterId,
     pub shard: ShardId,
-    /// The region's ticket keys. No proof is authenticated without an active key. Directory shards have none and take no
-    /// proofs.
+    /// The region's ticket keys. No proof is authenticated without an active key. Directory shards have none and take
+    /// no proofs.
     pub keys: &'a TicketKeys,
     /// The leader's estimate of shard time.
     pub now_ms: u64,
@@ -61,7 +61,8 @@ impl AuthenticationContext<'_> {
 /// Checks a submission on the leader. Returns `Ok(Ok(invocation))` to propose, with the verified principal, or
 /// `Ok(Err(result))` to reply without proposing; its `log_index` is 0 for a rejection and nonzero for a stored reply.
 ///
-/// Combines [`examine`] and [`PendingAuthentication::decide`], for callers that do not batch signatures across submissions.
+/// Combines [`examine`] and [`PendingAuthentication::decide`], for callers that do not batch signatures across
+/// submissions.
 pub fn authenticate(
     view: &dyn View,
     context: &AuthenticationContext<'_>,
@@ -133,7 +134,7 @@ pub fn examine(
         let ticket = ticket_of(&key, |key| view.get(key))?;
         // At cluster version 2, an Open that left no ticket has no stored reply.
         let is_new = ticket.is_none() && matches!(invocation.command, Command::Open { terms: Some(_), .. });
-        if !is_new && let Some(stored) = stored_reply(&invocation, (&key, ticket), |key| view.get(key))? {
+        if !is_new && let Some(stored) = stored_reply(&invocation, &key, ticket, |key| view.get(key))? {
             return Ok(Err(CommitResult { shard: stored.shard, ..answer(stored.reply, stored.log_index) }));
         }
     }
@@ -205,17 +206,15 @@ fn verified_principal(
     checks: &mut SignatureChecks,
 ) -> Result<Result<Principal, Rejection>, ReadError> {
     let Invocation { command, principal, .. } = &submission.invocation;
-    let action = Action::of(command);
+    let Properties { action, signer, .. } = command.properties();
     if action == Action::Bookkeeping {
         // Only cluster nodes may submit these.
         let is_cluster = *principal == Principal::Cluster;
         return Ok(if is_cluster { Ok(Principal::Cluster) } else { Err(Rejection::CallerNotAllowed) });
     }
     if let Principal::Token(presented) = principal {
-        let is_own_session = matches!(
-            command,
-            Command::Unlink { session, .. } | Command::Connect { session, .. } if session == presented
-        );
+        let is_own_session =
+            matches!(signer, Signer::SessionOrToken(_, session) | Signer::Token(session) if session == presented);
         return Ok(if is_own_session { Ok(Principal::Token(*presented)) } else { Err(Rejection::CallerNotAllowed) });
     }
     let signed = request_hash::of_command(command, submission.reference.as_deref());
@@ -224,18 +223,18 @@ fn verified_principal(
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         let possessed =
-            signed.map_or(Ok(()), |(method, hash)| check_possession(context, submission, (method, &hash), checks));
+            signed.map_or(Ok(()), |(method, hash)| check_possession(context, submission, method, &hash, checks));
         return Ok(possessed.map(|()| Principal::Operator(name.clone())));
     }
     let Some((method, hash)) = signed else {
-        return Ok(Err(match command {
-            Command::Scan { .. } => Rejection::InvalidRequest("ref"),
-            Command::ScanCode { .. } => Rejection::InvalidRequest("code"),
+        return Ok(Err(match signer {
+            Signer::QrScanner(..) => Rejection::InvalidRequest("ref"),
+            Signer::CodeScanner(..) => Rejection::InvalidRequest("code"),
             _ => Rejection::CallerNotAllowed,
         }));
     };
     let Some(proof) = &submission.proof else { return Ok(Err(Rejection::ProofInvalid)) };
-    let key = match signing_key(view, context, submission)? {
+    let key = match signing_key(view, context, submission, signer)? {
         Ok(key) => key,
         Err(rejection) => return Ok(Err(rejection)),
     };
@@ -245,18 +244,19 @@ fn verified_principal(
         }
         _ => hash,
     };
-    let request = (method, &hash);
-    Ok(check_proof(context, submission, request, (proof, &key), checks)
-        .and_then(|()| check_possession(context, submission, request, checks))
-        .and_then(|()| principal_of(command, proof, key)))
+    Ok(check_proof(context, submission, method, &hash, proof, &key, checks)
+        .and_then(|()| check_possession(context, submission, method, &hash, checks))
+        .and_then(|()| principal_of(signer, proof, key)))
 }
 
 /// Checks the proof, then any approval, then the nonce. Only the key's holder learns that a nonce is stale.
 fn check_proof(
     context: &AuthenticationContext<'_>,
     submission: &Submission,
-    (method, hash): (&str, &Digest),
-    (proof, key): (&DeviceProof, &PublicKey),
+    method: &str,
+    hash: &Digest,
+    proof: &DeviceProof,
+    key: &PublicKey,
     checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
     let invocation = &submission.invocation;
@@ -275,28 +275,30 @@ fn check_proof(
 fn check_possession(
     context: &AuthenticationContext<'_>,
     submission: &Submission,
-    request: (&str, &Digest),
+    method: &str,
+    hash: &Digest,
     checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
-    let (account, key): (&AccountId, &PublicKey) = match &submission.invocation.command {
-        Command::ReplacePrimary { account, device_key, .. } | Command::RotateDeviceKey { account, device_key, .. } => {
-            (account, device_key)
-        }
-        _ => return Ok(()),
-    };
+    let Signer::SessionAndKey(account, key) = submission.invocation.command.properties().signer else { return Ok(()) };
     let Some(proof) = &submission.possession else { return Err(Rejection::ProofInvalid) };
     if proof.account.as_ref() != Some(account) || proof.session.is_some() {
         return Err(Rejection::ProofInvalid);
     }
-    check_proof(context, submission, request, (proof, key), checks)
+    check_proof(context, submission, method, hash, proof, key, checks)
 }
 
 /// The principal that a verified proof establishes.
-fn principal_of(command: &Command, proof: &DeviceProof, key: PublicKey) -> Result<Principal, Rejection> {
-    match command {
-        Command::Open { .. } | Command::Register { .. } | Command::Cancel { .. } => Ok(Principal::Key(key)),
-        Command::AccountRecovery { step, .. } if step.new_key().is_some() => Ok(Principal::Key(key)),
-        _ => {
+fn principal_of(signer: Signer<'_>, proof: &DeviceProof, key: PublicKey) -> Result<Principal, Rejection> {
+    match signer {
+        Signer::None | Signer::Token(_) => Err(Rejection::CallerNotAllowed),
+        Signer::NewKey(_) | Signer::NewPrimary(..) | Signer::Requester(_) => Ok(Principal::Key(key)),
+        Signer::QrScanner(..)
+        | Signer::CodeScanner(..)
+        | Signer::Approver(_)
+        | Signer::Session(_)
+        | Signer::SessionAndKey(..)
+        | Signer::SessionOrToken(..)
+        | Signer::StoredUnlink(..) => {
             let session = proof.session.ok_or(Rejection::ProofInvalid)?;
             Ok(Principal::Session { session, key, auth_epoch: proof.auth_epoch })
         }
@@ -308,95 +310,75 @@ fn signing_key(
     view: &dyn View,
     context: &AuthenticationContext<'_>,
     submission: &Submission,
+    signer: Signer<'_>,
 ) -> Result<Result<PublicKey, Rejection>, ReadError> {
-    let proof_account = submission.proof.as_ref().and_then(|p| p.account.as_ref());
-    Ok(match &submission.invocation.command {
-        Command::Open { device_key, .. } | Command::Register { device_key, .. } => Ok(*device_key),
-        Command::AccountRecovery {
-            account,
-            step: AccountRecoveryStep::Start { device_key, .. } | AccountRecoveryStep::Complete { device_key, .. },
-        } => {
-            let has_session = submission.proof.as_ref().is_some_and(|proof| proof.session.is_some());
-            if proof_account != Some(account) || has_session {
+    let proof = submission.proof.as_ref();
+    let (proof_account, proof_session) = (proof.and_then(|p| p.account.as_ref()), proof.and_then(|p| p.session));
+    let scanner_key = |scan: &Scan| {
+        if proof_account == Some(&scan.account) { Ok(scan.approver_key) } else { Err(Rejection::ProofInvalid) }
+    };
+    Ok(match signer {
+        Signer::None | Signer::Token(_) => Err(Rejection::CallerNotAllowed),
+        Signer::NewKey(key) => Ok(*key),
+        Signer::NewPrimary(account, key) => {
+            if proof_account != Some(account) || proof_session.is_some() {
                 return Ok(Err(Rejection::ProofInvalid));
             }
             // Reported before the nonce, so that a request with a wrong home region is sent on to the right one.
-            view.get(&Key::Account(account.clone()))?.map(|_| *device_key).ok_or(Rejection::AccountNotFound)
+            view.get(&Key::Account(account.clone()))?.map(|_| *key).ok_or(Rejection::AccountNotFound)
         }
         // The stored unlink must be the proof that is verified.
-        Command::Suspend { account, key, unlink, .. } if submission.proof == Some(unlink.proof(account)) => Ok(*key),
-        Command::Suspend { .. } => Err(Rejection::ProofInvalid),
-        Command::ScanCode { ticket, scan, .. } if !is_code_ticket_of(view, ticket, &scan.account)? => {
-            Err(Rejection::TicketNotFound)
-        }
-        Command::ScanCode { scan, .. } if proof_account != Some(&scan.account) => Err(Rejection::ProofInvalid),
-        Command::ScanCode { scan, .. } => Ok(scan.approver_key),
-        Command::Scan { ticket: id, scan } => {
+        Signer::StoredUnlink(account, key, unlink) if proof == Some(&unlink.proof(account)) => Ok(*key),
+        Signer::StoredUnlink(..) => Err(Rejection::ProofInvalid),
+        Signer::CodeScanner(id, scan) if is_code_ticket_of(view, id, &scan.account)? => scanner_key(scan),
+        Signer::CodeScanner(..) => Err(Rejection::TicketNotFound),
+        Signer::QrScanner(id, scan) => {
             let Some(ticket) = ticket(view, id)?.filter(|ticket| ticket.method == Method::Qr) else {
                 return Ok(Err(Rejection::TicketNotFound));
             };
             let reference = submission.reference.as_deref().unwrap_or_default();
             let key = context.keys.of(&ticket);
-            let presented = key.is_some_and(|key| key.accepts(id, reference, window(&ticket, context.now_ms).0));
-            if !presented {
-                // The ref has expired or was never valid.
-                Err(if context.now_ms >= ticket.deadline_ms {
-                    Rejection::TicketExpired
-                } else {
-                    Rejection::TicketNotFound
-                })
-            } else if proof_account != Some(&scan.account) {
-                Err(Rejection::ProofInvalid)
+            if key.is_some_and(|key| key.accepts(id, reference, window(&ticket, context.now_ms).0)) {
+                scanner_key(scan)
+            } else if context.now_ms >= ticket.deadline_ms {
+                Err(Rejection::TicketExpired)
             } else {
-                Ok(scan.approver_key)
+                // The ref has expired or was never valid.
+                Err(Rejection::TicketNotFound)
             }
         }
-        Command::Approve { ticket: id, .. } | Command::Deny { ticket: id } => {
+        Signer::Approver(id) => {
             let Some(ticket) = ticket(view, id)? else { return Ok(Err(Rejection::TicketNotFound)) };
             match &ticket.state {
-                TicketState::Scanned(scan) | TicketState::Approved { scan, .. } => {
-                    if proof_account == Some(&scan.account) {
-                        Ok(scan.approver_key)
-                    } else {
-                        Err(Rejection::ProofInvalid)
-                    }
-                }
+                TicketState::Scanned(scan) | TicketState::Approved { scan, .. } => scanner_key(scan),
                 other => Err(rejection_for(other)),
             }
         }
-        Command::Cancel { ticket: id } => {
-            ticket(view, id)?.map(|ticket| ticket.device_key).ok_or(Rejection::TicketNotFound)
-        }
-        Command::Unlink { account, .. }
-        | Command::UnlinkOthers { account, .. }
-        | Command::SetLimit { account, .. }
-        | Command::ReplacePrimary { account, .. }
-        | Command::AccountRecovery { account, .. }
-        | Command::Delete { account, .. }
-        | Command::Pin { account, .. }
-        | Command::Handoff { account, .. }
-        | Command::RotateDeviceKey { account, .. } => {
+        Signer::Requester(id) => ticket(view, id)?.map(|ticket| ticket.device_key).ok_or(Rejection::TicketNotFound),
+        Signer::Session(account) | Signer::SessionAndKey(account, _) | Signer::SessionOrToken(account, _) => {
             if proof_account != Some(account) {
                 return Ok(Err(Rejection::ProofInvalid));
             }
-            let session = submission.proof.as_ref().and_then(|p| p.session);
-            match (view.get(&Key::Account(account.clone()))?, session) {
-                (Some(Record::Account(found)), Some(session)) => {
-                    match found.sessions.iter().find(|s| s.id == session) {
-                        Some(actor) => Ok(actor.device_key),
-                        // An ended session may still authenticate, to learn why it ended.
-                        None => match view.get(&Key::Tombstone(account.clone(), session))? {
-                            Some(Record::Tombstone(tombstone)) => Ok(tombstone.session.device_key),
-                            _ => Err(Rejection::ProofInvalid),
-                        },
-                    }
-                }
-                (Some(_), None) => Err(Rejection::ProofInvalid),
-                _ => Err(Rejection::AccountNotFound),
-            }
+            session_key(view, account, proof_session)?
         }
-        _ => Err(Rejection::CallerNotAllowed),
     })
+}
+
+/// The device key of a session. An ended session may still authenticate, to learn why it ended.
+fn session_key(
+    view: &dyn View,
+    id: &AccountId,
+    session: Option<SessionId>,
+) -> Result<Result<PublicKey, Rejection>, ReadError> {
+    let Some(account) = record!(Account, view.get(&Key::Account(id.clone()))?) else {
+        return Ok(Err(Rejection::AccountNotFound));
+    };
+    let Some(session) = session else { return Ok(Err(Rejection::ProofInvalid)) };
+    if let Some(live) = account.session(&session) {
+        return Ok(Ok(live.device_key));
+    }
+    let tombstone = record!(Tombstone, view.get(&Key::Tombstone(id.clone(), session))?);
+    Ok(tombstone.map(|tombstone| tombstone.session.device_key).ok_or(Rejection::ProofInvalid))
 }
 
 /// Whether this is a CODE ticket of the account.

@@ -4,20 +4,16 @@ use crate::account::account_recovery::AccountRecoveryStep;
 use crate::account::bundle::Bundle;
 use crate::account::suspension::SignedUnlink;
 use crate::cluster::registry::RegistryStep;
-use crate::cluster::version::ClusterVersion;
 use crate::code::{CodeLookup, MatchNumber};
 use crate::crypto::canonical::DeviceProof;
 use crate::crypto::region_keys::KeyStep;
 use crate::disaster_recovery::repair::Repair;
 use crate::handoff::{HandoffStep, Report};
-use crate::id::{
-    AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, Slot, TicketId,
-};
+use crate::id::{AccountId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, TicketId};
 use crate::linking::terms::TicketTerms;
 use crate::migration::account::MoveStep;
 use crate::migration::slots::SlotMigrationStep;
 use crate::model::{Approval, Device, Method, Requester, Scan, TicketOutcome};
-use crate::state_machine::outcome::Aggregate;
 
 /// One Raft log entry: a batch of commands, plus the time and randomness that the proposing leader supplied.
 ///
@@ -87,7 +83,7 @@ impl Principal {
     }
 }
 
-/// Everything that can change a shard.
+/// Everything that can change a shard. Each command has a row in [`crate::state_machine::properties`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::large_enum_variant)] // values are short-lived
 pub enum Command {
@@ -190,7 +186,7 @@ pub enum Command {
     Connect { account: AccountId, session: SessionId, gateway: String, continues: u64 },
     /// Metadata shard: changes the node registry or shard placement.
     Registry(RegistryStep),
-    /// Repairs state that a recovery lost ([`crate::disaster_recovery::repair`]).
+    /// Repairs state that a disaster recovery lost ([`crate::disaster_recovery::repair`]).
     Repair(Repair),
     /// Operator: starts migrating the account to another home region ([`crate::migration::account`]).
     MoveHome { account: AccountId, to: RegionIndex },
@@ -232,179 +228,4 @@ pub struct Submission {
     pub reference: Option<Vec<u8>>,
     /// The shard drops the submission if it has not proposed it within this time.
     pub propose_within_ms: u64,
-}
-
-impl Command {
-    /// The scope of the command's request id; `None` if its reply is not stored.
-    pub fn aggregate(&self) -> Option<Aggregate> {
-        match self {
-            Self::Claim { .. }
-            | Self::ConfirmClaim { .. }
-            | Self::MarkDeleted { .. }
-            | Self::Tick
-            | Self::AckEffects { .. }
-            | Self::Expire { .. } => None,
-            // Idempotent by ticket: its outcome is retained far longer than a stored reply.
-            Self::Link { .. } | Self::DecideTicket { .. } | Self::Settle { .. } => None,
-            Self::AttachCode { .. } | Self::HoldCode { .. } | Self::DetachCode { .. } => None,
-            // Idempotent by its claim, for as long as the account exists.
-            Self::Install { .. } => None,
-            // Idempotent by what each step names.
-            Self::RegionKeys(_) | Self::Registry(_) | Self::Move(_) | Self::Transfer(_) => None,
-            // Repeating a repair has no effect.
-            Self::Repair(_) => None,
-            // Reports commute and may be repeated.
-            Self::ReportHandoffs(_) => None,
-            // A repeat finds nothing due.
-            Self::Touch { .. } | Self::Sweep { .. } => None,
-            // Idempotent by session; the request id is reserved for the Unlink in the home region.
-            Self::Suspend { .. } | Self::Lift { .. } => None,
-            // Idempotent by device key, for as long as that is the primary's.
-            Self::AccountRecovery { step: AccountRecoveryStep::Complete { .. }, .. } => None,
-            Self::Register { account, .. }
-            | Self::SetLimit { account, .. }
-            | Self::Unlink { account, .. }
-            | Self::UnlinkOthers { account, .. }
-            | Self::Revoke { account, .. }
-            | Self::Lock { account, .. }
-            | Self::Pin { account, .. }
-            | Self::RotateDeviceKey { account, .. }
-            | Self::ReplacePrimary { account, .. }
-            | Self::AccountRecovery { account, .. }
-            | Self::Delete { account, .. }
-            | Self::Handoff { account, .. }
-            | Self::Connect { account, .. }
-            | Self::MoveHome { account, .. } => Some(Aggregate::Account(account.clone())),
-            Self::Open { ticket, .. }
-            | Self::Scan { ticket, .. }
-            | Self::ScanCode { ticket, .. }
-            | Self::Approve { ticket, .. }
-            | Self::Deny { ticket }
-            | Self::Cancel { ticket } => Some(Aggregate::Ticket(*ticket)),
-        }
-    }
-}
-
-impl Command {
-    /// The slot whose owner decides the command. `None` if it is addressed to a shard or covers many accounts or
-    /// tickets.
-    pub fn slot(&self) -> Option<Slot> {
-        match self {
-            Self::Settle { ticket, .. } => Some(ticket.slot()),
-            Self::Move(MoveStep::Stage(payload)) => Some(payload.account.slot()),
-            #[cfg(kindred_mutants)]
-            Self::Claim { .. } if crate::mutants::is("claim-ignores-slot") => None,
-            Self::Claim { account, .. }
-            | Self::ConfirmClaim { account, .. }
-            | Self::MarkDeleted { account, .. }
-            | Self::Suspend { account, .. }
-            | Self::Lift { account, .. }
-            | Self::Move(
-                MoveStep::Fence { account, .. }
-                | MoveStep::Commit { account, .. }
-                | MoveStep::Abort { account, .. }
-                | MoveStep::Activate { account, .. }
-                | MoveStep::Release { account, .. }
-                | MoveStep::DiscardStaged { account, .. },
-            ) => Some(account.slot()),
-            _ => match self.aggregate() {
-                Some(Aggregate::Ticket(ticket)) => Some(ticket.slot()),
-                Some(Aggregate::Account(account)) => Some(account.slot()),
-                _ => self.home_account().map(AccountId::slot),
-            },
-        }
-    }
-}
-
-impl Command {
-    /// The account whose home region must decide this command. Excludes MoveHome, which handles redirects itself.
-    pub fn home_account(&self) -> Option<&AccountId> {
-        match self {
-            Self::Register { account, .. }
-            | Self::SetLimit { account, .. }
-            | Self::DecideTicket { account, .. }
-            | Self::Unlink { account, .. }
-            | Self::UnlinkOthers { account, .. }
-            | Self::Revoke { account, .. }
-            | Self::Lock { account, .. }
-            | Self::Pin { account, .. }
-            | Self::RotateDeviceKey { account, .. }
-            | Self::ReplacePrimary { account, .. }
-            | Self::AccountRecovery { account, .. }
-            | Self::Delete { account, .. }
-            | Self::AttachCode { account, .. }
-            | Self::HoldCode { account, .. }
-            | Self::DetachCode { account, .. }
-            | Self::Handoff { account, .. }
-            | Self::Connect { account, .. } => Some(account),
-            Self::ReportHandoffs(reports) => {
-                let first = &reports.first()?.account;
-                reports.iter().all(|report| report.account == *first).then_some(first)
-            }
-            Self::Link { approval, .. } => Some(&approval.account),
-            Self::Install { bundle, .. } => Some(&bundle.account.id),
-            Self::Repair(Repair::Readmit(lost)) => Some(&lost.account),
-            _ => None,
-        }
-    }
-}
-
-impl Command {
-    /// The cluster version that a node must have reached before it proposes this command (I25).
-    pub fn required_version(&self) -> ClusterVersion {
-        match self {
-            Self::Registry(RegistryStep::SetSetting { .. }) => ClusterVersion::RECORDED_SETTINGS,
-            Self::Registry(RegistryStep::Linking(_)) => ClusterVersion::LINKING_POLICY,
-            #[cfg(kindred_mutants)]
-            Self::Registry(RegistryStep::Assign { .. }) if crate::mutants::is("assigned-before-finalize") => {
-                ClusterVersion::default()
-            }
-            Self::Registry(
-                RegistryStep::Assign { .. } | RegistryStep::ReplicaPolicy { .. } | RegistryStep::PinLeader { .. },
-            ) => ClusterVersion::PARTIAL_PLACEMENT,
-            Self::Open { terms: Some(_), .. }
-            | Self::Scan { scan: Scan { location: Some(_), .. }, .. }
-            | Self::Link { companions_max: Some(_), .. }
-            | Self::AttachCode { lookup: Some(_), .. } => ClusterVersion::LINKING_POLICY,
-            Self::AccountRecovery { .. } => ClusterVersion::ACCOUNT_RECOVERY,
-            Self::Transfer(SlotMigrationStep::Decide(map)) if map.is_directory_partitioned() => {
-                ClusterVersion::PARTITIONED_DIRECTORY
-            }
-            Self::Handoff { .. } | Self::ReportHandoffs(_) => ClusterVersion::HANDOFFS,
-            Self::Transfer(SlotMigrationStep::Abort { .. }) => ClusterVersion::SLOT_MIGRATION_ABORT,
-            _ if self.has_p256_key() => ClusterVersion::P256_KEYS,
-            // This includes `Finalize`, whose proposer checks the members instead.
-            _ => ClusterVersion::INITIAL,
-        }
-    }
-
-    /// Whether the command may use the disk space that is reserved for ending sessions and repairing the cluster.
-    pub fn may_use_disk_reserve(&self) -> bool {
-        match self {
-            Self::Transfer(SlotMigrationStep::Decide(map)) => return map.transfer.is_none(),
-            // Once the destination has this map, the source freezes slots, which stay frozen while `Stage` is refused.
-            // The source itself must learn it, or it could not abort.
-            Self::Transfer(SlotMigrationStep::Learn { shard, map }) => {
-                return map.moving().is_none_or(|transfer| transfer.to != *shard) || map.remaining_slots().is_empty();
-            }
-            _ => {}
-        }
-        matches!(
-            self,
-            Self::Unlink { .. }
-                | Self::UnlinkOthers { .. }
-                | Self::Revoke { .. }
-                | Self::Lock { .. }
-                | Self::ReplacePrimary { .. }
-                | Self::AccountRecovery { step: AccountRecoveryStep::Cancel { .. }, .. }
-                | Self::Delete { .. }
-                | Self::MarkDeleted { .. }
-                | Self::Suspend { .. }
-                | Self::Lift { .. }
-                | Self::Move(MoveStep::RevokeStatusIndexes { .. })
-                | Self::RegionKeys(_)
-                | Self::Registry(_)
-                | Self::Transfer(SlotMigrationStep::Abort { .. } | SlotMigrationStep::Clear { .. })
-        )
-    }
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use crate::account::audit::is_append_only;
 use crate::id::SessionId;
 use crate::model::{Account, Method, Role, Session, SetChange, Ticket, TicketState};
+use crate::mutant;
 
 /// Checks a membership change (I1–I5, I8): the sets differ by exactly what `change` names, siblings are unchanged, ids
 /// and numbers are new, version and digest follow the chain, and the companion limit holds.
@@ -23,8 +24,7 @@ pub fn check_change(before: &Account, after: &Account, change: &SetChange) -> Re
         return Err("auth_epoch decreased (I22)".into());
     }
     let is_next = after.set_version == before.set_version + 1;
-    #[cfg(kindred_mutants)]
-    let is_next = is_next || crate::mutants::is("replacing-bumps-twice");
+    mutant!(let is_next = is_next || crate::mutants::set_version_unchecked());
     if !is_next || change.version != after.set_version {
         return Err("set_version did not increase by one (I5)".into());
     }
@@ -92,10 +92,7 @@ fn check_added(
     new: &SessionsById<'_>,
     change: &SetChange,
 ) -> Result<(), String> {
-    #[cfg(kindred_mutants)]
-    if crate::mutants::is("seq-from-live-set") {
-        return Ok(());
-    }
+    mutant! { if crate::mutants::added_session_unchecked() { return Ok(()) } }
     if after.next_session_seq < before.next_session_seq {
         return Err("next_session_seq decreased (I4)".into());
     }
@@ -155,11 +152,7 @@ pub fn check_records(before: &Account, after: &Account, named: Option<&SessionId
             record_version: old.record_version + 1,
             ..old.to_session()
         };
-        #[cfg(kindred_mutants)]
-        let allowed = match crate::mutants::is("rotate-reissues-session") {
-            true => Session { id: new.id, ..allowed },
-            false => allowed,
-        };
+        mutant!(let allowed = crate::mutants::session_id_unchecked(allowed, new.id));
         if named != Some(&old.id) || *new != allowed {
             return Err(format!("sibling {} was changed (I1)", old.id));
         }
@@ -187,8 +180,7 @@ pub fn check_account(account: &Account) -> Result<(), String> {
     // Leading with a word of the key makes nearly every comparison one instruction.
     let keys = account.sessions.iter().map(|s| &s.device_key);
     let keys_are_unique = are_unique(keys.map(|key| (key.0.first_chunk().copied().map(u64::from_le_bytes), key)));
-    #[cfg(kindred_mutants)]
-    let keys_are_unique = keys_are_unique || crate::mutants::is("link-twice");
+    mutant!(let keys_are_unique = keys_are_unique || crate::mutants::link_twice());
     if !keys_are_unique {
         return Err("two sessions share a device key (I6)".into());
     }

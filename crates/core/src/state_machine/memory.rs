@@ -1,4 +1,4 @@
-//! In-memory shard state for tests, the log checker and the preview of a recovery.
+//! In-memory shard state for tests, the log checker and the preview of a disaster recovery.
 
 use std::collections::BTreeMap;
 use std::ops::Bound;

@@ -8,6 +8,7 @@ pub mod invariants;
 pub mod key_types;
 pub mod memory;
 pub mod outcome;
+pub mod properties;
 pub mod query;
 pub mod state;
 

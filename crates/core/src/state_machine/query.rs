@@ -218,7 +218,7 @@ fn ended_status(view: &dyn View, id: &AccountId, session: SessionId) -> Result<S
     if let Some(Record::Tombstone(tombstone)) = view.get(&Key::Tombstone(id.clone(), session))? {
         return Ok(SessionStatus::Ended(Box::new(tombstone)));
     }
-    // `Key::Replayed` holds revocations that a recovery lost and a gateway replayed.
+    // `Key::Replayed` holds revocations that a disaster recovery lost and a gateway replayed.
     for key in [Key::Stub(id.clone(), session), Key::Replayed(session)] {
         if let Some(Record::Stub(stub)) = view.get(&key)? {
             return Ok(SessionStatus::Stub(stub));

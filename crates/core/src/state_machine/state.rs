@@ -16,6 +16,7 @@ use crate::model::{
     Account, Deletion, DirectoryEntry, ForwardingRecord, RevocationBatch, SetChange, Stub, Ticket, TicketOutcome,
     Tombstone, is_blocked,
 };
+use crate::mutant;
 use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, OutboxItem, Reply};
 
 /// Key of a record within a shard. The order of the variants is the order on disk.
@@ -59,7 +60,7 @@ pub enum Key {
     Revoked(u64),
     /// Metadata shard only: the node registry.
     Registry,
-    /// A revocation that a recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
+    /// A revocation that a disaster recovery lost and a gateway replayed; kept for `REVOCATION_TTL_MS`.
     Replayed(SessionId),
     /// The staged payload of an account that is migrating here.
     StagedPayload(AccountId),
@@ -194,7 +195,7 @@ pub struct Shard {
     pub last_activity_ms: u64,
     /// Highest status-list index assigned so far.
     pub last_status_index: u64,
-    /// Shard time at which the current incarnation began; 0 before the first recovery.
+    /// Shard time at which the current incarnation began; 0 before the first disaster recovery.
     pub recovered_ms: u64,
     /// Number of accounts with suspensions stored here.
     pub suspended_accounts: u64,
@@ -401,10 +402,7 @@ impl Shard {
 
     /// Whether the shard serves reads for a slot. `slot` is lazy because it costs a hash.
     pub fn owns(&self, slot: impl FnOnce() -> Option<Slot>) -> bool {
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("stale-map") {
-            return true;
-        }
+        mutant! { if crate::mutants::stale_map() { return true } }
         self.ownership.as_ref().is_none_or(|ownership| slot().is_none_or(|slot| ownership.owned.contains(slot)))
     }
 
@@ -414,8 +412,7 @@ impl Shard {
             return true;
         };
         let is_frozen = ownership.frozen.contains(slot);
-        #[cfg(kindred_mutants)]
-        let is_frozen = is_frozen && !crate::mutants::is("slots-copied-before-freeze");
+        mutant!(let is_frozen = is_frozen && !crate::mutants::slots_copied_before_freeze());
         self.owns(|| Some(slot)) && !is_frozen
     }
 }

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::account::account_recovery::{
-    AccountRecovery, AccountRecoveryStep, METHOD_COMPLETE, RecoveryStatus, complete_hash,
+    AccountRecovery, AccountRecoveryStatus, AccountRecoveryStep, METHOD_COMPLETE, complete_hash,
 };
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::id::{AccountId, PublicKey, RecoveryId, SessionId};
+use kindred_core::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
 use kindred_core::model::{Account, Rejection};
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Outcome;
@@ -109,20 +109,20 @@ impl AccountRecoveryService {
         for _ in 0..COMPLETE_ATTEMPTS_MAX {
             let (home, account, read) = self.accounts.read(&id, &request.home_region).await?;
             let home_region = self.router.region_name(home);
-            let progress = match account.recovery_status(&device_key, read.shard_time_ms) {
-                RecoveryStatus::Ready(recovery) => {
+            let progress = match account.account_recovery_status(&device_key, read.shard_time_ms) {
+                AccountRecoveryStatus::Ready(recovery) => {
                     self.incidents.require_confirmation(confirmation, &id, home, signed.proof.request).await?;
                     match self.replace_primary(&signed, &account, recovery, &home_region).await {
                         Err(failure) if failure.reason == Reason::SetVersionConflict => continue,
                         result => return result,
                     }
                 }
-                RecoveryStatus::Recovered(session) => Ok(recovered(session, account.auth_epoch, &home_region)),
-                RecoveryStatus::Waiting(recovery) | RecoveryStatus::Objected(recovery) => {
+                AccountRecoveryStatus::Recovered(session) => Ok(recovered(session, account.auth_epoch, &home_region)),
+                AccountRecoveryStatus::Waiting(recovery) | AccountRecoveryStatus::Objected(recovery) => {
                     Ok(unfinished(Some(recovery), read.shard_time_ms))
                 }
-                RecoveryStatus::Absent => Ok(unfinished(None, read.shard_time_ms)),
-                RecoveryStatus::KeyLinked(session) => Err(Rejection::DeviceKeyAlreadyLinked { session }),
+                AccountRecoveryStatus::Absent => Ok(unfinished(None, read.shard_time_ms)),
+                AccountRecoveryStatus::KeyLinked(session) => Err(Rejection::DeviceKeyAlreadyLinked { session }),
             };
             let nonce = self.proofs.check_nonce(read.shard, &signed.proof.nonce).await?;
             return Ok((progress.map_err(|rejection| Failure::from(&rejection))?, nonce));
@@ -157,8 +157,8 @@ impl AccountRecoveryService {
         let signed = SignedRequest::decode(request.proof)?;
         let account = signed.account()?;
         signed.session()?;
-        let recovery = RecoveryId::from_slice(&request.recovery)
-            .ok_or_else(|| invalid("recovery").expecting(format!("exactly {} bytes", RecoveryId::LEN)))?;
+        let recovery = AccountRecoveryId::from_slice(&request.recovery)
+            .ok_or_else(|| invalid("recovery").expecting(format!("exactly {} bytes", AccountRecoveryId::LEN)))?;
         self.check_version().await?;
         let step = AccountRecoveryStep::Cancel { recovery };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });
@@ -207,7 +207,7 @@ fn unfinished(recovery: Option<&AccountRecovery>, now_ms: u64) -> Progress {
 
 /// The notice for the account's devices, at shard time `now_ms`.
 pub(crate) fn pending_recovery(account: &Account, now_ms: u64) -> Option<PendingRecovery> {
-    account.pending_recovery(now_ms).map(|recovery| to_proto(recovery, now_ms))
+    account.pending_account_recovery(now_ms).map(|recovery| to_proto(recovery, now_ms))
 }
 
 fn to_proto(recovery: &AccountRecovery, now_ms: u64) -> PendingRecovery {

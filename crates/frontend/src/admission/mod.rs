@@ -21,6 +21,7 @@ use kindred_core::model::{Ticket, TicketState};
 use kindred_core::mutant;
 use kindred_core::state_machine::command::{Command, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
+use kindred_core::state_machine::properties::Urgency;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{ShardError, Shards};
 use kindred_wire::status::{Failure, SCOPE, WHY};
@@ -135,11 +136,9 @@ impl Admission {
             submission.propose_within_ms = submission.propose_within_ms.min(millis(left));
         }
         let Some(controls) = &self.controls else { return self.shards.submit(shard, submission).await };
-        let _permit = match submission.invocation.command {
-            Command::Unlink { .. } | Command::UnlinkOthers { .. } | Command::Revoke { .. } => {
-                controls.enter(shard, Priority::Unlink, Flow::default()).await.ok()
-            }
-            _ => None,
+        let _permit = match submission.invocation.command.properties().urgency {
+            Urgency::SignOut => controls.enter(shard, Priority::Unlink, Flow::default()).await.ok(),
+            Urgency::Routine | Urgency::Urgent | Urgency::Heartbeat => None,
         };
         let log_index = |result: &Result<CommitResult, ShardError>| result.as_ref().map_or(0, |done| done.log_index);
         controls.gate.measure(shard.0, self.shards.submit(shard, submission), log_index).await

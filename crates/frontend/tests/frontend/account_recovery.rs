@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use kindred_client::watch::AccountWatch;
-use kindred_client::{Client, Device, LinkedDevice, Operator, RecoveryProgress};
-use kindred_core::id::{KeyType, RecoveryId};
+use kindred_client::{AccountRecoveryProgress, Client, Device, LinkedDevice, Operator};
+use kindred_core::id::{AccountRecoveryId, KeyType};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{EndReason, PendingRecovery, RecoveryChange};
@@ -34,12 +34,14 @@ impl Fixture {
         self.client.start_recovery(&self.new_phone, &self.phone.account, &info, end_companions, request).await.unwrap()
     }
 
-    async fn complete(&self) -> RecoveryProgress {
+    async fn complete(&self) -> AccountRecoveryProgress {
         self.client.complete_recovery(&self.new_phone, &self.phone.account, self.cluster.request()).await.unwrap()
     }
 
     async fn object(&self, by: &LinkedDevice, pending: &PendingRecovery) -> Result<bool, kindred_client::Error> {
-        self.client.cancel_recovery(by, &RecoveryId::from_slice(&pending.id).unwrap(), self.cluster.request()).await
+        self.client
+            .cancel_recovery(by, &AccountRecoveryId::from_slice(&pending.id).unwrap(), self.cluster.request())
+            .await
     }
 
     async fn listed(&self) -> Option<PendingRecovery> {
@@ -84,11 +86,11 @@ async fn devices_are_notified_and_polling_writes_nothing() {
     assert_eq!((&later.id, later.ready_in_ms), (&pending.id, 1));
     let before = f.client.account(&f.phone.account, "").await.unwrap();
     assert_eq!((f.listed().await.as_ref(), before.recovery.as_ref()), (Some(&later), Some(&later)));
-    assert!(matches!(f.complete().await, RecoveryProgress::Waiting(waiting) if waiting == later));
+    assert!(matches!(f.complete().await, AccountRecoveryProgress::Waiting(waiting) if waiting == later));
     assert_eq!(f.client.account(&f.phone.account, "").await.unwrap().applied_index, before.applied_index);
 
     f.cluster.advance(1);
-    let RecoveryProgress::Recovered(primary) = f.complete().await else { panic!("not recovered") };
+    let AccountRecoveryProgress::Recovered(primary) = f.complete().await else { panic!("not recovered") };
     assert_eq!(next_notice(&mut early).await, None);
     assert_eq!(f.verdicts().await, [Summary::SignedOut(EndReason::PrimaryReplaced), Summary::Valid]);
     f.client.set_limit(&primary, 3, f.cluster.request()).await.unwrap();
@@ -100,13 +102,13 @@ async fn devices_are_notified_and_polling_writes_nothing() {
 #[tokio::test]
 async fn objection_ends_the_recovery() {
     let f = Fixture::new().await;
-    assert!(matches!(f.complete().await, RecoveryProgress::Absent));
+    assert!(matches!(f.complete().await, AccountRecoveryProgress::Absent));
     let (pending, mut watch) = (f.start(true).await, f.watch());
     assert!(next_notice(&mut watch).await.unwrap().end_companions);
     assert!(f.object(&f.laptop, &pending).await.unwrap());
     assert_eq!((next_notice(&mut watch).await, f.listed().await), (None, None));
     f.cluster.advance(RECOVERY_WAIT_MS);
-    assert!(matches!(f.complete().await, RecoveryProgress::Objected));
+    assert!(matches!(f.complete().await, AccountRecoveryProgress::Objected));
     assert_eq!(f.verdicts().await, [Summary::Valid, Summary::Valid]);
     assert_eq!(f.audit_trail().await, [RecoveryChange::Started, RecoveryChange::Objected]);
 }
@@ -123,8 +125,10 @@ async fn lost_reply_after_a_move_creates_one_session() {
     f.cluster.advance(RECOVERY_WAIT_MS / 2);
     let shard = f.cluster.groups.account_shard("east", account);
     f.cluster.groups.fail_submits(shard, &[(FailAt::After, ShardError::OutcomeUnknown)]);
-    let RecoveryProgress::Recovered(primary) = f.complete().await else { panic!("not recovered") };
-    assert!(matches!(f.complete().await, RecoveryProgress::Recovered(again) if again.session == primary.session));
+    let AccountRecoveryProgress::Recovered(primary) = f.complete().await else { panic!("not recovered") };
+    assert!(
+        matches!(f.complete().await, AccountRecoveryProgress::Recovered(again) if again.session == primary.session)
+    );
     let listed = f.client.sessions(account, "").await.unwrap();
     assert_eq!((listed.set_version, listed.sessions.len(), &primary.home_region[..]), (3, 1, "east"));
 }
@@ -138,7 +142,7 @@ async fn disabled_node_neither_starts_nor_completes_but_takes_objections() {
     assert_eq!(error.reason(), Some(Reason::CallerNotAllowed));
     assert!(error.to_string().contains("account_recovery.wait"), "{error}");
 
-    let id = RecoveryId::from_slice(&f.start(false).await.id).unwrap();
+    let id = AccountRecoveryId::from_slice(&f.start(false).await.id).unwrap();
     f.cluster.advance(RECOVERY_WAIT_MS);
     let completed = disabled.complete_recovery(&f.new_phone, account, f.cluster.request()).await;
     assert_eq!(refusal_reason(completed.map(drop)), Reason::CallerNotAllowed);

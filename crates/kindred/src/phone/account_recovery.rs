@@ -6,8 +6,8 @@ use kindred_cli::connect::{self, RpcContext as _};
 use kindred_cli::keys::account_id;
 use kindred_cli::output::Exit;
 use kindred_cli::records::{account_recovery_json, describe_account_recovery};
-use kindred_client::{Client, RecoveryProgress, env, request_id};
-use kindred_core::id::RecoveryId;
+use kindred_client::{AccountRecoveryProgress, Client, env, request_id};
+use kindred_core::id::AccountRecoveryId;
 use kindred_wire::pasted;
 use kindred_wire::pb::session::v1::PendingRecovery;
 use serde_json::json;
@@ -51,13 +51,13 @@ pub(super) async fn recover(
     // Polling completes a ready recovery, so a changed choice has to be found first.
     let listed = client.sessions(&account, "").await.rpc_context("recover")?;
     let is_changed = listed.recovery.zip(end_companions).is_some_and(|(pending, end)| pending.end_companions != end);
-    let mut progress = if is_changed { RecoveryProgress::Absent } else { poll().await? };
-    if matches!(progress, RecoveryProgress::Absent) {
+    let mut progress = if is_changed { AccountRecoveryProgress::Absent } else { poll().await? };
+    if matches!(progress, AccountRecoveryProgress::Absent) {
         let (info, end) = (connect::device_info("phone", args.name.as_deref(), keys), end_companions == Some(true));
         let started = client.start_recovery(&device, &account, &info, end, request()).await;
-        progress = RecoveryProgress::Waiting(started.rpc_context("recover")?);
+        progress = AccountRecoveryProgress::Waiting(started.rpc_context("recover")?);
     }
-    if let RecoveryProgress::Waiting(pending) = &progress {
+    if let AccountRecoveryProgress::Waiting(pending) = &progress {
         let value =
             json!({ "account": account.to_string(), "status": "waiting", "recovery": account_recovery_json(pending) });
         let next = if args.wait { "waiting; Ctrl-C does not cancel it" } else { "run this command again to finish" };
@@ -65,25 +65,25 @@ pub(super) async fn recover(
     }
     loop {
         match progress {
-            RecoveryProgress::Waiting(_) if !args.wait => return Ok(()),
-            RecoveryProgress::Waiting(pending) => {
+            AccountRecoveryProgress::Waiting(_) if !args.wait => return Ok(()),
+            AccountRecoveryProgress::Waiting(pending) => {
                 tokio::time::sleep(Duration::from_millis(pending.ready_in_ms.clamp(POLL_MS_MIN, POLL_MS_MAX))).await;
                 progress = poll().await?;
             }
-            RecoveryProgress::Recovered(primary) => {
+            AccountRecoveryProgress::Recovered(primary) => {
                 file.save_session(&account, primary.session)?;
                 let (session, keys) = (primary.session.to_string(), keys.display());
                 let value = json!({ "account": account.to_string(), "status": "recovered", "session": session });
                 let text = format!("{keys} is now the primary of account {account}, with session {session}");
                 return output.print(&value, text);
             }
-            RecoveryProgress::Objected => {
+            AccountRecoveryProgress::Objected => {
                 return Err(Exit::refused(
                     "recover: a device of the account objected; start again with a new --keys file, or ask an \
                      operator to end that device's session if it is stolen",
                 ));
             }
-            RecoveryProgress::Absent => {
+            AccountRecoveryProgress::Absent => {
                 return Err(Exit::refused(
                     "recover: the recovery expired, was replaced by another, or was cancelled by a lock or a new \
                      primary; run this command again to start a new one",
@@ -102,7 +102,7 @@ impl Phone {
     pub(super) async fn object(&mut self, recovery: Option<&str>) -> anyhow::Result<()> {
         let id = match recovery {
             Some(text) => pasted::hex_id(text)
-                .map(RecoveryId)
+                .map(AccountRecoveryId)
                 .ok_or_else(|| Exit::usage("a recovery id must be 32 hex digits"))?,
             None => self.pending_recovery().await?,
         };
@@ -117,10 +117,10 @@ impl Phone {
         self.output.print(&json!({ "recovery": id.to_string(), "cancelled": true }), text)
     }
 
-    async fn pending_recovery(&self) -> anyhow::Result<RecoveryId> {
+    async fn pending_recovery(&self) -> anyhow::Result<AccountRecoveryId> {
         let account = &self.member.account;
         let listed = self.client.sessions(account, &self.member.home_region).await.rpc_context("object")?;
-        listed.recovery.and_then(|pending| RecoveryId::from_slice(&pending.id)).ok_or_else(|| {
+        listed.recovery.and_then(|pending| AccountRecoveryId::from_slice(&pending.id)).ok_or_else(|| {
             Exit::refused(format!("object: {account} has no pending recovery; `kindred phone list` shows its primary"))
         })
     }

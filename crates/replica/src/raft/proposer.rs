@@ -9,11 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
-use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX, HANDOFF_REFERENCE_BYTES_MAX};
-use kindred_core::migration::account::MoveStep;
-use kindred_core::migration::slots::SlotMigrationStep;
+use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
 use kindred_core::mutant;
-use kindred_core::state_machine::command::{Command, Entry, Invocation};
+use kindred_core::state_machine::command::{Entry, Invocation};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_store::codec::encode_entry;
 use kindred_wire::shards::ShardError;
@@ -194,34 +192,18 @@ async fn gather(queue: &mpsc::Receiver<Proposal>) {
 
 /// Collects queued proposals up to the limits of one entry. Also returns the first one that did not fit.
 fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
-    let mut bytes = weight(&first.invocation);
+    let mut bytes = first.invocation.command.properties().weight;
     let mut batch = Vec::with_capacity((queue.len() + 1).min(ENTRY_COMMANDS_MAX));
     batch.push(first);
     while batch.len() < ENTRY_COMMANDS_MAX {
         let Ok(next) = queue.try_recv() else { break };
-        bytes += weight(&next.invocation);
+        bytes += next.invocation.command.properties().weight;
         if bytes > ENTRY_BYTES_MAX {
             return (batch, Some(next));
         }
         batch.push(next);
     }
     (batch, None)
-}
-
-/// An upper bound on the encoded size.
-fn weight(invocation: &Invocation) -> usize {
-    const BASE: usize = 4 * 1024;
-    match &invocation.command {
-        Command::Approve { envelope, .. } => BASE + envelope.len(),
-        Command::Expire { tickets } => BASE + 20 * tickets.len(),
-        Command::Handoff { .. } => BASE + HANDOFF_REFERENCE_BYTES_MAX,
-        Command::ReportHandoffs(reports) => BASE + 160 * reports.len(),
-        Command::Install { bundle, .. } => bundle.size_estimate(),
-        Command::Move(MoveStep::Stage(payload)) => payload.size_estimate(),
-        Command::Transfer(SlotMigrationStep::Stage(batch)) => batch.size_estimate(),
-        Command::Transfer(SlotMigrationStep::Clear { keys, .. }) => BASE + 200 * keys.len(),
-        _ => BASE,
-    }
 }
 
 /// Maps a failed write to the error returned for each of the entry's commands.

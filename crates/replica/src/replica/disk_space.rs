@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::properties::Urgency;
 
 /// Below this much free space a node avoids leading, and as a leader it accepts only commands that may use the reserve.
 const LOW_BYTES: u64 = 256 << 20;
@@ -39,9 +40,11 @@ impl DiskSpace {
 
     /// Whether a leader has room for `command`.
     pub(crate) fn has_room_for(&self, command: &Command) -> bool {
-        // Like ticks, reports add no records. If they were refused, healthy devices would be reported as stalled.
-        let is_report = matches!(command, Command::ReportHandoffs(_));
-        is_report || !self.is_low() || (command.may_use_disk_reserve() && !self.is_exhausted.load(Ordering::Relaxed))
+        match command.properties().urgency {
+            Urgency::Heartbeat => true,
+            Urgency::Urgent | Urgency::SignOut => !self.is_low() || !self.is_exhausted.load(Ordering::Relaxed),
+            Urgency::Routine => !self.is_low(),
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use kindred_core::id::{
-    AccountId, ClaimId, Digest, PublicKey, RecoveryId, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId,
+    AccountId, AccountRecoveryId, ClaimId, Digest, PublicKey, RegionIndex, RegionKeyId, RequestId, SessionId, ShardId,
     Signature, TicketId,
 };
 
@@ -81,7 +81,7 @@ ids! {
     TicketId::from_slice: "width of a ticket id",
     RequestId::from_slice: "width of a request id",
     ClaimId::from_slice: "width of a claim id",
-    RecoveryId::from_slice: "width of an account recovery id",
+    AccountRecoveryId::from_slice: "width of an account recovery id",
     Digest::from_slice: "width of a digest",
     Signature::from_slice: "width of a signature",
     RegionKeyId::from_slice: "width of a region key id",

@@ -1,7 +1,7 @@
 //! Round-trip and golden tests for account recovery.
 
 use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
-use kindred_core::id::{Digest, PublicKey, RecoveryId, RequestId, SessionId};
+use kindred_core::id::{AccountRecoveryId, Digest, PublicKey, RequestId, SessionId};
 use kindred_core::model::{Account, Actor, AuditEvent, AuditKind, Device};
 use kindred_core::state_machine::command::{Command, Entry};
 use kindred_core::state_machine::outcome::{IdempotencyRecord, Outcome};
@@ -15,7 +15,7 @@ const GOLDEN: &str = include_str!("golden_account_recovery.txt");
 
 fn recovery() -> AccountRecovery {
     AccountRecovery {
-        id: RecoveryId([1; 16]),
+        id: AccountRecoveryId([1; 16]),
         device_key: PublicKey::ed25519([2; 32]),
         device: Device { platform: "ios".into(), app_version: "3".into(), display_name: vec![4] },
         end_companions: true,

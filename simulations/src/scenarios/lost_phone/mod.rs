@@ -5,9 +5,9 @@ mod checker;
 use std::time::Duration;
 
 use futures::future::{try_join, try_join_all};
-use kindred_client::{Client, Device, LinkedDevice, Operator, RecoveryProgress, request_id};
+use kindred_client::{AccountRecoveryProgress, Client, Device, LinkedDevice, Operator, request_id};
 use kindred_core::env::Env;
-use kindred_core::id::{RecoveryId, ShardId};
+use kindred_core::id::{AccountRecoveryId, ShardId};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::pb::session::v1::Role;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
@@ -142,17 +142,17 @@ impl Account {
         let give_up_at = shard_time().await? + ACCOUNT_RECOVERY_WAIT * 3 / 2;
         loop {
             match complete().await? {
-                RecoveryProgress::Recovered(primary) => {
+                AccountRecoveryProgress::Recovered(primary) => {
                     let recovered_at = clock::now();
                     return match complete().await? {
-                        RecoveryProgress::Recovered(again) if again.session == primary.session => {
+                        AccountRecoveryProgress::Recovered(again) if again.session == primary.session => {
                             Ok(Some(recovered_at))
                         }
                         _ => Err("a repeated CompleteRecovery did not return the same session".into()),
                     };
                 }
-                RecoveryProgress::Waiting(_) => {}
-                RecoveryProgress::Objected | RecoveryProgress::Absent => {
+                AccountRecoveryProgress::Waiting(_) => {}
+                AccountRecoveryProgress::Objected | AccountRecoveryProgress::Absent => {
                     if shard_time().await? >= give_up_at {
                         return Ok(None);
                     }
@@ -186,7 +186,7 @@ impl Account {
             let jitter_ms = u64::from(u16::from_be_bytes(self.env.random())) % 2_000;
             sleep(Duration::from_millis(notice.ready_in_ms + jitter_ms)).await;
         }
-        let id = RecoveryId::from_slice(&notice.id).ok_or("recovery id")?;
+        let id = AccountRecoveryId::from_slice(&notice.id).ok_or("recovery id")?;
         Ok(self.client.cancel_recovery(&self.companion, &id, self.request()).await?)
     }
 }

@@ -27,7 +27,7 @@ enum Fitness {
 
 /// What a node has of the shard, best first.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Holding {
+enum Presence {
     ThisRole,
     OtherRole,
     /// A member that is about to be removed.
@@ -48,7 +48,7 @@ struct Rank {
     in_zone: usize,
     in_region: usize,
     is_remote: bool,
-    holding: Holding,
+    presence: Presence,
     load: (i64, i64),
     /// The node does not vote in the shard now.
     is_new_voter: bool,
@@ -113,18 +113,18 @@ impl<'a> Choice<'a> {
         let (cluster, registry) = (self.cluster, self.cluster.registry);
         let member = cluster.members(self.shard).iter().find(|member| member.node == *name);
         let role = if is_voter { &self.current.voters } else { &self.current.learners };
-        let holding = match member {
-            _ if role.contains(name) => Holding::ThisRole,
-            _ if self.current.has(name) => Holding::OtherRole,
-            Some(_) if cluster.can_receive(name) => Holding::Copy,
-            None if cluster.can_receive(name) && self.may_copy => Holding::Nothing,
+        let presence = match member {
+            _ if role.contains(name) => Presence::ThisRole,
+            _ if self.current.has(name) => Presence::OtherRole,
+            Some(_) if cluster.can_receive(name) => Presence::Copy,
+            None if cluster.can_receive(name) && self.may_copy => Presence::Nothing,
             _ => return None,
         };
         let is_unreachable = cluster.health.unreachable.contains(name);
         let is_dead = cluster.health.dead.contains(name) || (is_unreachable && self.leader_lacks_keys());
         let cannot_finish = self.current.joining.contains(name) && (is_dead || cluster.health.full.contains(name));
         // A new balancer has found no node dead yet, and must not give such a node its vote back.
-        if cannot_finish || (is_voter && is_unreachable && holding == Holding::OtherRole) {
+        if cannot_finish || (is_voter && is_unreachable && presence == Presence::OtherRole) {
             return None;
         }
         let fitness = match (is_dead, self.is_wanted(name)) {
@@ -133,14 +133,14 @@ impl<'a> Choice<'a> {
             (false, true) => Fitness::Fit,
         };
         // A voter in a lost region stays as that region's learner.
-        let may_be_unfit = holding == Holding::ThisRole || (holding == Holding::OtherRole && !is_voter);
+        let may_be_unfit = presence == Presence::ThisRole || (presence == Presence::OtherRole && !is_voter);
         if fitness != Fitness::Fit && !may_be_unfit {
             return None;
         }
         let is_remote = self.home != Some(site.region);
         let in_region = chosen.iter().filter(|(_, other)| other.region == site.region).count();
         // Load and votes change as shards move, and must not change the choice among assigned nodes.
-        let is_assigned = holding <= Holding::OtherRole;
+        let is_assigned = presence <= Presence::OtherRole;
         Some(Rank {
             fitness,
             is_unlisted: is_voter && !registry.placed.get(&self.shard).is_some_and(|placed| placed.contains(name)),
@@ -149,7 +149,7 @@ impl<'a> Choice<'a> {
             in_zone: chosen.iter().filter(|(_, other)| *other == site).count(),
             in_region,
             is_remote,
-            holding,
+            presence,
             load: if is_assigned { (0, 0) } else { self.counts.of(self.home, name) },
             is_new_voter: !is_assigned && !member.is_some_and(|member| member.is_voter),
         })

@@ -16,6 +16,7 @@ use crate::cluster::registry::{NodeState, Registry};
 use crate::cluster::shard_map::ShardMap;
 use crate::id::{RegionIndex, ShardId};
 use crate::limits::{MOVES_MAX, VOTERS_DEFAULT};
+use crate::mutant;
 
 type Home = Option<RegionIndex>;
 
@@ -123,10 +124,7 @@ impl Counts {
     /// How much busier `from` is than `to`, if moving one shard between them makes the counts more even.
     fn gain(&self, home: Home, from: &str, to: &str) -> Option<(i64, i64)> {
         let (from, to) = (self.of(home, from), self.of(home, to));
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("balancer-oscillates") {
-            return Some((from.0 - to.0, from.1 - to.1)).filter(|gap| gap.0 > 0);
-        }
+        mutant! { if let Some(gain) = crate::mutants::balancer_oscillates(from, to) { return gain } }
         Some((from.0 - to.0, from.1 - to.1)).filter(|gap| *gap > (1, 1))
     }
 }
@@ -152,10 +150,7 @@ impl Draft<'_> {
 
     /// The shards that are being copied. One without a leader copies nothing, and must not hold up the others.
     fn copies(&self) -> usize {
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("moves-unlimited") {
-            return 0;
-        }
+        mutant! { if crate::mutants::moves_unlimited() { return 0 } }
         let is_copying = |(shard, _, assignment): &(ShardId, Home, &Assignment)| {
             !assignment.joining.is_empty() && self.cluster.statuses.contains_key(shard)
         };

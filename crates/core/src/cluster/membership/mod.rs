@@ -4,7 +4,7 @@
 //! ```text
 //!   a replica asks to join ─► learner ─ caught up ─► replaces its node's previous replica
 //!   a learner that should vote, caught up ─► swaps with a voter that should not, which becomes a learner
-//!   a single voter (after a recovery) ─ two learners caught up ─► three voters
+//!   a single voter (after a disaster recovery) ─ two learners caught up ─► three voters
 //!   a decommissioned node loses its vote, then its replica
 //!   a learner that the assignment does not list ─ every listed node has caught up ─► removed
 //! ```
@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::cluster::placement::voters;
 use crate::cluster::registry::{NodeState, Policy, Registry, Site};
 use crate::id::{RegionIndex, ShardId};
+use crate::mutant;
 
 /// Largest lag, in entries, at which a learner may be promoted.
 pub const VOTER_LAG_MAX: u64 = 64;
@@ -272,16 +273,13 @@ impl ShardView<'_> {
         let has_excess = missing.is_empty() && voting.len() > count;
         // The new voter may be the only other node with the region's keys, so it joins the leader and then takes over.
         let is_led_by_surplus = voting.len() <= count && surplus.iter().any(|old| old.replica == self.leader);
-        #[cfg(kindred_mutants)]
-        let has_excess = has_excess
-            || (crate::mutants::is("vote-goes-first") && voting.len() > 1)
-            || (crate::mutants::is("drained-below-the-count") && missing.is_empty());
+        mutant!(let has_excess = has_excess || crate::mutants::demotes_early(voting.len(), missing.is_empty()));
         match (incoming, outgoing) {
             (Some(_), _) if voting.len() < count => self.change_voters(incoming, None),
             (_, Some(_)) if has_excess => self.change_voters(None, outgoing),
             (Some(_), Some(_)) => self.change_voters(incoming, outgoing),
             (Some(_), None) if is_led_by_surplus => self.change_voters(incoming, None),
-            _ => self.explain_block((missing.first().copied(), surplus.first().copied()), unreachable_voter.copied()),
+            _ => self.explain_block(missing.first().copied(), surplus.first().copied(), unreachable_voter.copied()),
         }
     }
 
@@ -291,7 +289,7 @@ impl ShardView<'_> {
         let (ready, pending): (Vec<&Member>, Vec<&Member>) = missing.iter().partition(|member| self.is_ready(member));
         match (ready.as_slice(), pending.first()) {
             ([second, third, ..], _) => Some(self.change_voters([*second, *third], None)),
-            ([_], Some(pending)) if self.has_keys => Some(self.explain_block((Some(pending), None), None)),
+            ([_], Some(pending)) if self.has_keys => Some(self.explain_block(Some(pending), None, None)),
             _ => None,
         }
     }
@@ -305,7 +303,8 @@ impl ShardView<'_> {
     /// Why a pending promotion or demotion cannot proceed.
     fn explain_block(
         &self,
-        (pending, old): (Option<&Member>, Option<&Member>),
+        pending: Option<&Member>,
+        old: Option<&Member>,
         unreachable_voter: Option<&Member>,
     ) -> Plan {
         match (pending.filter(|pending| !self.is_ready(pending)).or(old.and(unreachable_voter)), old) {

@@ -25,6 +25,7 @@ use crate::limits::{
 };
 use crate::linking::{Linking, LinkingStep, StepContext};
 use crate::model::Rejection;
+use crate::mutant;
 
 /// Failure domains of a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -351,10 +352,7 @@ impl Registry {
 
     /// Rejects a change that would leave fewer than `needed` nodes able to vote.
     pub(super) fn require_voters(&self, left: usize, needed: u8) -> Result<(), Rejection> {
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("drained-below-the-count") {
-            return Ok(());
-        }
+        mutant! { if crate::mutants::drained_below_the_count() { return Ok(()) } }
         if left >= usize::from(needed) {
             return Ok(());
         }

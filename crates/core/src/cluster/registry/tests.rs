@@ -144,7 +144,7 @@ fn policies_and_placements_are_bounded() {
 }
 
 #[test]
-fn recovery_keeps_survivor_and_decommissioned_nodes() {
+fn disaster_recovery_keeps_survivor_and_decommissioned_nodes() {
     let steps = [
         place(1, 1..=2),
         place(2, 2..=3),

@@ -13,6 +13,7 @@ use crate::limits;
 use crate::model::{
     Account, Actor, EndReason, Rejection, Role, Session, SetChange, SharedSession, Tombstone, oversized_field,
 };
+use crate::mutant;
 use crate::state_machine::command::{Command, Invocation, Principal};
 use crate::state_machine::events::Event;
 use crate::state_machine::invariants;
@@ -28,12 +29,11 @@ impl Tx<'_> {
     pub(super) fn shared_account(&self, id: &AccountId) -> Result<Option<Arc<Account>>, ReadError> {
         let key = Key::Account(id.clone());
         let found = self.get(&key)?;
-        #[cfg(kindred_mutants)]
-        let found = if crate::mutants::is("link-stale-set") { self.view.get(&key)? } else { found };
+        mutant!(let found = if crate::mutants::link_stale_set() { self.view.get(&key)? } else { found });
         Ok(record!(Account, found))
     }
 
-    pub(super) fn tombstone(&self, account: &AccountId, session: &SessionId) -> Result<Option<Tombstone>, ReadError> {
+    pub(crate) fn tombstone(&self, account: &AccountId, session: &SessionId) -> Result<Option<Tombstone>, ReadError> {
         Ok(record!(Tombstone, self.get(&Key::Tombstone(account.clone(), *session))?))
     }
 
@@ -91,8 +91,7 @@ impl Tx<'_> {
             },
         };
         let position = account.sessions.iter().position(|s| s.id == *target);
-        #[cfg(kindred_mutants)]
-        let position = self.mutant_position(&account, target, position)?;
+        mutant!(let position = crate::mutants::unlink_position(self, &account, target, position)?);
         let Some(position) = position else {
             return self.ended_reply(id, target);
         };
@@ -101,12 +100,7 @@ impl Tx<'_> {
             Ok(Permission::Ends(reason)) => reason,
             Ok(_) => return Ok(Err(Rejection::CallerNotAllowed)),
             Err(rejection) => {
-                #[cfg(kindred_mutants)]
-                if crate::mutants::is("refused-unlink-leaves-tombstone") {
-                    let (reason, by) = (EndReason::UserUnlinkedFromSibling, actor_of(&invocation.principal));
-                    let tombstone = self.new_tombstone(&account, target.clone(), reason, by, invocation);
-                    self.put(Key::Tombstone(id.clone(), target.id), Record::Tombstone(tombstone));
-                }
+                mutant!(crate::mutants::refused_unlink_leaves_tombstone(self, invocation, &account, target));
                 return Ok(Err(rejection));
             }
         };
@@ -115,25 +109,6 @@ impl Tx<'_> {
         let tombstone = self.new_tombstone(&account, session, reason, actor_of(&invocation.principal), invocation);
         self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], invocation.request);
         Ok(Ok(Outcome::Ended(Box::new(tombstone))))
-    }
-
-    #[cfg(kindred_mutants)]
-    fn mutant_position(
-        &self,
-        account: &Account,
-        target: &SessionId,
-        position: Option<usize>,
-    ) -> Result<Option<usize>, ReadError> {
-        if crate::mutants::is("unlink-wrong-index") {
-            let companions = account.sessions.iter().filter(|s| s.role == Role::Companion);
-            return Ok(companions.map(|s| s.id).position(|id| id == *target).or(position));
-        }
-        match self.tombstone(&account.id, target)? {
-            Some(tombstone) if crate::mutants::is("unlink-follows-device") => {
-                Ok(account.sessions.iter().position(|s| s.device_key == tombstone.session.device_key))
-            }
-            _ => Ok(position),
-        }
     }
 
     /// The reply for a session that is not live: its tombstone, its stub or SessionUnknown.
@@ -167,8 +142,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::SessionUnknown));
         }
         let is_current = set_version == account.set_version;
-        #[cfg(kindred_mutants)]
-        let is_current = is_current || crate::mutants::is("unlink-others-unversioned");
+        mutant!(let is_current = is_current || crate::mutants::unlink_others_unversioned());
         if !is_current {
             return Ok(Err(Rejection::SetVersionConflict { current: account.set_version }));
         }
@@ -190,7 +164,7 @@ impl Tx<'_> {
 
     /// Loads the account and the acting session, and checks the command against the permission table. `target` is
     /// `None` for the whole account.
-    pub(super) fn authorize(
+    pub(crate) fn authorize(
         &self,
         invocation: &Invocation,
         id: &AccountId,
@@ -246,18 +220,10 @@ impl Tx<'_> {
         device_key: PublicKey,
     ) -> Session {
         let seq = account.next_session_seq;
-        #[cfg(kindred_mutants)]
-        let seq = match account.sessions.iter().map(|s| s.seq).max() {
-            Some(highest) if crate::mutants::is("seq-from-live-set") => highest + 1,
-            _ => seq,
-        };
+        mutant!(let seq = crate::mutants::seq_from_live_set(account, seq));
         account.next_session_seq = seq + 1;
         let hash = sha256(&[b"session", self.entropy.as_bytes(), account.id.as_bytes(), &seq.to_be_bytes()]);
-        #[cfg(kindred_mutants)]
-        let hash = match crate::mutants::is("session-id-from-device") {
-            true => sha256(&[b"session", account.id.as_bytes(), device_key.as_bytes()]),
-            false => hash,
-        };
+        mutant!(let hash = crate::mutants::session_id_from_device(&account.id, &device_key, hash));
         let mut id = [0; 16];
         id.copy_from_slice(&hash.0[..16]);
         Session {
@@ -290,7 +256,7 @@ impl Tx<'_> {
         self.shard.last_status_index
     }
 
-    pub(super) fn new_tombstone(
+    pub(crate) fn new_tombstone(
         &self,
         account: &Account,
         session: impl Into<Session>,
@@ -314,7 +280,7 @@ impl Tx<'_> {
     }
 
     /// Checks the invariants, then writes the account, its tombstones and the change record for watches.
-    pub(super) fn commit_set(
+    pub(crate) fn commit_set(
         &mut self,
         before: &Account,
         account: Account,
@@ -325,11 +291,7 @@ impl Tx<'_> {
         let (account, change) = self.checked_change(before, account, added, ended, command);
         if let Some(change) = change {
             let ended = &change.ended[..];
-            #[cfg(kindred_mutants)]
-            let ended = match crate::mutants::is("replaced-without-tombstone") && !change.added.is_empty() {
-                true => &[],
-                false => ended,
-            };
+            mutant!(let ended = if crate::mutants::replaced_without_tombstone(&change) { &[] } else { ended });
             for tombstone in ended {
                 let (of, session) = (account.id.clone(), tombstone.session.id);
                 self.set_timer(self.now() + limits::TOMBSTONE_TTL_MS, Timer::TombstoneAgeing(of.clone(), session));
@@ -338,11 +300,7 @@ impl Tx<'_> {
             if let Some(oldest) = change.version.checked_sub(limits::CHANGES_KEPT) {
                 self.delete(Key::Change(account.id.clone(), oldest));
             }
-            #[cfg(kindred_mutants)]
-            let change = match crate::mutants::is("change-without-ended") && !change.added.is_empty() {
-                true => SetChange { ended: Vec::new(), ..change },
-                false => change,
-            };
+            mutant!(let change = crate::mutants::change_without_ended(change));
             self.put(Key::Change(account.id.clone(), change.version), Record::Change(change));
         }
         self.put_account(account)
@@ -364,10 +322,7 @@ impl Tx<'_> {
             return (account, None);
         }
         account.set_version += 1;
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("replacing-bumps-twice") && !added.is_empty() && !ended.is_empty() {
-            account.set_version += 1;
-        }
+        mutant!(crate::mutants::replacing_bumps_twice(&mut account, &added, &ended));
         account.set_digest = set_digest::next(&before.set_digest, account.set_version, &added, &ended);
         let change = SetChange {
             version: account.set_version,
@@ -411,7 +366,7 @@ impl Tx<'_> {
     }
 }
 
-pub(super) fn actor_of(principal: &Principal) -> Actor {
+pub(crate) fn actor_of(principal: &Principal) -> Actor {
     match principal {
         Principal::Session { session, .. } | Principal::Token(session) => Actor::Session(*session),
         Principal::Operator(name) => Actor::Operator(name.clone()),

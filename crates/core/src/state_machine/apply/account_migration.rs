@@ -15,6 +15,7 @@ use crate::model::{
     Account, Actor, CompletedMove, FormerStatusIndex, ForwardingRecord, MigrationState, OutboundMove, Redirect,
     Rejection, Tombstone, is_blocked,
 };
+use crate::mutant;
 use crate::state_machine::command::Invocation;
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, IdempotencyRecord, Outcome};
@@ -79,7 +80,7 @@ impl Tx<'_> {
             MoveStep::Stage(payload) => self.stage(payload),
             MoveStep::Fence { account, home_epoch } => self.fence(account, *home_epoch),
             MoveStep::Abort { account, home_epoch } => self.abort(account, *home_epoch),
-            MoveStep::Commit { account, from, to, home_epoch } => self.commit_home(account, (*from, *to), *home_epoch),
+            MoveStep::Commit { account, from, to, home_epoch } => self.commit_home(account, *from, *to, *home_epoch),
             MoveStep::Activate { account, home_epoch } => self.activate(account, *home_epoch),
             MoveStep::Release { account, home_epoch } => self.release(account, *home_epoch),
             MoveStep::DiscardStaged { account, home_epoch } => {
@@ -144,10 +145,7 @@ impl Tx<'_> {
     fn abort(&mut self, id: &AccountId, home_epoch: u64) -> StepResult {
         let found = self.outbound_move(id, home_epoch)?;
         let can_abort = |outbound: &OutboundMove| {
-            #[cfg(kindred_mutants)]
-            if crate::mutants::is("two-owners-after-a-partition") {
-                return true;
-            }
+            mutant! { if crate::mutants::two_owners_after_a_partition() { return true } }
             !outbound.is_fenced
         };
         if let Some((before, _)) = found.filter(|(_, outbound)| can_abort(outbound)) {
@@ -225,7 +223,7 @@ impl Tx<'_> {
         for (key, record) in records {
             let record = match record {
                 Record::Account(account) => {
-                    Record::Account(self.rehome(Arc::unwrap_or_clone(account), (from, shard), home_epoch).into())
+                    Record::Account(self.rehome(Arc::unwrap_or_clone(account), from, shard, home_epoch).into())
                 }
                 Record::Reply(stored) => Record::Reply(IdempotencyRecord { shard: stored.shard.or(shard), ..stored }),
                 other => other,
@@ -241,14 +239,9 @@ impl Tx<'_> {
         migrating.map_or(Ok(()), |account| self.resume_handoffs(&account))
     }
 
-    fn rehome(
-        &mut self,
-        mut account: Account,
-        (from, shard): (RegionIndex, Option<ShardId>),
-        home_epoch: u64,
-    ) -> Account {
+    fn rehome(&mut self, mut account: Account, from: RegionIndex, shard: Option<ShardId>, home_epoch: u64) -> Account {
         let operator = account.migration.outbound.take().map(|outbound| outbound.operator).unwrap_or_default();
-        self.reassign_status_indexes(&mut account, (from, shard));
+        self.reassign_status_indexes(&mut account, from, shard);
         let former = std::mem::take(&mut account.migration.former_indexes);
         let last_move = Some(CompletedMove { from, set_version: account.set_version, wall_ms: self.wall_ms, operator });
         let (migration, record_version) =
@@ -261,11 +254,7 @@ impl Tx<'_> {
     }
 
     /// Assigns status-list indexes in this shard, and remembers the old ones until the tokens that name them expire.
-    pub(super) fn reassign_status_indexes(
-        &mut self,
-        account: &mut Account,
-        (home, shard): (RegionIndex, Option<ShardId>),
-    ) {
+    pub(super) fn reassign_status_indexes(&mut self, account: &mut Account, home: RegionIndex, shard: Option<ShardId>) {
         let (former, until_ms) = (&mut account.migration.former_indexes, self.now() + TOKEN_TTL_MS);
         for session in &mut account.sessions {
             let status_index = std::mem::replace(&mut session.status_index, self.next_status_index());
@@ -279,6 +268,7 @@ impl Tx<'_> {
 
     /// The timer for a migrated record. A record with a timestamp keeps its remaining time; others get a full period.
     pub(super) fn timer_for(&self, key: &Key, record: &Record) -> Option<(u64, Timer)> {
+        mutant! { if crate::mutants::moved_handoff_has_no_timer(key) { return None } }
         let now_ms = self.now();
         Some(match (key, record) {
             (Key::Tombstone(id, session), Record::Tombstone(tombstone)) => {
@@ -289,8 +279,6 @@ impl Tx<'_> {
                 (now_ms + RESULT_TTL_MS, Timer::AccountReplyRemoval(id.clone(), *request))
             }
             (Key::Codes(id), Record::Codes(codes)) => (codes.until_ms, Timer::CodesRemoval(id.clone())),
-            #[cfg(kindred_mutants)]
-            (Key::Handoff(..), _) if crate::mutants::is("moved-handoff-has-no-timer") => return None,
             (Key::Handoff(id, companion), Record::Handoff(handoff)) => {
                 (handoff.due_ms, Timer::Handoff(id.clone(), *companion))
             }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use super::{StepResult, Tx};
-use crate::account::account_recovery::{AccountRecovery, AccountRecoveryStep, RecoveryStatus};
+use crate::account::account_recovery::{AccountRecovery, AccountRecoveryStatus, AccountRecoveryStep};
 use crate::account::permissions::{self, Action, Permission};
 use crate::crypto::canonical::sha256;
-use crate::id::{AccountId, PublicKey, RecoveryId, SessionId};
+use crate::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
 use crate::limits::{ACCOUNT_RECOVERY_READY_MS, ACCOUNT_RECOVERY_WAIT_MS_MAX, ACCOUNT_RECOVERY_WAIT_MS_MIN};
 use crate::model::{Account, Actor, AuditEvent, AuditKind, Device, Rejection, Role, Session, oversized_field};
 use crate::state_machine::command::{Invocation, Principal};
@@ -28,20 +28,21 @@ impl Tx<'_> {
         }
         match step {
             AccountRecoveryStep::Start { device_key, device, end_companions, wait_ms } => {
-                Ok(self.start_recovery(invocation, &account, (device_key, device), *end_companions, *wait_ms))
+                Ok(self.start_account_recovery(invocation, &account, device_key, device, *end_companions, *wait_ms))
             }
             AccountRecoveryStep::Complete { device_key, ends } => {
-                Ok(self.complete_recovery(invocation, &account, device_key, ends))
+                Ok(self.complete_account_recovery(invocation, &account, device_key, ends))
             }
-            AccountRecoveryStep::Cancel { recovery } => self.object_to_recovery(invocation, &account, recovery),
+            AccountRecoveryStep::Cancel { recovery } => self.object_to_account_recovery(invocation, &account, recovery),
         }
     }
 
-    fn start_recovery(
+    fn start_account_recovery(
         &mut self,
         invocation: &Invocation,
         before: &Account,
-        (device_key, device): (&PublicKey, &Device),
+        device_key: &PublicKey,
+        device: &Device,
         end_companions: bool,
         wait_ms: u64,
     ) -> Reply {
@@ -56,16 +57,16 @@ impl Tx<'_> {
             return Err(Rejection::DeviceKeyAlreadyLinked { session: same.id });
         }
         // A different choice waits in full, because devices that did not object were shown the earlier one.
-        if let Some(running) = before.pending_recovery(self.now())
+        if let Some(running) = before.pending_account_recovery(self.now())
             && (running.device_key, running.end_companions) == (*device_key, end_companions)
         {
             return Ok(outcome(Some(running)));
         }
-        let mut id = [0; RecoveryId::LEN];
-        id.copy_from_slice(&sha256(&[b"account recovery", self.entropy.as_bytes()]).0[..RecoveryId::LEN]);
+        let mut id = [0; AccountRecoveryId::LEN];
+        id.copy_from_slice(&sha256(&[b"account recovery", self.entropy.as_bytes()]).0[..AccountRecoveryId::LEN]);
         let ready_at_ms = self.now() + wait_ms;
         let recovery = AccountRecovery {
-            id: RecoveryId(id),
+            id: AccountRecoveryId(id),
             device_key: *device_key,
             device: device.clone(),
             end_companions,
@@ -74,30 +75,34 @@ impl Tx<'_> {
             expires_at_ms: ready_at_ms + ACCOUNT_RECOVERY_READY_MS,
             has_objection: false,
         };
-        let event = self.audit_event(before, invocation, (AuditKind::RecoveryStarted, wait_ms), None);
-        self.put_recovery(before, Some(&recovery), AuditEvent { actor: Actor::Operator(OWNER_ACTOR.into()), ..event });
+        let event = self.audit_event(before, invocation, AuditKind::RecoveryStarted, wait_ms, None);
+        self.put_account_recovery(
+            before,
+            Some(&recovery),
+            AuditEvent { actor: Actor::Operator(OWNER_ACTOR.into()), ..event },
+        );
         Ok(outcome(Some(&recovery)))
     }
 
     /// Idempotent by device key, so its reply is not stored.
-    fn complete_recovery(
+    fn complete_account_recovery(
         &mut self,
         invocation: &Invocation,
         before: &Account,
         device_key: &PublicKey,
         ends: &[SessionId],
     ) -> Reply {
-        let recovery = match before.recovery_status(device_key, self.now()) {
-            RecoveryStatus::Ready(recovery) => recovery,
-            RecoveryStatus::Recovered(session) => {
+        let recovery = match before.account_recovery_status(device_key, self.now()) {
+            AccountRecoveryStatus::Ready(recovery) => recovery,
+            AccountRecoveryStatus::Recovered(session) => {
                 let Account { set_version, auth_epoch, .. } = *before;
                 return Ok(Outcome::Replaced { session, tombstones: Vec::new(), set_version, auth_epoch });
             }
-            RecoveryStatus::Waiting(recovery) | RecoveryStatus::Objected(recovery) => {
+            AccountRecoveryStatus::Waiting(recovery) | AccountRecoveryStatus::Objected(recovery) => {
                 return Ok(outcome(Some(recovery)));
             }
-            RecoveryStatus::KeyLinked(session) => return Err(Rejection::DeviceKeyAlreadyLinked { session }),
-            RecoveryStatus::Absent => return Ok(outcome(None)),
+            AccountRecoveryStatus::KeyLinked(session) => return Err(Rejection::DeviceKeyAlreadyLinked { session }),
+            AccountRecoveryStatus::Absent => return Ok(outcome(None)),
         };
         permissions::authorize_key(before, Action::RecoverAccount, None)?;
         let ending = recovery.sessions_to_end(before);
@@ -122,13 +127,19 @@ impl Tx<'_> {
             .map(|(ended, reason)| self.new_tombstone(before, ended.clone(), reason, actor.clone(), invocation))
             .collect();
         let account = self.commit_set(before, account, vec![primary], tombstones.clone(), invocation.request);
-        let event = self.audit_event(&account, invocation, (AuditKind::RecoveryCompleted, 0), Some(session));
-        let Account { set_version, auth_epoch, .. } = *self.put_recovery(&account, None, AuditEvent { actor, ..event });
+        let event = self.audit_event(&account, invocation, AuditKind::RecoveryCompleted, 0, Some(session));
+        let Account { set_version, auth_epoch, .. } =
+            *self.put_account_recovery(&account, None, AuditEvent { actor, ..event });
         Ok(Outcome::Replaced { session, tombstones, set_version, auth_epoch })
     }
 
     /// An objection counts until the recovery completes, even after the waiting period.
-    fn object_to_recovery(&mut self, invocation: &Invocation, before: &Account, id: &RecoveryId) -> StepResult {
+    fn object_to_account_recovery(
+        &mut self,
+        invocation: &Invocation,
+        before: &Account,
+        id: &AccountRecoveryId,
+    ) -> StepResult {
         // A stale `auth_epoch` must not cost a device its objection. The recovery id already dates the request.
         let mut invocation = invocation.clone();
         if let Principal::Session { auth_epoch, .. } = &mut invocation.principal {
@@ -140,8 +151,8 @@ impl Tx<'_> {
         Ok(Ok(match before.account_recovery.as_deref().filter(|recovery| recovery.id == *id) {
             Some(pending) if pending.is_pending(self.now()) => {
                 let objected = AccountRecovery { has_objection: true, ..pending.clone() };
-                let event = self.audit_event(before, &invocation, (AuditKind::RecoveryObjected, 0), None);
-                self.put_recovery(before, Some(&objected), event);
+                let event = self.audit_event(before, &invocation, AuditKind::RecoveryObjected, 0, None);
+                self.put_account_recovery(before, Some(&objected), event);
                 outcome(Some(&objected))
             }
             other => outcome(other.filter(|recovery| recovery.has_objection)),
@@ -149,15 +160,15 @@ impl Tx<'_> {
     }
 
     /// Cancels the pending recovery, if there is one, as a side effect of the command in `invocation`.
-    pub(super) fn cancel_pending_recovery(&mut self, invocation: &Invocation, account: &Account) {
-        if account.pending_recovery(self.now()).is_some() {
-            let event = self.audit_event(account, invocation, (AuditKind::RecoveryCancelled, 0), None);
-            self.put_recovery(account, None, event);
+    pub(super) fn cancel_pending_account_recovery(&mut self, invocation: &Invocation, account: &Account) {
+        if account.pending_account_recovery(self.now()).is_some() {
+            let event = self.audit_event(account, invocation, AuditKind::RecoveryCancelled, 0, None);
+            self.put_account_recovery(account, None, event);
         }
     }
 
     /// Raises `record_version`, which notifies the account's watches.
-    fn put_recovery(
+    fn put_account_recovery(
         &mut self,
         before: &Account,
         recovery: Option<&AccountRecovery>,

@@ -8,6 +8,7 @@ use crate::disaster_recovery::incarnation;
 use crate::id::{AccountId, SessionId};
 use crate::limits::{LABEL_BYTES_MAX, SEEN_GRAIN_MS, SEEN_MAX, SWEEP_MAX};
 use crate::model::{Activity, AuditKind, Connection, Rejection};
+use crate::mutant;
 use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Outcome, SweepResult};
 use crate::state_machine::state::ReadError;
@@ -42,7 +43,8 @@ impl Tx<'_> {
     pub(super) fn connect(
         &mut self,
         invocation: &Invocation,
-        (id, session_id): (&AccountId, &SessionId),
+        id: &AccountId,
+        session_id: &SessionId,
         gateway: &str,
         continues: u64,
     ) -> StepResult {
@@ -64,8 +66,8 @@ impl Tx<'_> {
         }
         let number = session.connection_number();
         // Accept the latest connection or the one that it resumed, since the reply with the latest number may have been
-        // lost. Also accept a later connection that a recovery lost. A resumed connection always gets a new number,
-        // which copies of the credentials do not know.
+        // lost. Also accept a later connection that a disaster recovery lost. A resumed connection always gets a new
+        // number, which copies of the credentials do not know.
         let is_lost = continues > number && incarnation::of(self.log_index) > incarnation::of(number);
         if let Some(current) = session.connection.as_ref().filter(|_| continues != 0 && !is_lost)
             && ![number, current.continues].contains(&continues)
@@ -73,13 +75,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::ConnectionReplaced(Box::new(current.clone()))));
         }
         let mut account = before.clone();
-        #[cfg(kindred_mutants)]
-        if number > 0 && crate::mutants::is("connection-ends-session") {
-            let (session, by) = (account.sessions.remove(position), actor_of(&invocation.principal));
-            let tombstone = self.new_tombstone(&account, session, crate::model::EndReason::SelfLogout, by, invocation);
-            self.commit_set(&before, account, Vec::new(), vec![tombstone.clone()], invocation.request);
-            return Ok(Ok(Outcome::Ended(Box::new(tombstone))));
-        }
+        mutant! { if let Some(end) = crate::mutants::connect_ends(self, invocation, &before, position) { return end } }
         let session = &mut account.sessions[position];
         let (number, gateway) = (number.max(incarnation::initial(0, self.log_index)) + 1, gateway.to_owned());
         session.connection = Some(Connection { number, continues, gateway, since_wall_ms: self.wall_ms });
@@ -112,8 +108,7 @@ impl Tx<'_> {
         let Some(position) = found else { return Ok(SweepResult::Nothing) };
         let mut account = before.clone();
         let due = due_action(&before.sessions[position], self.shard.idle_ms);
-        #[cfg(kindred_mutants)]
-        let due = if crate::mutants::is("idle-sweep-unchecked") { IdleAction::End } else { due };
+        mutant!(let due = crate::mutants::idle_sweep_unchecked(due));
         match due {
             IdleAction::Nothing => Ok(SweepResult::Nothing),
             IdleAction::Warning { ends_in_ms } => {
@@ -121,8 +116,8 @@ impl Tx<'_> {
                 session.activity.warnings += 1;
                 session.activity.warned_ms = self.shard.idle_ms;
                 session.record_version += 1;
-                let warning = (AuditKind::IdleWarned, session.activity.warnings.into());
-                account.push_audit_event(self.audit_event(&before, invocation, warning, Some(*session_id)));
+                let (kind, warnings) = (AuditKind::IdleWarned, session.activity.warnings.into());
+                account.push_audit_event(self.audit_event(&before, invocation, kind, warnings, Some(*session_id)));
                 self.commit_records(&before, account, Some(session_id));
                 Ok(SweepResult::Warned { ends_in_ms })
             }

@@ -15,6 +15,7 @@ use crate::code::{AttachedCode, CodeIndex, CodeLookup, CodeState, Codes};
 use crate::id::{AccountId, TicketId};
 use crate::limits::{CODES_KEPT_MS, CODES_OVER_MAX, UNSCANNED_TICKET_KEPT_MS};
 use crate::model::{Method, Rejection, Requester, Scan, Ticket, TicketState};
+use crate::mutant;
 use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
@@ -60,10 +61,7 @@ impl Tx<'_> {
         let Method::Code { wrong_tries, .. } = &mut ticket.method else { return Ok(Err(Rejection::TicketNotFound)) };
         *wrong_tries = wrong_tries.saturating_add(1);
         let left = tries_max.saturating_sub(*wrong_tries);
-        #[cfg(kindred_mutants)]
-        if left == 0 && crate::mutants::is("last-wrong-code-uncounted") {
-            return Ok(Err(Rejection::CodeMismatch { left }));
-        }
+        mutant! { if let Some(why) = crate::mutants::last_wrong_code_uncounted(left) { return Ok(Err(why)) } }
         let state = if left == 0 { TicketState::Locked } else { ticket.state.clone() };
         let _ = self.advance(ticket, state)?;
         Ok(Err(Rejection::CodeMismatch { left }))
@@ -94,8 +92,7 @@ impl Tx<'_> {
         if self.account(account)?.is_none() {
             return Ok(Err(Rejection::AccountNotFound));
         }
-        #[cfg(kindred_mutants)]
-        let lookup = lookup.filter(|_| !crate::mutants::is("latest-code-displaces"));
+        mutant!(let lookup = lookup.filter(|_| !crate::mutants::latest_code_displaces()));
         if let Some(lookup) = lookup {
             self.index_code(account, ticket, lookup)?;
         }

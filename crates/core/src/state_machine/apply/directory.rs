@@ -3,23 +3,19 @@
 use super::{StepResult, Tx};
 use crate::id::{AccountId, ClaimId, RegionIndex};
 use crate::model::{DirectoryEntry, DirectoryState, Rejection};
+use crate::mutant;
 use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{Key, ReadError, Record, record};
 
 impl Tx<'_> {
-    fn directory(&self, account: &AccountId) -> Result<Option<DirectoryEntry>, ReadError> {
+    pub(crate) fn directory_entry(&self, account: &AccountId) -> Result<Option<DirectoryEntry>, ReadError> {
         Ok(record!(Directory, self.get(&Key::Directory(account.clone()))?))
     }
 
     /// Reserves an account id. The first claim wins, and repeating it returns the same reply.
     pub(super) fn claim(&mut self, account: &AccountId, claim: &ClaimId, home: RegionIndex) -> StepResult {
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("unconfirmed-claim-taken-over")
-            && self.directory(account)?.is_some_and(|entry| entry.state == DirectoryState::Claimed)
-        {
-            self.delete(Key::Directory(account.clone()));
-        }
-        if let Some(entry) = self.directory(account)? {
+        mutant!(crate::mutants::unconfirmed_claim_taken_over(self, account)?);
+        if let Some(entry) = self.directory_entry(account)? {
             // The id of a deleted or lost account is never claimed again, even under the same claim.
             let same = entry.claim == *claim && !matches!(entry.state, DirectoryState::Deleted | DirectoryState::Lost);
             return Ok(if same { Ok(Outcome::Claimed(entry)) } else { Err(Rejection::AccountExists) });
@@ -31,7 +27,7 @@ impl Tx<'_> {
 
     /// Marks the claim as confirmed. A claim that did not win changes nothing.
     pub(super) fn confirm_claim(&mut self, account: &AccountId, claim: &ClaimId, home_epoch: u64) -> StepResult {
-        let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
+        let Some(mut entry) = self.directory_entry(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         if entry.claim != *claim {
             return Ok(Err(Rejection::AccountExists));
         }
@@ -46,10 +42,11 @@ impl Tx<'_> {
     pub(super) fn commit_home(
         &mut self,
         account: &AccountId,
-        (from, to): (RegionIndex, RegionIndex),
+        from: RegionIndex,
+        to: RegionIndex,
         home_epoch: u64,
     ) -> StepResult {
-        let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
+        let Some(mut entry) = self.directory_entry(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         let is_next = match entry.state {
             // The source has the account, so ConfirmClaim is merely late.
             DirectoryState::Claimed | DirectoryState::Lost => true,
@@ -65,7 +62,7 @@ impl Tx<'_> {
 
     /// Marks the account as deleted, whether or not its claim was confirmed.
     pub(super) fn mark_deleted(&mut self, account: &AccountId, claim: &ClaimId) -> StepResult {
-        let Some(mut entry) = self.directory(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
+        let Some(mut entry) = self.directory_entry(account)? else { return Ok(Err(Rejection::AccountNotFound)) };
         if entry.claim != *claim {
             return Ok(Err(Rejection::AccountExists));
         }

@@ -1,4 +1,4 @@
-//! Applies repairs after a lossy recovery. See [`crate::disaster_recovery::repair`].
+//! Applies repairs after a lossy disaster recovery. See [`crate::disaster_recovery::repair`].
 
 use super::{StepResult, Tx};
 use crate::disaster_recovery::incarnation::{self, of};
@@ -28,7 +28,7 @@ impl Tx<'_> {
                     }
                 }
                 for (account, session) in sessions.iter().take(REMINDERS_MAX) {
-                    self.revoke_replayed(invocation, gateway, (account, session))?;
+                    self.revoke_replayed(invocation, gateway, account, session)?;
                 }
             }
             Repair::Publish(sessions) => {
@@ -45,7 +45,7 @@ impl Tx<'_> {
         incarnation::is_in_repair_window(&self.shard)
     }
 
-    /// Records a revocation from before the recovery, so that the session cannot be readmitted.
+    /// Records a revocation from before the disaster recovery, so that the session cannot be readmitted.
     fn record_revocation(&mut self, ended: &Stub) -> Result<(), ReadError> {
         let is_lost = self.is_in_repair_window() && of(ended.log_index) < of(self.log_index);
         if is_lost && self.replayed_revocation(&ended.session)?.is_none() {
@@ -63,13 +63,14 @@ impl Tx<'_> {
         &mut self,
         invocation: &Invocation,
         gateway: &str,
-        (id, session): (&AccountId, &SessionId),
+        id: &AccountId,
+        session: &SessionId,
     ) -> Result<(), ReadError> {
         let (Some(stub), Some(before)) = (self.replayed_revocation(session)?, self.account(id)?) else { return Ok(()) };
         let Some(position) = before.sessions.iter().position(|s| s.id == *session) else { return Ok(()) };
         let mut account = before.clone();
         let ended = account.sessions.remove(position);
-        // The original actor was lost in the recovery.
+        // The original actor was lost in the disaster recovery.
         let mut actor = if gateway.is_empty() { "recovery".into() } else { format!("recovery: {gateway}") };
         while actor.len() > LABEL_BYTES_MAX {
             actor.pop();
@@ -124,8 +125,8 @@ impl Tx<'_> {
                 false => Err(Rejection::ProofInvalid),
             });
         }
-        // An account registered after the recovery is a different account. An UnlinkOthers since the recovery was meant
-        // to end this session too, but could not name it.
+        // An account registered after the disaster recovery is a different account. An UnlinkOthers since then was
+        // meant to end this session too, but could not name it.
         if !incarnation::allows_readmission(&before) {
             return Ok(Err(Rejection::SessionUnknown));
         }
@@ -159,7 +160,7 @@ impl Tx<'_> {
         session.record_version += 1;
         let session = session.to_session();
         let rotated =
-            self.audit_event(before, invocation, (AuditKind::KeyRotated, session.key_generation), Some(session.id));
+            self.audit_event(before, invocation, AuditKind::KeyRotated, session.key_generation, Some(session.id));
         account.push_audit_event(AuditEvent { actor: Actor::Session(session.id), ..rotated });
         self.commit_records(before, account, Some(&session.id));
         Outcome::Session(Box::new(session))

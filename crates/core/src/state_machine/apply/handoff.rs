@@ -5,6 +5,7 @@ use crate::handoff::{Handoff, HandoffStep, Report, SESSION_ENDED, Side, State};
 use crate::id::{AccountId, SessionId};
 use crate::limits::{HANDOFF_REPORTS_MAX, TICK_INTERVAL_MS};
 use crate::model::{Account, Redirect, Rejection, Session};
+use crate::mutant;
 use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::{Aggregate, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
@@ -14,13 +15,11 @@ impl Tx<'_> {
     pub(super) fn handoff_step(
         &mut self,
         invocation: &Invocation,
-        (id, companion): (&AccountId, &SessionId),
+        id: &AccountId,
+        companion: &SessionId,
         step: &HandoffStep,
     ) -> StepResult {
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("handoff-failure-ends-session") && matches!(step, HandoffStep::Fail { .. }) {
-            self.mutant_end_companion(invocation, id, companion)?;
-        }
+        mutant!(crate::mutants::handoff_failure_ends_session(self, invocation, id, companion, step)?);
         self.isolated(id, |tx| {
             let (account, actor) = match tx.authorize(invocation, id, None)? {
                 Ok((account, Some(actor))) => (account, actor.id),
@@ -37,27 +36,11 @@ impl Tx<'_> {
                 current.expire_if_due(tx.now());
             }
             let session = account.session(companion);
-            Ok(after_step(current, step, (actor, session), tx.now()).map(|next| {
+            Ok(after_step(current, step, actor, session, tx.now()).map(|next| {
                 tx.put_handoff(id, stored, next);
                 Outcome::Done
             }))
         })
-    }
-
-    #[cfg(kindred_mutants)]
-    fn mutant_end_companion(
-        &mut self,
-        invocation: &Invocation,
-        id: &AccountId,
-        companion: &SessionId,
-    ) -> Result<(), ReadError> {
-        let Ok((before, Some(actor))) = self.authorize(invocation, id, None)? else { return Ok(()) };
-        let Some(position) = before.sessions.iter().position(|session| session.id == *companion) else { return Ok(()) };
-        let (mut account, by) = (before.clone(), crate::model::Actor::Session(actor.id));
-        let session = account.sessions.remove(position);
-        let tombstone = self.new_tombstone(&account, session, crate::model::EndReason::SelfLogout, by, invocation);
-        self.commit_set(&before, account, Vec::new(), vec![tombstone], invocation.request);
-        Ok(())
     }
 
     /// Records heartbeats and progress. If any of the accounts is migrating or has left, nothing is recorded, and the
@@ -96,10 +79,7 @@ impl Tx<'_> {
         let now_ms = self.now();
         // A timer can outlive its record or its deadline, because a migration does not delete it.
         let Some(due) = self.handoff(id, companion)?.filter(|handoff| handoff.due_ms <= now_ms) else { return Ok(()) };
-        #[cfg(kindred_mutants)]
-        if due.is_open() && crate::mutants::is("handoff-never-expires") {
-            return Ok(());
-        }
+        mutant! { if crate::mutants::handoff_never_expires(&due) { return Ok(()) } }
         if !self.accepts_handoff_writes(id)? {
             // The record may have been copied already, and must not differ from its copy.
             self.set_timer(now_ms + TICK_INTERVAL_MS, Timer::Handoff(id.clone(), *companion));
@@ -182,9 +162,7 @@ impl Tx<'_> {
         }
         self.events.extend(events::of_handoff(id, stored.as_ref(), next.as_ref(), self.shard.time_ms));
         let [old_due_ms, new_due_ms] = [&stored, &next].map(|handoff| handoff.as_ref().map(|handoff| handoff.due_ms));
-        #[cfg(kindred_mutants)]
-        let new_due_ms = new_due_ms
-            .filter(|_| !crate::mutants::is("ended-handoff-kept") || next.as_ref().is_some_and(Handoff::is_open));
+        mutant!(let new_due_ms = new_due_ms.filter(|_| !crate::mutants::ended_handoff_kept(next.as_ref())));
         if old_due_ms != new_due_ms {
             if let Some(due_ms) = old_due_ms {
                 self.delete(Key::Timer(due_ms, Timer::Handoff(id.clone(), companion)));
@@ -205,7 +183,8 @@ impl Tx<'_> {
 fn after_step(
     current: Option<Handoff>,
     step: &HandoffStep,
-    (actor, companion): (SessionId, Option<&Session>),
+    actor: SessionId,
+    companion: Option<&Session>,
     now_ms: u64,
 ) -> Result<Option<Handoff>, Rejection> {
     match step {

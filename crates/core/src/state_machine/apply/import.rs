@@ -39,9 +39,9 @@ impl Tx<'_> {
         Ok(Ok(installed(&account, false)))
     }
 
-    /// Writes the imported account's records, keeping ids, version and digest. After a recovery, counters move to the
-    /// current incarnation, because the lost writes may include this same import. Both epochs rise, which voids every
-    /// approval, proof and command from before the import (I16, I22).
+    /// Writes the imported account's records, keeping ids, version and digest. After a disaster recovery, counters move
+    /// to the current incarnation, because the lost writes may include this same import. Both epochs rise, which voids
+    /// every approval, proof and command from before the import (I16, I22).
     fn write_bundle(&mut self, invocation: &Invocation, bundle: &Bundle, claim: &ClaimId) -> Account {
         let Bundle { mut account, tombstones, stubs, key_hashes, linked, .. } = bundle.clone().rebased(self.now());
         // Idle clocks, gateway connections and tokens do not carry over from the other cluster, so reset them.
@@ -53,7 +53,7 @@ impl Tx<'_> {
         let record_version = initial(account.record_version, self.log_index);
         let imported = AuditEvent {
             version: record_version,
-            ..self.audit_event(&account, invocation, (AuditKind::Imported, 0), None)
+            ..self.audit_event(&account, invocation, AuditKind::Imported, 0, None)
         };
         let account = Account {
             audit_trail: vec![imported],

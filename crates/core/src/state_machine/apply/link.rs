@@ -11,6 +11,7 @@ use crate::model::{
     Account, Actor, Approval, ApprovalKind, Device, EndReason, Receipt, Rejection, Role, Scan, Session, Ticket,
     TicketOutcome,
 };
+use crate::mutant;
 use crate::state_machine::command::{Command, Decision, Invocation};
 use crate::state_machine::outcome::{Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
@@ -34,8 +35,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::InvalidRequest("command")));
         };
         let decided = self.ticket_outcome(&approval.account, ticket)?;
-        #[cfg(kindred_mutants)]
-        let decided = decided.filter(|_| !crate::mutants::is("link-twice"));
+        mutant!(let decided = decided.filter(|_| !crate::mutants::link_twice()));
         if let Some(outcome) = decided {
             return Ok(Ok(Outcome::Decided(outcome)));
         }
@@ -64,7 +64,7 @@ impl Tx<'_> {
         let Some(account) = self.shared_account(&scan.account)?.filter(|account| self.is_writable(account)) else {
             return Ok(None);
         };
-        // A ticket that is still SCANNED has no outcome, unless a recovery rolled it back.
+        // A ticket that is still SCANNED has no outcome, unless a disaster recovery rolled it back.
         let needs_record = !ticket.is_compact() || self.is_in_repair_window();
         if needs_record && let Some(outcome) = self.ticket_outcome(&scan.account, &ticket.id)? {
             return Ok(Some(outcome));
@@ -93,7 +93,7 @@ impl Tx<'_> {
     }
 
     /// The refusal for a ticket that has linked a session although neither an outcome nor the ticket says so. That
-    /// happens if the account left the ticket's shard and a recovery then rolled that shard back.
+    /// happens if the account left the ticket's shard and a disaster recovery then rolled that shard back.
     fn lost_link(&self, id: &AccountId, ticket: &TicketId) -> Result<Option<Rejection>, ReadError> {
         if !self.is_compact || !self.is_in_repair_window() {
             return Ok(None);
@@ -112,9 +112,7 @@ impl Tx<'_> {
 
     pub(super) fn decide(&mut self, account: &AccountId, ticket: &TicketId, decision: Decision) -> StepResult {
         let decided = self.ticket_outcome(account, ticket)?;
-        #[cfg(kindred_mutants)]
-        let decided =
-            decided.filter(|_| !crate::mutants::is("decide-overwrites-link") && !crate::mutants::is("sweep-unchecked"));
+        mutant!(let decided = decided.filter(|_| !crate::mutants::decide_ignores_outcome()));
         if let Some(outcome) = decided {
             return Ok(Ok(Outcome::Decided(outcome)));
         }
@@ -137,23 +135,15 @@ impl Tx<'_> {
     }
 
     fn record_outcome(&mut self, account: &AccountId, ticket: &TicketId, outcome: &TicketOutcome) {
-        #[cfg(kindred_mutants)]
-        if match outcome {
-            TicketOutcome::Linked(_) => crate::mutants::is("link-outcome-lost"),
-            TicketOutcome::Cancelled | TicketOutcome::Expired => crate::mutants::is("ghost-link"),
-            TicketOutcome::Refused(_) => false,
-        } {
-            return;
-        }
+        mutant! { if crate::mutants::skips_outcome(outcome) { return } }
         self.put(Key::Outcome(account.clone(), *ticket), Record::Outcome(outcome.clone()));
         self.set_timer(self.now() + limits::OUTCOME_TTL_MS, Timer::OutcomeRemoval(account.clone(), *ticket));
     }
 
     fn try_link(&mut self, link: &Link<'_>, before: &Account) -> Result<Receipt, Rejection> {
         let Link { origin, ticket, device_key, device, approval, approver_key, companions_max } = *link;
-        let victim = check_link(before, approval, ticket, (device_key, approver_key), self.now())?;
-        #[cfg(kindred_mutants)]
-        let victim = victim.or(super::ticket::mutant_victim(before, companions_max));
+        let victim = check_link(before, approval, ticket, device_key, approver_key, self.now())?;
+        mutant!(let victim = victim.or(crate::mutants::policy_limit_evicts(before, companions_max)));
         check_policy_limit(before, victim.map(|(victim, _)| victim), companions_max)?;
         let mut account = before.clone();
         let mut ended = Vec::new();
@@ -164,18 +154,7 @@ impl Tx<'_> {
             let session = account.sessions.remove(position);
             ended.push(self.new_tombstone(&account, session, reason, actor, origin));
         }
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("relink-ends-platform") {
-            let is_same =
-                |s: &crate::model::SharedSession| s.role == Role::Companion && s.device.platform == device.platform;
-            let (gone, kept) = std::mem::take(&mut account.sessions).into_iter().partition::<Vec<_>, _>(is_same);
-            account.sessions = kept;
-            let by = || Actor::Session(approval.approver);
-            let tomb = |s: crate::model::SharedSession| {
-                self.new_tombstone(&account, s, EndReason::ReplacedByLink, by(), origin)
-            };
-            ended.extend(gone.into_iter().map(tomb));
-        }
+        mutant!(ended.extend(crate::mutants::relink_ends_platform(self, &mut account, device, approval, origin)));
         let session = self.new_session(&mut account, origin, Role::Companion, *device_key);
         let session = Session {
             device: device.clone(),
@@ -205,12 +184,12 @@ fn check_link(
     account: &Account,
     approval: &Approval,
     ticket: &TicketId,
-    (device_key, approver_key): (&PublicKey, Option<&PublicKey>),
+    device_key: &PublicKey,
+    approver_key: Option<&PublicKey>,
     now_ms: u64,
 ) -> Result<Option<(SessionId, EndReason)>, Rejection> {
     let is_current = approval.auth_epoch == account.auth_epoch;
-    #[cfg(kindred_mutants)]
-    let is_current = is_current || crate::mutants::is("link-ignores-epoch");
+    mutant!(let is_current = is_current || crate::mutants::link_ignores_epoch());
     if !is_current {
         return Err(Rejection::EpochChanged { auth_epoch: account.auth_epoch });
     }
@@ -220,8 +199,7 @@ fn check_link(
         return Err(Rejection::ApprovalInvalid);
     }
     let is_for_key = approval.device_key_hash == sha256(&[device_key.as_bytes()]);
-    #[cfg(kindred_mutants)]
-    let is_for_key = is_for_key || crate::mutants::is("approval-key-unchecked");
+    mutant!(let is_for_key = is_for_key || crate::mutants::approval_key_unchecked());
     if approval.ticket != *ticket || !is_for_key {
         return Err(Rejection::ApprovalInvalid);
     }
@@ -238,22 +216,14 @@ fn check_link(
     };
     let stays = |s: &&crate::model::SharedSession| victim.is_none_or(|(victim, _)| victim != s.id);
     let same = account.sessions.iter().filter(stays).find(|s| s.device_key == *device_key);
-    #[cfg(kindred_mutants)]
-    let same = same.filter(|_| !crate::mutants::is("link-twice"));
+    mutant!(let same = same.filter(|_| !crate::mutants::link_twice()));
     if let Some(same) = same {
         return Err(Rejection::DeviceKeyAlreadyLinked { session: same.id });
     }
     let companions = account.sessions.iter().filter(stays).filter(|s| s.role == Role::Companion).count();
     let now = u32::try_from(companions).unwrap_or(u32::MAX);
     if now >= account.companion_limit {
-        #[cfg(kindred_mutants)]
-        if let (true, None, Some(oldest)) = (
-            crate::mutants::is("limit-evicts-oldest") && now == account.companion_limit,
-            victim,
-            account.sessions.iter().find(|s| s.role == Role::Companion),
-        ) {
-            return Ok(Some((oldest.id, EndReason::ReplacedByLink)));
-        }
+        mutant! { if let Some(it) = crate::mutants::limit_evicts_oldest(account, victim, now) { return Ok(Some(it)) } }
         return Err(Rejection::CompanionLimitReached { now, max: account.companion_limit });
     }
     Ok(victim)

@@ -8,6 +8,7 @@ use crate::limits;
 use crate::model::{
     Account, AuditEvent, AuditKind, Deletion, Rejection, Role, Session, SharedSession, Stub, Tombstone, oversized_field,
 };
+use crate::mutant;
 use crate::state_machine::command::{Command, Invocation};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, Record, Timer, key_hash};
@@ -24,7 +25,7 @@ impl Tx<'_> {
         }
         let mut account = Account { companion_limit: limit, ..before.clone() };
         if limit != before.companion_limit {
-            account.push_audit_event(self.audit_event(&before, invocation, (AuditKind::Limit, limit.into()), None));
+            account.push_audit_event(self.audit_event(&before, invocation, AuditKind::Limit, limit.into(), None));
         }
         self.commit_records(&before, account, None);
         Ok(Ok(Outcome::Done))
@@ -41,10 +42,10 @@ impl Tx<'_> {
             auth_epoch += 1;
             let mut account = Account { auth_epoch, locked_at_ms: locked.then(|| self.now()), ..before.clone() };
             let kind = if locked { AuditKind::Locked } else { AuditKind::Unlocked };
-            account.push_audit_event(self.audit_event(&before, invocation, (kind, 0), None));
+            account.push_audit_event(self.audit_event(&before, invocation, kind, 0, None));
             let account = self.commit_records(&before, account, None);
             // Suspended devices cannot see the notice, so no waiting period may run during a lock (I27).
-            self.cancel_pending_recovery(invocation, &account);
+            self.cancel_pending_account_recovery(invocation, &account);
         }
         Ok(Ok(Outcome::Locked { locked, auth_epoch, set_version: before.set_version }))
     }
@@ -79,10 +80,7 @@ impl Tx<'_> {
             }
             session.device_key = *device_key;
             session.key_generation += 1;
-            #[cfg(kindred_mutants)]
-            if crate::mutants::is("rotate-reissues-session") {
-                session.id.0.copy_from_slice(&device_key.0[..SessionId::LEN]);
-            }
+            mutant!(crate::mutants::rotate_reissues_session(&mut session.id, device_key));
             Ok(Some((AuditKind::KeyRotated, session.key_generation)))
         })
     }
@@ -110,8 +108,8 @@ impl Tx<'_> {
         };
         session.record_version += u64::from(changed.is_some());
         let (session, set_version) = (Box::new(session.to_session()), before.set_version);
-        if let Some(changed) = changed {
-            account.push_audit_event(self.audit_event(&before, invocation, changed, Some(*target)));
+        if let Some((kind, value)) = changed {
+            account.push_audit_event(self.audit_event(&before, invocation, kind, value, Some(*target)));
             self.commit_records(&before, account, Some(target));
         }
         Ok(Ok(Outcome::Changed { session, set_version }))
@@ -122,7 +120,8 @@ impl Tx<'_> {
         &self,
         before: &Account,
         invocation: &Invocation,
-        (kind, value): (AuditKind, u64),
+        kind: AuditKind,
+        value: u64,
         session: Option<SessionId>,
     ) -> AuditEvent {
         AuditEvent {
@@ -156,8 +155,7 @@ impl Tx<'_> {
         }
         let should_end = |s: &&Session| s.role == Role::Primary || !keep_companions;
         let is_named = before.live_sessions().filter(should_end).map(|s| &s.id).eq(ends);
-        #[cfg(kindred_mutants)]
-        let is_named = is_named || crate::mutants::is("replace-primary-unversioned");
+        mutant!(let is_named = is_named || crate::mutants::replace_primary_unversioned());
         if !is_named {
             return Ok(Err(Rejection::SetVersionConflict { current: before.set_version }));
         }
@@ -174,7 +172,7 @@ impl Tx<'_> {
         let new = session.id;
         let account = self.commit_set(&before, account, vec![session], tombstones.clone(), invocation.request);
         // The new primary would otherwise be replaced after less than a full waiting period of its own.
-        self.cancel_pending_recovery(invocation, &account);
+        self.cancel_pending_account_recovery(invocation, &account);
         let (set_version, auth_epoch) = (account.set_version, account.auth_epoch);
         Ok(Ok(Outcome::Replaced { session: new, tombstones, set_version, auth_epoch }))
     }

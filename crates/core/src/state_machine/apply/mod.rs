@@ -1,7 +1,7 @@
 //! `apply`, the only place where a shard's state changes. Deterministic: equal state and entry give equal results
 //! (I14).
 
-mod account;
+pub(crate) mod account;
 mod account_migration;
 mod account_recovery;
 mod activity;
@@ -19,17 +19,19 @@ mod replies;
 mod revocations;
 mod slot_migration;
 mod suspensions;
-mod ticket;
+pub(crate) mod ticket;
 
 pub(crate) use replies::{reply_key, stored_reply, ticket_of};
 pub(crate) use ticket::rejection_for;
 
 use std::collections::BTreeMap;
 
+use crate::account::permissions::Action;
 use crate::crypto::canonical::sha256;
 use crate::id::{AccountId, Digest, RegionIndex, RequestId, SessionId};
 use crate::limits;
 use crate::model::{Rejection, Stub, SuspensionNotice, Ticket, TicketState};
+use crate::mutant;
 use crate::state_machine::command::{Command, Entry, Invocation, Principal};
 use crate::state_machine::events::Event;
 use crate::state_machine::outcome::{Aggregate, Effect, OutboxItem, Outcome, Reply};
@@ -46,13 +48,11 @@ type StepResult = Result<Reply, ReadError>;
 pub fn apply(view: &dyn View, entry: &Entry, log_index: u64, region: RegionIndex) -> Result<ApplyResult, ReadError> {
     let shard = Shard::of(view)?;
     let elapsed_ms = entry.elapsed_ms.min(limits::SHARD_TIME_STEP_MS_MAX);
-    #[cfg(kindred_mutants)]
-    let elapsed_ms = if crate::mutants::is("apply-uncapped-wall") { entry.elapsed_ms } else { elapsed_ms };
+    mutant!(let elapsed_ms = crate::mutants::apply_uncapped_wall(entry, elapsed_ms));
     let time_ms = shard.time_ms + elapsed_ms;
     let has_activity = time_ms <= shard.last_activity_ms + limits::SILENCE_MS;
     let idle_ms = shard.idle_ms + if has_activity { elapsed_ms } else { 0 };
-    #[cfg(kindred_mutants)]
-    let idle_ms = if crate::mutants::is("idle-clock-uncapped") { shard.idle_ms + entry.elapsed_ms } else { idle_ms };
+    mutant!(let idle_ms = crate::mutants::idle_clock_uncapped(&shard, entry, idle_ms));
     let mut tx = Tx {
         view,
         writes: BTreeMap::new(),
@@ -112,8 +112,17 @@ pub fn link_command(ticket: &Ticket) -> Option<Invocation> {
     })
 }
 
+/// Whether a step for the metadata shard comes from the cluster if it is bookkeeping, and from an operator otherwise.
+fn has_allowed_sender(invocation: &Invocation) -> bool {
+    if Action::of(&invocation.command) == Action::Bookkeeping {
+        invocation.principal == Principal::Cluster
+    } else {
+        matches!(invocation.principal, Principal::Operator(_))
+    }
+}
+
 /// The transaction of one entry: its writes so far, layered over the view.
-struct Tx<'a> {
+pub(crate) struct Tx<'a> {
     view: &'a dyn View,
     /// Boxed, because the map moves its values on every insert and a record is large.
     writes: BTreeMap<Key, Option<Box<Record>>>,
@@ -141,7 +150,7 @@ struct Tx<'a> {
 
 /// What a session or a tombstone records about the command that made it.
 #[derive(Clone, Copy)]
-struct Origin {
+pub(crate) struct Origin {
     request: RequestId,
     policy_version: u64,
 }
@@ -160,11 +169,11 @@ impl Tx<'_> {
         }
     }
 
-    fn put(&mut self, key: Key, record: Record) {
+    pub(crate) fn put(&mut self, key: Key, record: Record) {
         self.writes.insert(key, Some(Box::new(record)));
     }
 
-    fn delete(&mut self, key: Key) {
+    pub(crate) fn delete(&mut self, key: Key) {
         self.writes.insert(key, None);
     }
 
@@ -247,25 +256,23 @@ impl Tx<'_> {
             Command::HoldCode { account, ticket } => self.hold_code(account, ticket),
             Command::DetachCode { account, ticket } => self.detach_code(account, ticket),
             Command::Install { .. } => self.install(invocation),
-            Command::RegionKeys(step) => self.update_region_keys(&invocation.principal, step),
-            Command::Registry(step) => self.registry(&invocation.principal, step),
+            Command::RegionKeys(step) => self.update_region_keys(invocation, step),
+            Command::Registry(step) => self.registry(invocation, step),
             Command::MoveHome { account, to } => self.move_home(invocation, account, *to),
             Command::Move(step) => self.apply_move_step(step),
             Command::Transfer(step) => self.transfer(step),
             Command::Repair(repair) => self.repair(invocation, repair),
-            Command::Handoff { account, companion, step } => self.handoff_step(invocation, (account, companion), step),
+            Command::Handoff { account, companion, step } => self.handoff_step(invocation, account, companion, step),
             Command::ReportHandoffs(reports) => self.report_handoffs(invocation, reports),
             Command::Touch { seen } => self.touch(seen),
             Command::Sweep { sessions } => self.sweep(invocation, sessions),
             Command::Connect { account, session, gateway, continues } => {
-                self.connect(invocation, (account, session), gateway, *continues)
+                self.connect(invocation, account, session, gateway, *continues)
             }
             Command::Suspend { account, session, key, unlink } => {
-                self.suspend(invocation, (account, session), (key, unlink))
+                self.suspend(invocation, account, session, key, unlink)
             }
-            Command::Lift { account, session, request, has_ended } => {
-                self.lift((account, session), request, *has_ended)
-            }
+            Command::Lift { account, session, request, has_ended } => self.lift(account, session, request, *has_ended),
         }
     }
 

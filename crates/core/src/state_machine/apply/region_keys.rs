@@ -1,20 +1,16 @@
 //! Applies region key steps. The logic is in [`crate::crypto::region_keys`].
 
-use super::{StepResult, Tx};
+use super::{StepResult, Tx, has_allowed_sender};
 use crate::crypto::region_keys::KeyStep;
 use crate::limits::SEALED_KEY_BYTES_MAX;
 use crate::model::Rejection;
-use crate::state_machine::command::Principal;
+use crate::state_machine::command::Invocation;
 use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{Key, Record, record};
 
 impl Tx<'_> {
-    pub(super) fn update_region_keys(&mut self, principal: &Principal, step: &KeyStep) -> StepResult {
-        let is_allowed = match step {
-            KeyStep::Publish { .. } | KeyStep::Advance => *principal == Principal::Cluster,
-            KeyStep::Rotate { .. } | KeyStep::Retire(_) => matches!(principal, Principal::Operator(_)),
-        };
-        if !is_allowed {
+    pub(super) fn update_region_keys(&mut self, invocation: &Invocation, step: &KeyStep) -> StepResult {
+        if !has_allowed_sender(invocation) {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         if matches!(step, KeyStep::Publish { encrypted, .. } if encrypted.len() > SEALED_KEY_BYTES_MAX) {

@@ -1,28 +1,20 @@
 //! Applies registry steps. The logic is in [`crate::cluster::registry`].
 
-use super::{StepResult, Tx};
+use super::{StepResult, Tx, has_allowed_sender};
 use crate::cluster::registry::RegistryStep;
 use crate::linking::StepContext;
 use crate::model::Rejection;
-use crate::state_machine::command::Principal;
+use crate::state_machine::command::{Invocation, Principal};
 use crate::state_machine::outcome::Outcome;
 use crate::state_machine::state::{Key, Record, record};
 
 impl Tx<'_> {
-    pub(super) fn registry(&mut self, principal: &Principal, step: &RegistryStep) -> StepResult {
-        let is_allowed = match step {
-            RegistryStep::Announce { .. } | RegistryStep::FinishDecommission { .. } | RegistryStep::Finalize { .. } => {
-                *principal == Principal::Cluster
-            }
-            RegistryStep::Assign { .. } | RegistryStep::PinLeader { .. } => *principal == Principal::Cluster,
-            RegistryStep::Linking(step) if step.is_automatic() => *principal == Principal::Cluster,
-            _ => matches!(principal, Principal::Operator(_)),
-        };
-        if !is_allowed {
+    pub(super) fn registry(&mut self, invocation: &Invocation, step: &RegistryStep) -> StepResult {
+        if !has_allowed_sender(invocation) {
             return Ok(Err(Rejection::CallerNotAllowed));
         }
         let before = record!(Registry, self.get(&Key::Registry)?).unwrap_or_default();
-        let operator = if let Principal::Operator(name) = principal { Some(name.as_str()) } else { None };
+        let operator = if let Principal::Operator(name) = &invocation.principal { Some(name.as_str()) } else { None };
         let context = StepContext { operator, now_ms: self.now(), wall_ms: self.wall_ms };
         Ok(match before.after_in(step, &context) {
             Ok(after) => {

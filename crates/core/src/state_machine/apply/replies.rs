@@ -9,6 +9,7 @@ use crate::crypto::request_hash;
 use crate::id::{Digest, KeyType, PublicKey, ShardId};
 use crate::limits::{RESULT_TTL_MS, TICKET_REPLIES_MAX};
 use crate::model::{InlineReply, Method, Rejection, Ticket, TicketReplies, TicketState};
+use crate::mutant;
 use crate::state_machine::command::{Command, Invocation};
 use crate::state_machine::outcome::{Aggregate, IdempotencyRecord, Outcome, Reply};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
@@ -26,15 +27,11 @@ impl Tx<'_> {
         if !self.shard.accepts_writes(|| invocation.command.slot()) {
             return Ok((Err(Rejection::WrongShard), self.log_index));
         }
-        let Some(key) = reply_key(invocation) else {
+        let key = reply_key(invocation);
+        mutant!(let key = key.filter(|_| !crate::mutants::skips_stored_reply(&invocation.command)));
+        let Some(key) = key else {
             return Ok((self.run(invocation)?, self.log_index));
         };
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("replies-not-kept")
-            || (crate::mutants::is("unlink-follows-device") && matches!(invocation.command, Command::Unlink { .. }))
-        {
-            return Ok((self.run(invocation)?, self.log_index));
-        }
         let ticket = ticket_of(&key, |key| self.get(key))?;
         let reply = if self.is_compact && ticket.is_none() && matches!(key, Key::TicketReply(..)) {
             // Replies are stored only about a ticket that exists, because one that is opened later would not find them.
@@ -43,7 +40,7 @@ impl Tx<'_> {
                 Err(rejection) => return Ok((Err(rejection), self.log_index)),
                 opened => opened,
             }
-        } else if let Some(stored) = stored_reply(invocation, (&key, ticket), |key| self.get(key))? {
+        } else if let Some(stored) = stored_reply(invocation, &key, ticket, |key| self.get(key))? {
             return Ok((stored.reply, stored.log_index));
         } else {
             self.run(invocation)?
@@ -55,14 +52,9 @@ impl Tx<'_> {
     fn store_reply(&mut self, invocation: &Invocation, key: Key, reply: Reply) -> Result<Reply, ReadError> {
         let (request, command_hash, log_index) = (invocation.request, fingerprint(invocation), self.log_index);
         let has_room = |replies: &TicketReplies| replies.inline.len() < TICKET_REPLIES_MAX;
+        mutant! { if crate::mutants::linked_ticket_forgets_reply(&reply) { return Ok(reply) } }
         let mut reply = match reply {
             Err(Rejection::AccountElsewhere(_)) => return Ok(reply),
-            #[cfg(kindred_mutants)]
-            Ok(Outcome::Ticket(ref ticket))
-                if crate::mutants::is("linked-ticket-forgets-reply") && ticket.state.is_terminal() =>
-            {
-                return Ok(reply);
-            }
             Ok(Outcome::Ticket(ticket)) if ticket.replies.as_ref().is_some_and(has_room) => {
                 let inline = InlineReply { request, command_hash: first_half(&command_hash), log_index, shard: None };
                 return Ok(Ok(Outcome::Ticket(self.update_replies(ticket, |replies| replies.inline.push(inline)))));
@@ -126,7 +118,8 @@ pub(crate) fn ticket_of(
 /// `key` and `ticket` come from [`reply_key`] and [`ticket_of`].
 pub(crate) fn stored_reply(
     invocation: &Invocation,
-    (key, ticket): (&Key, Option<Arc<Ticket>>),
+    key: &Key,
+    ticket: Option<Arc<Ticket>>,
     get: impl Fn(&Key) -> Result<Option<Record>, ReadError>,
 ) -> Result<Option<StoredReply>, ReadError> {
     let replies = ticket.as_ref().and_then(|ticket| ticket.replies.as_ref());
@@ -160,6 +153,7 @@ fn first_half(hash: &Digest) -> [u8; 16] {
 
 /// Hashes what the caller requested. Fields added by frontends, gateways and leaders (a fresh read, a version, a
 /// location, a key) are excluded, so that a retry through another node counts as the same request.
+#[deny(clippy::wildcard_enum_match_arm, clippy::match_wildcard_for_single_variants)]
 fn fingerprint(invocation: &Invocation) -> Digest {
     let c = |name: &str| Canonical::new("kindred/command/v1").bytes(name.as_bytes());
     let signer = invocation.principal.key().map_or(KeyType::Ed25519, PublicKey::key_type);

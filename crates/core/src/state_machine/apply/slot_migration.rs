@@ -130,7 +130,7 @@ impl Tx<'_> {
             (Key::Suspensions(id), Record::Suspensions(all)) => return self.adopt_suspensions(id, std::mem::take(all)),
             (Key::Account(id), Record::Account(account)) => {
                 let account = Arc::make_mut(account);
-                self.reassign_status_indexes(account, (self.region, Some(from)));
+                self.reassign_status_indexes(account, self.region, Some(from));
                 if let Some(outbound) = &mut account.migration.outbound {
                     // A payload staged earlier lacks the new status-list indexes, so start a new attempt.
                     outbound.home_epoch += u64::from(!outbound.is_fenced);

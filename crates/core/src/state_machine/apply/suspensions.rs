@@ -17,8 +17,10 @@ impl Tx<'_> {
     pub(super) fn suspend(
         &mut self,
         invocation: &Invocation,
-        (account, session): (&AccountId, &SessionId),
-        (key, unlink): (&PublicKey, &SignedUnlink),
+        account: &AccountId,
+        session: &SessionId,
+        key: &PublicKey,
+        unlink: &SignedUnlink,
     ) -> StepResult {
         if invocation.principal
             != (Principal::Session { session: unlink.signer, key: *key, auth_epoch: unlink.auth_epoch })
@@ -62,7 +64,8 @@ impl Tx<'_> {
     /// revocation has reached all nodes and gateways.
     pub(super) fn lift(
         &mut self,
-        (account, session): (&AccountId, &SessionId),
+        account: &AccountId,
+        session: &SessionId,
         request: &RequestId,
         has_ended: bool,
     ) -> StepResult {

@@ -8,6 +8,7 @@ use crate::crypto::canonical::sha256;
 use crate::id::{RequestId, SessionId, TicketId};
 use crate::limits;
 use crate::model::{Account, Method, Rejection, Role, Scan, Ticket, TicketOutcome, TicketState, oversized_field};
+use crate::mutant;
 use crate::state_machine::command::{Command, Invocation, Principal};
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
@@ -15,7 +16,7 @@ use crate::state_machine::{events, invariants};
 
 impl Tx<'_> {
     /// A copy of the ticket to change.
-    pub(super) fn ticket(&self, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
+    pub(crate) fn ticket(&self, id: &TicketId) -> Result<Option<Ticket>, ReadError> {
         Ok(self.shared_ticket(id)?.map(Arc::unwrap_or_clone))
     }
 
@@ -206,8 +207,7 @@ impl Tx<'_> {
             return Ok(Err(Rejection::InvalidRequest("envelope")));
         }
         let is_for_key = approval.device_key_hash == sha256(&[ticket.device_key.as_bytes()]);
-        #[cfg(kindred_mutants)]
-        let is_for_key = is_for_key || crate::mutants::is("approval-key-unchecked");
+        mutant!(let is_for_key = is_for_key || crate::mutants::approval_key_unchecked());
         let covers = approval.account == scan.account
             && approval.ticket == ticket.id
             && approval.approver == scan.approver
@@ -257,12 +257,9 @@ impl Tx<'_> {
         if invocation.principal != Principal::Key(ticket.device_key) {
             return Ok(Err(Rejection::ProofInvalid));
         }
+        mutant! { if let Some(to) = crate::mutants::cancel_beats_link(&ticket) { return self.advance(ticket, to) } }
         match &ticket.state {
             TicketState::Open | TicketState::Scanned(_) => self.advance(ticket, TicketState::Cancelled),
-            #[cfg(kindred_mutants)]
-            TicketState::Approved { .. } if crate::mutants::is("cancel-beats-link") => {
-                self.advance(ticket, TicketState::Cancelled)
-            }
             _ => Ok(Ok(Outcome::Ticket(ticket.into()))),
         }
     }
@@ -285,10 +282,7 @@ impl Tx<'_> {
         if !self.writes.contains_key(&Key::Ticket(*id)) && !self.view.is_ticket_waiting(id)? {
             return Ok(());
         }
-        #[cfg(kindred_mutants)]
-        if crate::mutants::is("scan-cancels-deadline") && self.ticket(id)?.is_some_and(|ticket| ticket.version > 1) {
-            return Ok(());
-        }
+        mutant! { if crate::mutants::scan_cancels_deadline(self, id)? { return Ok(()) } }
         if self.shard.accepts_writes(|| Some(id.slot())) {
             // A ticket that was opened again or migrated back has a later deadline, with a timer of its own.
             let _ = self.expire(&[*id])?;
@@ -313,17 +307,13 @@ impl Tx<'_> {
 /// How long a ticket is kept after it ends. Anyone can open tickets, so those that no account touched go early (I33).
 fn retention_ms(ticket: &Ticket) -> u64 {
     let is_abandoned = ticket.terms.is_some() && ticket.is_unscanned();
-    #[cfg(kindred_mutants)]
-    let is_abandoned = is_abandoned || crate::mutants::is("scanned-ticket-removed-early");
-    #[cfg(kindred_mutants)]
-    if is_abandoned && crate::mutants::is("unscanned-ticket-removed-at-once") {
-        return 0;
-    }
+    mutant!(let is_abandoned = is_abandoned || crate::mutants::scanned_ticket_removed_early());
+    mutant! { if is_abandoned && crate::mutants::unscanned_ticket_removed_at_once() { return 0 } }
     if is_abandoned { limits::UNSCANNED_TICKET_KEPT_MS } else { limits::TICKET_KEPT_MS }
 }
 
 /// Checks a link against the companion limit in its ticket's terms. The session that it replaces does not count.
-pub(super) fn check_policy_limit(
+pub(crate) fn check_policy_limit(
     account: &Account,
     replaced: Option<SessionId>,
     companions_max: Option<u32>,
@@ -332,14 +322,6 @@ pub(super) fn check_policy_limit(
     let staying = account.sessions.iter().filter(|s| s.role == Role::Companion && Some(s.id) != replaced);
     let now = u32::try_from(staying.count()).unwrap_or(u32::MAX);
     if now < max { Ok(()) } else { Err(Rejection::PolicyLimitReached { now, max }) }
-}
-
-/// The companion that a link evicts at its policy's limit, instead of being refused.
-#[cfg(kindred_mutants)]
-pub(super) fn mutant_victim(account: &Account, max: Option<u32>) -> Option<(SessionId, crate::model::EndReason)> {
-    let evicts = crate::mutants::is("policy-limit-evicts") && check_policy_limit(account, None, max).is_err();
-    let oldest = account.sessions.iter().find(|session| evicts && session.role == Role::Companion)?;
-    Some((oldest.id, crate::model::EndReason::ReplacedByLink))
 }
 
 /// The state of an approved ticket after `outcome`.

@@ -1,11 +1,11 @@
 //! Account recovery: a primary is replaced without its key only after the full waiting period with no objection (I27).
 
-use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep, RecoveryStatus};
+use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStatus, AccountRecoveryStep};
 use kindred_core::account::bundle::Bundle;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::canonical::Canonical;
 use kindred_core::disaster_recovery::incarnation;
-use kindred_core::id::RecoveryId;
+use kindred_core::id::AccountRecoveryId;
 use kindred_core::limits::*;
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::{Actor, AuditKind, Role};
@@ -74,7 +74,7 @@ impl Fixture {
         self.complete_ending(n, vec![self.primary.id])
     }
 
-    fn object(&mut self, by: &Session, recovery: RecoveryId) -> Reply {
+    fn object(&mut self, by: &Session, recovery: AccountRecoveryId) -> Reply {
         self.step(self.shard.principal(&self.id, by), AccountRecoveryStep::Cancel { recovery })
     }
 
@@ -232,9 +232,9 @@ fn ended_sessions_and_other_principals_are_refused() {
 fn expires_a_week_after_it_became_ready() {
     let (mut f, recovery) = Fixture::started();
     f.shard.sleep(WAIT_MS + ACCOUNT_RECOVERY_READY_MS - 1);
-    assert_eq!(f.account().recovery_status(&key(NEW), f.shard.now()), RecoveryStatus::Ready(&recovery));
+    assert_eq!(f.account().account_recovery_status(&key(NEW), f.shard.now()), AccountRecoveryStatus::Ready(&recovery));
     f.shard.sleep(1);
-    assert_eq!(f.account().pending_recovery(f.shard.now()), None);
+    assert_eq!(f.account().pending_account_recovery(f.shard.now()), None);
     assert_eq!((recovery_of(f.complete(NEW)), recovery_of(f.object(&f.laptop.clone(), recovery.id))), (None, None));
 }
 
@@ -325,7 +325,7 @@ fn neither_an_import_nor_a_disaster_recovery_keeps_it() {
 
 #[test]
 fn steps_sign_the_documented_arguments_and_need_the_cluster_version() {
-    let (id, recovery) = (account(1), RecoveryId([5; 16]));
+    let (id, recovery) = (account(1), AccountRecoveryId([5; 16]));
     let head = || Canonical::new("kindred/arguments/v1").bytes(id.as_bytes());
     let with_key = || head().bytes(key(NEW).as_bytes());
     let documented = include_str!("../../../../../docs/reference/encoding.md");

@@ -1,6 +1,6 @@
 //! What incident mode refuses, and what it must not.
 
-use kindred_client::{Client, LinkedDevice, Operator, RecoveryProgress};
+use kindred_client::{AccountRecoveryProgress, Client, LinkedDevice, Operator};
 use kindred_core::limits::{COMPANION_IDLE_MS, IDLE_WARNINGS_MS};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::convert::raw;
@@ -80,12 +80,12 @@ async fn lost_phone_is_recovered_during_an_incident() {
     let (id, new_phone, account) = (open(&cluster, "").await, cluster.device(), &phone.account);
     let complete = async |client: &Client| client.complete_recovery(&new_phone, account, cluster.request()).await;
     client.start_recovery(&new_phone, account, &DeviceInfo::default(), false, cluster.request()).await.unwrap();
-    assert!(matches!(complete(&client).await, Ok(RecoveryProgress::Waiting(_))));
+    assert!(matches!(complete(&client).await, Ok(AccountRecoveryProgress::Waiting(_))));
     cluster.advance(RECOVERY_WAIT_MS);
     assert_eq!(refusal_reason(complete(&client).await.map(drop)), Reason::IncidentFrozen);
     // The second call stands for a retry after a lost reply.
     for client in [client.clone().with_confirmed_incident(id), client] {
-        assert!(matches!(complete(&client).await, Ok(RecoveryProgress::Recovered(_))));
+        assert!(matches!(complete(&client).await, Ok(AccountRecoveryProgress::Recovered(_))));
     }
 }
 

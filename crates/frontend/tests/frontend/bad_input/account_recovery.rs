@@ -4,7 +4,7 @@ use kindred_core::account::account_recovery::{
     METHOD_CANCEL, METHOD_COMPLETE, METHOD_START, cancel_hash, complete_hash, start_hash,
 };
 use kindred_core::crypto::request_hash::METHOD_REGISTER;
-use kindred_core::id::{AccountId, Digest, RecoveryId};
+use kindred_core::id::{AccountId, AccountRecoveryId, Digest};
 use kindred_core::model::Device as DeviceInfo;
 use kindred_wire::convert::{self, raw};
 use kindred_wire::pb::account::v1 as pb;
@@ -65,7 +65,7 @@ fn complete(fixture: &Fixture, case: Case) -> pb::CompleteRecoveryRequest {
 }
 
 fn cancel(fixture: &Fixture, case: Case) -> pb::CancelRecoveryRequest {
-    let (actor, id) = (actor(fixture, case), RecoveryId([7; 16]));
+    let (actor, id) = (actor(fixture, case), AccountRecoveryId([7; 16]));
     let method = if case == Case::WrongMethod { METHOD_COMPLETE } else { METHOD_CANCEL };
     let proof = actor.sign(method, fixture.cluster.request(), &cancel_hash(&actor.account, &id));
     let recovery = match case {

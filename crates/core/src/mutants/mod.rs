@@ -1,11 +1,27 @@
 //! Deliberate bugs that test the checkers. They are compiled only under `--cfg kindred_mutants`, and a process enables
 //! one at run time. `simulations/mutants/*.toml` says what each breaks and which scenario detects it.
 //!
-//! Each bug is a few lines under `#[cfg(kindred_mutants)]`, at the place where the mistake could really be made. This
-//! module is absent from ordinary builds, so a call site without the `cfg` does not compile.
-//! The simulator's tests check that this list, the call sites and the TOML files agree.
+//! Each bug is a function in its crate's `mutants` module, called by a one-line [`crate::mutant`] hook at the place
+//! where the mistake could really be made. The simulator's tests check that the list below, the functions and the TOML
+//! files agree.
+
+mod cluster;
+mod handoffs;
+mod links;
+mod migrations;
+mod permissions;
+mod session_set;
+mod tickets;
 
 use std::sync::OnceLock;
+
+pub(crate) use cluster::*;
+pub(crate) use handoffs::*;
+pub(crate) use links::*;
+pub(crate) use migrations::*;
+pub(crate) use permissions::*;
+pub(crate) use session_set::*;
+pub(crate) use tickets::*;
 
 /// Why a mutant could not be enabled.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
