@@ -1,11 +1,14 @@
 //! Verification of device signatures: Ed25519 (RFC 8032), singly or in batches, and ECDSA on P-256.
 
-use curve25519_dalek::edwards::{CompressedEdwardsY, EdwardsPoint};
-use curve25519_dalek::scalar::Scalar;
-use curve25519_dalek::traits::{IsIdentity as _, VartimeMultiscalarMul as _};
+use std::sync::LazyLock;
+
+use chacha20::ChaCha20Rng;
+use chacha20::rand_core::SeedableRng as _;
+use curve25519_dalek::constants::EIGHT_TORSION;
 use ed25519_dalek::VerifyingKey;
+use ed25519_zebra::batch::Verifier;
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
-use sha2::{Digest as _, Sha512};
+use sha2::{Digest as _, Sha256};
 
 use crate::id::{KeyType, PublicKey, Signature};
 
@@ -34,7 +37,7 @@ pub fn verify(key: &PublicKey, message: &[u8], signature: &Signature) -> bool {
 /// verification if the batch fails. Only a key's owner can craft a signature that passes here and fails [`verify`].
 /// ECDSA has no batch verification, so P-256 signatures are always verified singly.
 pub fn verify_all(signed: &[SignedMessage]) -> Vec<bool> {
-    let is_batch_valid = ed25519(signed).count() > 1 && verify_batch(signed) == Some(true);
+    let is_batch_valid = ed25519(signed).count() > 1 && verify_batch(signed);
     let is_verified = |item: &SignedMessage| is_batch_valid && item.key.key_type() == KeyType::Ed25519;
     signed.iter().map(|item| is_verified(item) || verify(&item.key, &item.message, &item.signature)).collect()
 }
@@ -43,68 +46,43 @@ fn ed25519(signed: &[SignedMessage]) -> impl Iterator<Item = &SignedMessage> {
     signed.iter().filter(|item| item.key.key_type() == KeyType::Ed25519)
 }
 
-/// A signature (R, s) by key A over a message with hash k is valid if R + k·A − s·B = 0. This checks the sum of those
-/// equations, each scaled by an unpredictable z (Bernstein et al., "High-speed high-security signatures", §5).
-/// Consecutive signatures by one key share its term. `None` for an invalid or small-order point or an invalid scalar.
-fn verify_batch(signed: &[SignedMessage]) -> Option<bool> {
-    let (mut scalars, mut points) = (vec![Scalar::ZERO], vec![curve25519_dalek::constants::ED25519_BASEPOINT_POINT]);
-    let mut latest: Option<(&PublicKey, usize)> = None;
-    let parts: Vec<_> = ed25519(signed).map(parts).collect::<Option<_>>()?;
-    for ((item, Parts { r, s, k }), z) in ed25519(signed).zip(&parts).zip(coefficients(&parts)) {
-        scalars[0] -= z * s;
-        // z is not negated, so it stays half the length of the other scalars.
-        scalars.push(z);
-        points.push(*r);
-        match latest {
-            Some((key, at)) if *key == item.key => scalars[at] += z * k,
-            _ => {
-                latest = Some((&item.key, scalars.len()));
-                scalars.push(z * k);
-                points.push(point(&item.key.0)?);
-            }
+/// Whether every Ed25519 signature is valid. The library follows ZIP 215, which accepts the points that
+/// [`is_strict_point`] rejects.
+fn verify_batch(signed: &[SignedMessage]) -> bool {
+    let (mut batch, mut seed) = (Verifier::new(), Sha256::new());
+    for SignedMessage { key, message, signature } in ed25519(signed) {
+        let parsed = ed25519_zebra::Signature::from_bytes(&signature.0);
+        if !is_strict_point(&key.0) || !is_strict_point(parsed.r_bytes()) {
+            return false;
+        }
+        batch.queue((key.0.into(), parsed, message));
+        for field in [&key.0[..], &signature.0, &message.len().to_be_bytes(), message] {
+            seed.update(field);
         }
     }
-    Some(EdwardsPoint::vartime_multiscalar_mul(&scalars, &points).is_identity())
+    // A signer must not be able to predict the coefficients, and this crate has no source of randomness. They are
+    // derived from the whole batch, so that changing any signature changes all of them.
+    batch.verify(ChaCha20Rng::from_seed(seed.finalize().into())).is_ok()
 }
 
-/// A signature's two halves, and the hash of R, key and message.
-struct Parts {
-    r: EdwardsPoint,
-    s: Scalar,
-    k: Scalar,
-}
-
-fn parts(item: &SignedMessage) -> Option<Parts> {
-    let (r, s) = (item.signature.0.first_chunk::<32>()?, item.signature.0.last_chunk::<32>()?);
-    let hash = Sha512::new().chain_update(r).chain_update(item.key.0).chain_update(&item.message).finalize();
-    let s: Option<Scalar> = Scalar::from_canonical_bytes(*s).into();
-    Some(Parts { r: point(r)?, s: s?, k: Scalar::from_bytes_mod_order_wide(&hash.into()) })
-}
-
-/// Decodes a point, rejecting non-canonical encodings and points of small order.
-fn point(bytes: &[u8; 32]) -> Option<EdwardsPoint> {
+/// Whether the encoding is canonical and not that of a point of small order. It compares bytes, because decoding each
+/// point a second time would add about half to the cost of a batch.
+fn is_strict_point(bytes: &[u8; 32]) -> bool {
+    static SMALL_ORDER: LazyLock<[[u8; 32]; 8]> = LazyLock::new(|| EIGHT_TORSION.map(|point| point.compress().0));
+    // The top bit is the sign of x, which does not change a point's order.
+    let mut y = *bytes;
+    y[31] &= 0x7f;
     // An encoding with y ≥ 2^255 − 19 is not canonical.
-    let is_canonical = bytes[0] < 0xed || bytes[31] & 0x7f != 0x7f || bytes[1..31].iter().any(|byte| *byte != 0xff);
-    CompressedEdwardsY(*bytes).decompress().filter(|point| is_canonical && !point.is_small_order())
-}
-
-/// One 128-bit coefficient per signature, derived from the whole batch, so that changing any signature changes all.
-fn coefficients(parts: &[Parts]) -> impl Iterator<Item = Scalar> {
-    // k commits to the key, the message and R.
-    let seed = parts
-        .iter()
-        .fold(Sha512::new(), |hash, part| hash.chain_update(part.k.as_bytes()).chain_update(part.s.as_bytes()));
-    let seed = seed.finalize();
-    (0_u64..).flat_map(move |block| {
-        let hash: [u8; 64] = Sha512::new().chain_update(seed).chain_update(block.to_be_bytes()).finalize().into();
-        let (numbers, _) = hash.as_chunks::<16>();
-        <[[u8; 16]; 4]>::try_from(numbers).into_iter().flatten().map(|number| Scalar::from(u128::from_le_bytes(number)))
-    })
+    let is_canonical = y[0] < 0xed || y[31] != 0x7f || y[1..31].iter().any(|byte| *byte != 0xff);
+    is_canonical && !SMALL_ORDER.contains(&y)
 }
 
 #[cfg(test)]
 mod tests {
+    use curve25519_dalek::edwards::CompressedEdwardsY;
+    use curve25519_dalek::scalar::Scalar;
     use ed25519_dalek::{Signer as _, SigningKey};
+    use sha2::Sha512;
 
     use super::*;
 
@@ -121,7 +99,7 @@ mod tests {
 
     #[test]
     fn valid_batch_verifies() {
-        assert_eq!(verify_batch(&batch()), Some(true));
+        assert!(verify_batch(&batch()));
         assert_eq!(verify_all(&batch()), [true; 40]);
         assert_eq!(verify_all(&[]), []);
     }
@@ -140,7 +118,7 @@ mod tests {
         for (nr, corrupt) in corrupt.into_iter().enumerate() {
             let mut all = batch();
             corrupt(&mut all[17]);
-            assert_ne!(verify_batch(&all), Some(true), "corruption {nr}");
+            assert!(!verify_batch(&all), "corruption {nr}");
             let bad: Vec<_> =
                 verify_all(&all).iter().enumerate().filter(|(_, is_valid)| !**is_valid).map(|(n, _)| n).collect();
             assert_eq!(bad, [17], "corruption {nr}");
@@ -157,7 +135,7 @@ mod tests {
         };
         shift(&mut all[4], Scalar::ONE);
         shift(&mut all[5], -Scalar::ONE);
-        assert_eq!(verify_batch(&all), Some(false));
+        assert!(!verify_batch(&all));
     }
 
     #[test]
@@ -183,10 +161,27 @@ mod tests {
         {
             let mut bytes = [0xff; 32];
             (bytes[0], bytes[15], bytes[31]) = (first, middle, last);
-            let own = CompressedEdwardsY(bytes)
-                .decompress()
-                .filter(|point| point.compress().0 == bytes && !point.is_small_order());
-            assert_eq!(point(&bytes), own, "{bytes:02x?}");
+            if let Some(point) = CompressedEdwardsY(bytes).decompress() {
+                let is_strict = point.compress().0 == bytes && !point.is_small_order();
+                assert_eq!(is_strict_point(&bytes), is_strict, "{bytes:02x?}");
+            }
+        }
+    }
+
+    #[test]
+    fn small_order_points_are_rejected_with_either_sign() {
+        for (point, sign) in EIGHT_TORSION.into_iter().flat_map(|point| [(point, 0), (point, 0x80)]) {
+            let mut r = point.compress().0;
+            r[31] ^= sign;
+            // The key's owner signs with this R and a nonce of zero, which ZIP 215 accepts.
+            let (secret, mut item) = (SigningKey::from_bytes(&[2; 32]).to_scalar(), signed(2, 2));
+            let hash = Sha512::new().chain_update(r).chain_update(item.key.0).chain_update(&item.message).finalize();
+            let s = Scalar::from_bytes_mod_order_wide(&hash.into()) * secret;
+            item.signature.0.copy_from_slice(&[r, s.to_bytes()].concat());
+            let signature = ed25519_zebra::Signature::from_bytes(&item.signature.0);
+            let lenient = ed25519_zebra::batch::Item::from((item.key.0.into(), signature, &item.message));
+            assert!(lenient.verify_single().is_ok(), "{r:02x?}");
+            assert_eq!(verify_all(&[signed(1, 1), item]), [true, false], "{r:02x?}");
         }
     }
 }
