@@ -10,10 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kindred_check::log::AppliedState;
 use kindred_check::log::handoff_progress::HandoffWrites;
-use kindred_core::cluster::registry::RegistryStep;
-use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, ClusterId, Digest, SessionId, ShardId, unhex};
-use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::Key;
 use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::LogEntry;
@@ -29,6 +26,7 @@ use parking_lot::Mutex;
 
 use crate::clock;
 use crate::world::applied_state::{SessionIds, digest, read_account};
+use crate::world::checks::cluster_version::LoggedVersions;
 use crate::world::event::{Event, EventKind};
 use crate::world::node::{KillSwitch, SimNode};
 use crate::world::{RunStats, World, applied_handoffs};
@@ -60,8 +58,7 @@ pub(super) struct TapState {
     /// Account digests already reported, by shard, index and term.
     reported: BTreeMap<(u32, u64, u64), Vec<(AccountId, Digest)>>,
     generations: BTreeMap<(usize, u32), u32>,
-    /// The highest cluster version that a recorded log entry sets or requires.
-    logged_version: ClusterVersion,
+    logged_versions: LoggedVersions,
     applied: Vec<AppliedState>,
     handoff_writes: Vec<HandoffWrites>,
     installed: Vec<Event>,
@@ -111,8 +108,8 @@ impl WorldObserver {
         std::mem::take(&mut self.tap_state.lock().deletions)
     }
 
-    pub(super) fn logged_version(&self) -> ClusterVersion {
-        self.tap_state.lock().logged_version
+    pub(super) fn logged_versions(&self) -> LoggedVersions {
+        self.tap_state.lock().logged_versions
     }
 
     /// Records a node's claim to lead, and returns whether it is new. Claims from older terms are ignored. Two leaders
@@ -373,9 +370,7 @@ impl TapState {
         let term = log_id.leader_id.term;
         let cached = self.entries.entry((shard.0, index)).or_default();
         if cached.iter().all(|(known, _)| *known != term) {
-            if self.logged_version < ClusterVersion::LATEST {
-                self.logged_version = self.logged_version.max(version_of_entry(&data.0));
-            }
+            self.logged_versions.note(&data.0);
             cached.push((term, data.0));
         }
         if index > ENTRIES_KEPT {
@@ -398,15 +393,6 @@ impl TapState {
         let cached = self.entries.get(&(shard.0, index))?;
         cached.iter().find(|(known, _)| *known == term).map(|(_, data)| data.clone())
     }
-}
-
-fn version_of_entry(data: &Bytes) -> ClusterVersion {
-    let commands = codec::decode_entry(data).map(|entry| entry.commands).unwrap_or_default();
-    let versions = commands.iter().map(|invocation| match &invocation.command {
-        Command::Registry(RegistryStep::Finalize { version, .. }) => *version,
-        command => command.required_version(),
-    });
-    versions.max().unwrap_or_default()
 }
 
 /// The accounts whose records, tombstones or stubs are in the batch.

@@ -9,6 +9,7 @@ mod audit;
 mod bundles;
 mod codec;
 mod codes;
+mod command_versions;
 mod compact_tickets;
 mod connections;
 mod directory;

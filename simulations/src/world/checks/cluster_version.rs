@@ -1,18 +1,48 @@
 //! No log, node registry or data directory has a cluster version that a member does not support, and the version never
-//! falls (I25).
+//! falls (I25). A log entry also has no format of a version that the cluster has not reached.
+//!
+//! The version of a log entry comes from the storage schemas of the releases, not from what its commands claim.
 
 use std::collections::BTreeMap;
 
-use kindred_core::cluster::registry::{NodeState, Registry};
+use bytes::Bytes;
+use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_store::codec;
 use kindred_store::state::StateView;
 
 use crate::world::World;
 use crate::world::final_state::position;
 
+/// The highest cluster versions among the recorded log entries.
+#[derive(Clone, Copy, Default)]
+pub struct LoggedVersions {
+    /// The version of the first release that can read all of them.
+    format: ClusterVersion,
+    /// The version that a Finalize step sets.
+    finalized: ClusterVersion,
+}
+
+impl LoggedVersions {
+    pub fn note(&mut self, entry: &Bytes) {
+        self.format = ClusterVersion(kindred_schemas::lowest_version(entry, self.format.0));
+        if self.finalized >= ClusterVersion::LATEST {
+            return;
+        }
+        for invocation in codec::decode_entry(entry).map(|entry| entry.commands).unwrap_or_default() {
+            if let Command::Registry(RegistryStep::Finalize { version, .. }) = invocation.command {
+                self.finalized = self.finalized.max(version);
+            }
+        }
+    }
+}
+
 #[derive(Default)]
 pub struct Versions {
+    /// The highest version that any data directory or registry has had.
+    highest_stored: ClusterVersion,
     /// The version of each node's data directory.
     stored: BTreeMap<usize, ClusterVersion>,
     /// For each version, the lowest applied index at which a registry had it.
@@ -34,6 +64,7 @@ impl Versions {
 
 impl World {
     pub(super) fn check_cluster_version(&mut self) {
+        self.check_log_format();
         let (version, place) = self.highest_version();
         for node in self.members() {
             let (name, supported) = (self.setup.name(node), self.nodes[node].build().supports);
@@ -42,6 +73,18 @@ impl World {
                 let text = format!("{place} has cluster version {version}, but {name} supports only {supported}");
                 self.report("cluster_version", text);
             }
+        }
+    }
+
+    fn check_log_format(&mut self) {
+        let Versions { highest_stored, stored, registry, .. } = &mut self.checks.versions;
+        *highest_stored = stored.values().copied().fold(registry.cluster_version.max(*highest_stored), Ord::max);
+        let LoggedVersions { format, finalized } = self.observer.logged_versions();
+        let reached = finalized.max(*highest_stored);
+        // The version of a data directory is read only while its node runs.
+        if format > reached && self.members().into_iter().all(|node| self.replicas(node).is_some()) {
+            let text = format!("a log entry needs cluster version {format}, but the cluster is at version {reached}");
+            self.report("cluster_version", text);
         }
     }
 
@@ -63,7 +106,8 @@ impl World {
     pub(in crate::world) fn highest_version(&self) -> (ClusterVersion, &'static str) {
         let Versions { stored, registry, .. } = &self.checks.versions;
         let stored = stored.values().max().copied().unwrap_or_default();
-        let logged = (self.observer.logged_version(), "a log entry");
+        let LoggedVersions { format, finalized } = self.observer.logged_versions();
+        let logged = (format.max(finalized), "a log entry");
         logged.max((stored, "a data directory")).max((registry.cluster_version, "the node registry"))
     }
 

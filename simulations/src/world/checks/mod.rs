@@ -2,7 +2,7 @@
 //!
 //! Deadlines count only *calm* time, in which every member runs and no fault disturbs the cluster.
 
-mod cluster_version;
+pub(super) mod cluster_version;
 mod deletions;
 mod directory;
 mod early_elections;
