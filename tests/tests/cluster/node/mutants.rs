@@ -5,7 +5,7 @@ use std::path::Path;
 
 #[test]
 fn shipped_binary_contains_no_mutant() {
-    let list = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("crates/core/src/mutants.rs");
+    let list = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("crates/core/src/mutants/mod.rs");
     let list = fs::read_to_string(list).unwrap();
     let names = list.lines().filter_map(|line| line.trim().strip_prefix('"')?.strip_suffix("\","));
     let names: Vec<&str> = names.collect();
