@@ -11,8 +11,9 @@
 //! token format. It must not know how a shard stores its state or which component serves a call.
 //!
 //! Start with [`reason`] and [`status`] for errors, [`convert`] for messages, [`shards`] and `routing` for shard
-//! access, [`net`] and [`tls`] for transport, and [`token`] for tokens.
+//! access, [`net`], [`accept`] and [`tls`] for transport, and [`token`] for tokens.
 
+pub mod accept;
 pub mod caller;
 pub mod calls;
 pub mod coalesce;

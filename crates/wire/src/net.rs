@@ -16,6 +16,7 @@ use tonic::body::Body;
 use tonic::transport::Channel;
 use tower::util::BoxCloneSyncService;
 
+use crate::accept::ACCEPT_BACKOFF;
 use crate::caller::Caller;
 use crate::coalesce::Coalesced;
 use crate::shards::BoxFuture;
@@ -271,8 +272,8 @@ fn connect(
     Ok(endpoint.connect_with_connector_lazy(connector))
 }
 
-/// Adapts `listener` to the stream that tonic serves, without handshakes. For in-memory tests; a node has its own
-/// accept loop. Accept errors are ignored after a short delay.
+/// Adapts `listener` to the stream that tonic serves, without handshakes. For in-memory tests; a server uses
+/// [`crate::accept`]. Accept errors are ignored after a short delay.
 pub fn incoming(mut listener: Box<dyn Listener>) -> impl futures::Stream<Item = io::Result<Stream>> + Send {
     let (tx, rx) = tokio::sync::mpsc::channel(64);
     tokio::spawn(async move {
@@ -282,7 +283,7 @@ pub fn incoming(mut listener: Box<dyn Listener>) -> impl futures::Stream<Item = 
                 () = tx.closed() => return,
                 accepted = listener.accept() => match accepted {
                     Ok(stream) => if tx.send(Ok(stream)).await.is_err() { return },
-                    Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
+                    Err(_) => tokio::time::sleep(ACCEPT_BACKOFF).await,
                 }
             }
         }

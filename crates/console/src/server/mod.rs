@@ -3,7 +3,6 @@
 pub(crate) mod access;
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use axum::Router;
 use axum::extract::{Request, State};
@@ -13,15 +12,12 @@ use http::HeaderValue;
 use hyper::server::conn::http1;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::service::TowerToHyperService;
+use kindred_wire::accept::accept_until;
 use tokio::net::{TcpListener, TcpStream};
-use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 use self::access::Access;
 use crate::limits::{CONNECTION_TIMEOUT, CONNECTIONS_MAX, HEADER_BYTES_MAX, HEADER_TIMEOUT};
-
-/// Pause after a failed accept, which would otherwise fail again at once while file descriptors are short.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 const HEADERS: [(&str, &str); 6] = [
     (
@@ -53,17 +49,10 @@ async fn guard(State(access): State<Arc<Access>>, request: Request, next: Next) 
 }
 
 pub(crate) async fn run(listener: TcpListener, router: Router) {
-    let mut connections = JoinSet::new();
-    loop {
-        tokio::select! {
-            biased;
-            Some(_) = connections.join_next() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
-                Ok((stream, _)) => drop(connections.spawn(serve(stream, router.clone()))),
-                Err(_) => sleep(ACCEPT_BACKOFF).await,
-            },
-        }
-    }
+    accept_until(listener, Some(CONNECTIONS_MAX), std::future::pending(), |_, (stream, _), connections| {
+        connections.spawn(serve(stream, router.clone()));
+    })
+    .await;
 }
 
 async fn serve(stream: TcpStream, router: Router) {

@@ -4,20 +4,35 @@ mod activity;
 mod connection;
 pub(crate) mod tls;
 
-use std::pin::pin;
+use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
-use std::time::Duration;
 
-use tokio::net::TcpListener;
-use tokio::task::JoinSet;
-use tokio::time::sleep;
+use kindred_wire::accept::{Accept, accept_until};
+use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
 use crate::request::client::Peer;
 use crate::{State, metrics};
 
-/// Pause after a failed accept, which would otherwise fail again at once while file descriptors are short.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
+/// Logs the first of each series of failed accepts.
+struct LoggingListener {
+    listener: TcpListener,
+    is_failing: bool,
+}
+
+impl Accept for LoggingListener {
+    type Connection = (TcpStream, SocketAddr);
+
+    async fn next_connection(&mut self) -> io::Result<Self::Connection> {
+        let accepted = self.listener.accept().await;
+        let was_failing = std::mem::replace(&mut self.is_failing, accepted.is_err());
+        if let (Err(error), false) = (&accepted, was_failing) {
+            tracing::warn!(%error, "cannot accept connections; check the limit on open files");
+        }
+        accepted
+    }
+}
 
 pub(crate) async fn run(
     state: Arc<State>,
@@ -25,38 +40,20 @@ pub(crate) async fn run(
     routes: axum::Router,
     shutdown: impl Future<Output = ()>,
 ) {
-    let (mut shutdown, closing) = (pin!(shutdown), CancellationToken::new());
-    let (mut connections, mut is_failing) = (JoinSet::new(), false);
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut shutdown => break,
-            Some(_) = connections.join_next() => continue,
-            accepted = listener.accept() => accepted,
-        };
-        let was_failing = std::mem::replace(&mut is_failing, accepted.is_err());
-        let (stream, address) = match accepted {
-            Ok(accepted) => accepted,
-            Err(error) => {
-                if !was_failing {
-                    tracing::warn!(%error, "cannot accept connections; check the limit on open files");
-                }
-                sleep(ACCEPT_BACKOFF).await;
-                continue;
-            }
-        };
+    let (listener, closing) = (LoggingListener { listener, is_failing: false }, CancellationToken::new());
+    let mut connections = accept_until(listener, None, shutdown, |_, (stream, address), connections| {
         let peer = Peer::new(address.ip(), &state.config.trusted_proxies);
         let Ok(permit) = state.quotas.connections.acquire((!peer.is_trusted).then_some(peer.address)) else {
             metrics::record_rejection("connections");
-            continue;
+            return;
         };
         let served = connection::serve(state.clone(), routes.clone(), stream, peer, closing.child_token());
         connections.spawn(async move {
             served.await;
             drop(permit);
         });
-    }
-    drop(listener);
+    })
+    .await;
     closing.cancel();
     while connections.join_next().await.is_some() {}
 }

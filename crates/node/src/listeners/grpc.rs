@@ -1,4 +1,4 @@
-//! The accept loop of a gRPC listener. It limits the number of connections, their age and the handshake time.
+//! The server of a gRPC listener. It limits the number of connections, their age and the handshake time.
 //!
 //! tonic's server has no connection limit, handshake timeout or age jitter, so it is not used.
 
@@ -19,13 +19,13 @@ use kindred_admission::ConnectionLoad;
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
 use kindred_frontend::middleware::router::{Connection, ResponseBody, Router, Services};
+use kindred_wire::accept::{NetListener, accept_until};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::calls::DirectServer;
 use kindred_wire::coalesce::Coalesced;
 use kindred_wire::net::{Listener, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, watch};
-use tokio::task::JoinSet;
 use tokio::time::{Instant, Sleep, sleep, sleep_until, timeout};
 use tokio_util::sync::CancellationToken;
 use tonic::body::Body;
@@ -38,8 +38,6 @@ use crate::metrics::{CONNECTIONS, CONNECTIONS_AGED, CONNECTIONS_REFUSED};
 
 /// Length of the HTTP/2 connection preface (RFC 9113 §3.4).
 const PREFACE_BYTES: usize = 24;
-/// Delay after a failed accept, for example when file descriptors run out.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(50);
 
 pub(crate) enum Handler {
     Node(Router),
@@ -93,23 +91,12 @@ impl GrpcServer {
             return stop.cancelled().await;
         }
         let permits = Arc::new(Semaphore::new(self.connections_max));
-        let mut connections = JoinSet::new();
-        loop {
-            let accepted = tokio::select! {
-                biased;
-                () = stop.cancelled() => break,
-                Some(_) = connections.join_next(), if !connections.is_empty() => continue,
-                accepted = listener.accept() => accepted,
-            };
-            let Ok(stream) = accepted else {
-                sleep(ACCEPT_BACKOFF).await;
-                continue;
-            };
+        let listener = NetListener(listener);
+        let mut connections = accept_until(listener, None, stop.cancelled(), |listener, stream, connections| {
             let Ok(permit) = permits.clone().try_acquire_owned() else {
-                self.refuse("full");
-                continue;
+                return self.refuse("full");
             };
-            let secured = listener.secure(stream);
+            let secured = listener.0.secure(stream);
             let (server, stop) = (self.clone(), stop.clone());
             connections.spawn(async move {
                 if let Some((stream, caller)) = server.handshake(secured).await {
@@ -118,8 +105,8 @@ impl GrpcServer {
                 }
                 drop(permit);
             });
-        }
-        drop(listener);
+        })
+        .await;
         while connections.join_next().await.is_some() {}
     }
 

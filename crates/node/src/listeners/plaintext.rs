@@ -7,9 +7,10 @@ use axum::Router;
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
 pub use kindred_frontend::reflection::reflection_routes;
+use kindred_wire::accept::{NetListener, accept_until};
 use kindred_wire::caller::Role;
 use kindred_wire::net::Listener;
-use tokio::task::{AbortHandle, JoinSet};
+use tokio::task::AbortHandle;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use tonic::service::Routes;
@@ -61,33 +62,22 @@ pub async fn serve(listener: Box<dyn Listener>, router: Router, connections_max:
 
 /// Like [`serve`], but once `stop` completes it accepts no more connections, and returns when no request is in flight.
 pub async fn serve_until(
-    mut listener: Box<dyn Listener>,
+    listener: Box<dyn Listener>,
     router: Router,
     connections_max: usize,
     env: &Env,
     stop: impl Future<Output = ()>,
 ) {
-    let mut stop = std::pin::pin!(stop);
-    let mut tasks = JoinSet::new();
     let mut open = Vec::new();
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = &mut stop => break,
-            Some(_) = tasks.join_next() => continue,
-            accepted = listener.accept() => accepted,
-        };
-        let Ok(stream) = accepted else {
-            sleep(Duration::from_millis(50)).await;
-            continue;
-        };
+    // Kept until the end, because dropping the tasks cuts their connections.
+    let _tasks = accept_until(NetListener(listener), None, stop, |_, stream, tasks| {
         if open.len() < connections_max || make_room(&mut open) {
             let (activity, age) = (Activity::new(), jittered(CONNECTION_AGE_MAX, env));
             let task = tasks.spawn(http_connection::serve(stream, router.clone(), activity.clone(), age));
             open.push((task, activity));
         }
-    }
-    drop(listener);
+    })
+    .await;
     open.iter().for_each(|(_, activity)| activity.announce_close());
     loop {
         // Also lets a connection write the response that made it idle.
