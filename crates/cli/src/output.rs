@@ -43,13 +43,13 @@ impl Output {
 pub mod exit {
     /// Success.
     pub const OK: u8 = 0;
-    /// The command failed, or a check found a violation.
+    /// Failure, or a check found a violation.
     pub const FAILED: u8 = 1;
-    /// The command line or the configuration is invalid.
+    /// Invalid command line or configuration.
     pub const USAGE: u8 = 2;
-    /// The cluster rejected the request, and retrying it unchanged will not help.
+    /// Refused; an unchanged retry will not help.
     pub const REFUSED: u8 = 3;
-    /// The cluster did not respond or the outcome is unknown. Retry the same command.
+    /// No answer or unknown outcome; repeat the command.
     pub const UNAVAILABLE: u8 = 4;
 }
 

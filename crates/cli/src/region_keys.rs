@@ -220,7 +220,7 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Allow a cluster to bootstrap with existing keys for another 24 hours.
+    /// Extend the bootstrap window: existing keys can bootstrap a cluster for another 24 hours.
     ///
     /// Use this only if no cluster was ever bootstrapped with the keys. The file is updated in place.
     Extend {
@@ -240,7 +240,7 @@ enum Command {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Remove the keys of some regions, for nodes that must not lead their shards.
+    /// Remove the keys of some regions. Use this for nodes that must not lead their shards.
     Remove {
         /// Region names, comma-separated.
         #[arg(long, value_delimiter = ',', required = true)]

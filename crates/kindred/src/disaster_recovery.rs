@@ -64,13 +64,15 @@ pub fn recover(args: &DisasterRecoveryArgs, output: Output) -> anyhow::Result<()
     let directories: Vec<_> = std::iter::once(&config.node.data_dir).chain(&args.also).collect();
     let engines = directories.iter().map(|directory| open(directory)).collect::<anyhow::Result<Vec<_>>>()?;
     let disks: Vec<&dyn Engine> = engines.iter().map(|engine| engine.as_ref() as &dyn Engine).collect();
-    let map = disaster_recovery::latest_map(&disks, &map).map_err(recovery_error)?;
+    let map = disaster_recovery::latest_map(&disks, &map).map_err(disaster_recovery_error)?;
     let inspected = disks.iter().zip(&directories).map(|(disk, directory)| {
-        disaster_recovery::inspect(*disk, &map).map_err(recovery_error).with_context(|| directory.display().to_string())
+        disaster_recovery::inspect(*disk, &map)
+            .map_err(disaster_recovery_error)
+            .with_context(|| directory.display().to_string())
     });
     let found = inspected.collect::<anyhow::Result<Vec<_>>>()?;
-    let plan = disaster_recovery::plan(&found, &map).map_err(recovery_error)?;
-    let space = Space::measure(&disks, &plan).map_err(recovery_error)?;
+    let plan = disaster_recovery::plan(&found, &map).map_err(disaster_recovery_error)?;
+    let space = Space::measure(&disks, &plan).map_err(disaster_recovery_error)?;
     let abandoned: Vec<_> = args.abandon_shards.iter().copied().map(ShardId).collect();
     let checked = check_abandoned(&plan, &abandoned);
     if let Some(warning) = space.warning() {
@@ -101,7 +103,7 @@ pub fn recover(args: &DisasterRecoveryArgs, output: Output) -> anyhow::Result<()
         bar.set_position(progress.records)
     });
     bar.finish_and_clear();
-    report.print_result(&result.map_err(recovery_error)?, output)
+    report.print_result(&result.map_err(disaster_recovery_error)?, output)
 }
 
 /// Adds the flags that resolve a refusal.
@@ -111,7 +113,7 @@ fn check_abandoned(plan: &Plan, abandoned: &[ShardId]) -> anyhow::Result<()> {
     if !lost.is_empty() && plan.check_abandoned(&lost).is_ok() {
         return Err(Exit::refused(format!("{error} (--also DIR, or --abandon-shards {})", joined(&lost))));
     }
-    Err(recovery_error(error))
+    Err(disaster_recovery_error(error))
 }
 
 fn joined(shards: &[impl ToString]) -> String {
@@ -127,7 +129,7 @@ fn open(directory: &Path) -> anyhow::Result<Arc<RocksEngine>> {
     RocksEngine::open(directory).with_context(|| format!("cannot open {} (is the node stopped?)", directory.display()))
 }
 
-pub fn recovery_error(error: Error) -> anyhow::Error {
+pub fn disaster_recovery_error(error: Error) -> anyhow::Error {
     match error {
         Error::Unrecoverable(message) => Exit::refused(message),
         error => error.into(),

@@ -1,4 +1,4 @@
-//! Listener limits (docs/reference/limits.md). These defaults are also the configuration defaults.
+//! Listener limits (docs/reference/configuration.md). These defaults are also the configuration defaults.
 
 use std::time::Duration;
 

@@ -26,7 +26,7 @@ pub(super) enum Command {
     /// those that an operator chose. `founding` means that the new shard of a split is still being created.
     /// `assignment` is null for a shard that is on every node.
     List,
-    /// Choose a shard's voters manually, overriding the region's policy.
+    /// Choose a shard's voters manually. This overrides the region's policy.
     Move {
         /// Shard id.
         shard: u32,

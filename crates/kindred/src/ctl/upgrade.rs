@@ -22,7 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) enum Command {
     /// Show whether the upgrade can be finalized: the cluster version and each node's binary.
     Status,
-    /// Switch to the new release's formats, once every node runs it. Afterwards no node can be rolled back.
+    /// Switch to the new release's formats. Every node must run it. Afterwards no node can be rolled back.
     Finalize,
 }
 

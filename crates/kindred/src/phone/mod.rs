@@ -194,7 +194,7 @@ enum Command {
         #[arg(long)]
         yes: bool,
     },
-    /// Explain why a session ended and what to do next. Defaults to this device's session.
+    /// Explain why a session ended. It also says what to do next. Defaults to this device's session.
     Why(SessionSelector),
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::exit_error;
 use crate::ctl::export::PROGRESS_INTERVAL;
-use crate::disaster_recovery::recovery_error;
+use crate::disaster_recovery::disaster_recovery_error;
 
 pub(super) type Messages<'a> = dyn Iterator<Item = Result<TakeBackupReply, String>> + 'a;
 
@@ -57,7 +57,7 @@ pub(super) fn consume<T>(
 ) -> anyhow::Result<T> {
     let mut failure = None;
     let result = consumer(&mut source.map(|message| message.map_err(|error| failure.insert(error).to_string())));
-    failure.map_or_else(|| result.map_err(recovery_error), Err)
+    failure.map_or_else(|| result.map_err(disaster_recovery_error), Err)
 }
 
 pub(super) fn decode(reader: Reader<'_>) -> impl Iterator<Item = anyhow::Result<TakeBackupReply>> {

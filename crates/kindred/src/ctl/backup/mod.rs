@@ -22,7 +22,7 @@ pub enum Command {
         #[arg(long, value_name = "FILE")]
         out: PathBuf,
     },
-    /// Save a backup of the running cluster, and read it back.
+    /// Save a backup of the running cluster. The command also reads it back.
     ///
     /// In JSON, `cluster` is the id for --accept-loss and `wall_ms` the time of the backup. `deleted` has the backups
     /// that --keep deleted, and `ignored` the files that it could not authenticate. A signal removes the unfinished

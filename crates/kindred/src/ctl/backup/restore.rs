@@ -29,7 +29,7 @@ use serde_json::json;
 
 use super::messages::{self, Progress};
 use super::{Description, SourceArgs, exit_error, sync_parent};
-use crate::disaster_recovery::recovery_error;
+use crate::disaster_recovery::disaster_recovery_error;
 use crate::serve;
 
 /// Holds the backup's name and the new incarnation, until the location has the record of the restore.
@@ -188,7 +188,7 @@ struct Job<'a> {
 impl Job<'_> {
     fn preview(&self, output: Output) -> anyhow::Result<()> {
         let summary = messages::verify(&self.backup, self.location.read(&self.backup, &self.key))?;
-        let incarnation = restore::plan_restore(&summary, &self.target).map_err(recovery_error)?;
+        let incarnation = restore::plan_restore(&summary, &self.target).map_err(disaster_recovery_error)?;
         let description = Description { location: &self.location, backup: self.backup, summary: &summary };
         if output == Output::Json {
             let mut value = description.json();
@@ -213,7 +213,7 @@ impl Job<'_> {
     fn restore(&self, output: Output) -> anyhow::Result<()> {
         let mut copy = self.copy()?;
         let summary = messages::verify(&self.backup, copy.read(&self.key))?;
-        let incarnation = restore::plan_restore(&summary, &self.target).map_err(recovery_error)?;
+        let incarnation = restore::plan_restore(&summary, &self.target).map_err(disaster_recovery_error)?;
         if !self.args.no_marker && self.reserved != Some(incarnation) {
             self.location
                 .reserve(summary.cluster, incarnation)
