@@ -36,8 +36,8 @@ LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixt
 	scripts/local-kubernetes scripts/version scripts/image
 LINTED_PYTHON := $(wildcard tests/deploy tests/image tests/kubernetes)
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json
-# Release 0.1.0, with which every later commit stays compatible.
-FIRST_RELEASE := f484e6e
+# The releases with which every later commit stays compatible, as VERSION=COMMIT.
+RELEASES := 0.1.0=f484e6e 0.2.0=4275f00d
 BENCH_RESULTS := bench-results
 RUNS ?= 20
 KILLS ?= 1000
@@ -170,12 +170,15 @@ scale-test: programs ## grow a cluster from 3 to 9 nodes and back under load (SC
 	@mkdir -p histories
 	@"$(KINDRED)" chaos scale --seed "$(SEED)" --history histories/scale-test.jsonl $(SCALE)
 
-upgrade-test: ## upgrade a cluster from release 0.1.0 under load, roll back, upgrade again and finalize
+upgrade-test: ## upgrade a cluster from each of RELEASES under load, roll back, upgrade again and finalize
 	@cargo build --workspace --bin kindred --bin kindred-chaos
 	@mkdir -p histories
-	@previous=$$(scripts/build-previous $(FIRST_RELEASE)); \
-		scripts/check-protos verify "$$(dirname "$$previous")/source"; \
-		"$(KINDRED)" chaos upgrade --from "$$previous" --seed "$(SEED)" --history histories/upgrade-test.jsonl
+	@for release in $(RELEASES); do \
+		previous=$$(scripts/build-previous "$${release#*=}"); \
+		scripts/check-protos verify "$${release%=*}" "$$(dirname "$$previous")/source"; \
+		"$(KINDRED)" chaos upgrade --from "$$previous" --seed "$(SEED)" \
+			--history "histories/upgrade-from-$${release%=*}.jsonl"; \
+	done
 
 kubernetes-test: ## run the Kubernetes guides on a real local cluster, under load; needs root (KUBERNETES=--help)
 	@cargo build --workspace --bin kindred --bin kindred-chaos

@@ -1,9 +1,14 @@
 import js from '@eslint/js';
 import tseslint from 'typescript-eslint';
 
-export default tseslint.config({ ignores: ['dist', 'src/gen'] }, js.configs.recommended, tseslint.configs.recommended, {
-  files: ['src/**/*.ts'],
-  extends: [tseslint.configs.recommendedTypeChecked],
-  languageOptions: { parserOptions: { projectService: true, tsconfigRootDir: import.meta.dirname } },
-  rules: { 'max-lines': ['error', 600], 'max-lines-per-function': ['error', 70] },
-});
+export default tseslint.config(
+  { ignores: ['dist', 'src/gen', 'test/compatibility'] },
+  js.configs.recommended,
+  tseslint.configs.recommended,
+  {
+    files: ['src/**/*.ts'],
+    extends: [tseslint.configs.recommendedTypeChecked],
+    languageOptions: { parserOptions: { projectService: true, tsconfigRootDir: import.meta.dirname } },
+    rules: { 'max-lines': ['error', 600], 'max-lines-per-function': ['error', 70] },
+  },
+);

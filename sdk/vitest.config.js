@@ -1,8 +1,11 @@
+import { fileURLToPath, URL } from 'node:url';
 import { defineConfig } from 'vitest/config';
 
 const LAST = 'test/leader-kill.test.ts';
 const OPERATED = 'test/operator.test.ts';
+const source = (name) => fileURLToPath(new URL(`src/${name}.ts`, import.meta.url));
 const shared = {
+  alias: { '@kindred/sdk/node': source('node'), '@kindred/sdk': source('index') },
   testTimeout: 120_000,
   hookTimeout: 120_000,
   expect: { poll: { timeout: 60_000 } },

@@ -4,6 +4,7 @@
 mod api;
 mod backup;
 mod cli;
+mod compatibility;
 mod console;
 mod custom_cluster;
 mod gateway;

@@ -10,7 +10,7 @@ mod messages;
 mod placement;
 mod quickstart;
 mod scale;
-mod stateful_set;
+pub mod stateful_set;
 mod status;
 mod tutorial;
 mod typed_code;

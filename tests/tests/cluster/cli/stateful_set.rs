@@ -24,7 +24,7 @@ const SPLIT_POLLS_MAX: u32 = 120;
 pub struct StatefulSet {
     pub nodes: Vec<NodeProcess>,
     regions: &'static [&'static str],
-    root: tempfile::TempDir,
+    pub root: tempfile::TempDir,
 }
 
 impl StatefulSet {

@@ -1,4 +1,3 @@
-mod compatibility;
 mod data_loss;
 mod divergence;
 mod durability;

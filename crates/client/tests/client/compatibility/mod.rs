@@ -1,4 +1,4 @@
-//! Code written against release 0.1.0 keeps compiling, and the old names mean the same as the new ones.
+//! Code written against each release keeps compiling, and the old names mean the same as the new ones.
 #![allow(deprecated, clippy::unwrap_used)]
 
 /// The gateway example as released. Never edit that file.
@@ -6,6 +6,11 @@
 #[path = "gateway-0.1.0.rs.in"]
 #[rustfmt::skip]
 mod released_example;
+
+#[allow(dead_code, unused_imports, clippy::all)]
+#[path = "signatures-0.2.0.rs.in"]
+#[rustfmt::skip]
+mod released_signatures;
 
 #[expect(unused_imports)]
 mod renamed_items {

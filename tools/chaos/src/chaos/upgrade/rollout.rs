@@ -6,6 +6,7 @@ use anyhow::{Context as _, bail, ensure};
 use kindred_check::Note;
 use kindred_cli::launcher::{NodeProcess, Signal};
 use kindred_cli::output::exit;
+use kindred_core::cluster::version::ClusterVersion;
 use tokio::time::{Instant, sleep};
 
 use super::cli::Cli;
@@ -46,21 +47,27 @@ pub(super) struct Rollout<'a, 'w, 'c> {
 impl Rollout<'_, '_, '_> {
     pub(super) async fn run(mut self) -> anyhow::Result<()> {
         self.phase("earlier release".to_owned()).await?;
-        self.upgrade(NODES, Stop::Terminate).await?;
+        let raises_version = self.raises_cluster_version().await?;
+        self.upgrade(NODES, Stop::Terminate, raises_version).await?;
         for (node, stop) in NODES.into_iter().zip([Stop::Kill, Stop::Terminate, Stop::Kill]) {
             self.stop(node, stop).await?;
             self.start(node, self.old).await?;
             self.phase(format!("roll back {}", self.injector.cluster.nodes[node].name)).await?;
         }
-        self.upgrade([2, 1, 0], Stop::Kill).await?;
+        self.upgrade([2, 1, 0], Stop::Kill, raises_version).await?;
         self.finalize().await?;
         self.phase("finalized".to_owned()).await?;
 
         self.stop(0, Stop::Terminate).await?;
-        self.old_binary_refuses_data(0).await.context("start the earlier release on a finalized data directory")?;
-        self.old_binary_is_shut_out(0).await.context("start the earlier release on an empty data directory")?;
-        self.start(0, self.new).await?;
-        self.phase("after the refused rollback".to_owned()).await?;
+        if raises_version {
+            self.old_binary_refuses_data(0).await.context("start the earlier release on a finalized data directory")?;
+            self.old_binary_is_shut_out(0).await.context("start the earlier release on an empty data directory")?;
+            self.start(0, self.new).await?;
+            self.phase("after the refused rollback".to_owned()).await?;
+        } else {
+            self.start(0, self.old).await?;
+            self.phase("roll back after finalizing".to_owned()).await?;
+        }
         self.compare_checksums().await?;
         metrics::collect(&self.injector.cluster.nodes, &mut self.record.counters).await
     }
@@ -69,19 +76,31 @@ impl Rollout<'_, '_, '_> {
         &mut self.injector.cluster.nodes[node]
     }
 
-    async fn upgrade(&mut self, order: [usize; 3], stop: Stop) -> anyhow::Result<()> {
+    /// Whether this release has a cluster version that the earlier one lacks. Otherwise there is nothing to finalize,
+    /// and a rollback must stay possible.
+    async fn raises_cluster_version(&self) -> anyhow::Result<bool> {
+        let output = self.old.command(&NODES, &["ctl", "upgrade", "status"]).output().await?;
+        // A release that supports only cluster version 1 does not know the command.
+        if output.status.code() == Some(exit::USAGE.into()) {
+            return Ok(true);
+        }
+        let status = self.old.json(&NODES, &["ctl", "upgrade", "status"]).await?;
+        Ok(status["target_version"] != ClusterVersion::LATEST.0)
+    }
+
+    async fn upgrade(&mut self, order: [usize; 3], stop: Stop, raises_version: bool) -> anyhow::Result<()> {
         for (step, node) in order.into_iter().enumerate() {
             self.stop(node, stop).await?;
             self.start(node, self.new).await?;
             self.phase(format!("upgrade {}", self.injector.cluster.nodes[node].name)).await?;
-            if let Some(pending) = order.get(step + 1) {
+            if let Some(pending) = order.get(step + 1).filter(|_| raises_version) {
                 self.finalizing_is_refused(node, *pending).await?;
             }
         }
         // Each replica's state is now the work of both releases, which changed over at a different entry on each node.
         self.compare_checksums().await?;
         let status = self.new.json(&NODES, &["ctl", "upgrade", "status"]).await?;
-        ensure!(status["finalized"] == false, "the upgrade was finalized without an operator: {status}");
+        ensure!(status["finalized"] == !raises_version, "the cluster version changed without an operator: {status}");
         Ok(())
     }
 

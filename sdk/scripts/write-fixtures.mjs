@@ -1,0 +1,27 @@
+// The SDK's part of scripts/write-fixtures: a phone, and a laptop that has received half of its history.
+//   node write-fixtures.mjs SDK_DIST GATEWAY_URL DIRECTORY
+import { argv } from 'node:process';
+import { setTimeout } from 'node:timers/promises';
+
+const [dist, url, directory] = argv.slice(2);
+const { Kindred } = await import(`${dist}/index.js`);
+const { fileStorage } = await import(`${dist}/node.js`);
+
+const open = (name, algorithm) =>
+  Kindred.open({ url, algorithm, device: { name }, storage: fileStorage(`${directory}/${name}`) });
+const [phone, laptop] = [await open('phone', 'Ed25519'), await open('laptop', 'P-256')];
+await phone.register({ account: 'erin' });
+const approve = async (qr) => (await phone.scan(qr)).approve({ envelope: Uint8Array.of(1, 2, 3) });
+const { id } = await laptop.link({ onQr: approve });
+await Promise.all([phone.token(), laptop.token()]);
+
+const manifest = { chunks: 4, totalBytes: 4_000, references: [Uint8Array.of(7)] };
+const sendChunk = (index) => index < 2 || new Promise(() => {});
+await new Promise((resolve, reject) => {
+  phone.handoff.send(id, { manifest, timeouts: { totalMs: 86_400_000 }, sendChunk }).catch(reject);
+  const onProgress = ({ chunksAcked }) => chunksAcked === 2 && resolve();
+  laptop.handoff.receive({ receiveChunk: () => {}, onProgress }).catch(reject);
+});
+// The nodes buffer progress before they commit it.
+await setTimeout(5_000);
+await Promise.all([phone.close(), laptop.close()]);

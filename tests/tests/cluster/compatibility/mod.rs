@@ -1,0 +1,130 @@
+//! What each release wrote still opens, and programs written against its client still run.
+
+mod fixtures;
+mod programs;
+mod version_1;
+mod version_2;
+
+use std::sync::Arc;
+
+use kindred_client::gateway::Options;
+use kindred_client::{Client, Gateway, Verdict, env};
+use kindred_core::env::{Clock, Env};
+use kindred_tests::cluster::make_certificates;
+use kindred_tests::dev::DevCluster;
+use kindred_tests::{REGIONS, kindred, run_test};
+use kindred_wire::net::Tcp;
+use tokio::net::TcpListener;
+
+use self::fixtures::{Fixtures, assert_contains};
+
+const RELEASES: [&str; 2] = ["0.1.0", "0.2.0"];
+
+/// Checks the accounts, keys and shards that the fixtures of every release have.
+fn assert_content(fixtures: &Fixtures, dev: &DevCluster) {
+    for command in ["show", "timeline"] {
+        let answers = fixtures.answers(command);
+        assert!(answers.len() >= 9);
+        for expected in answers {
+            let actual =
+                fixtures.json(dev, &format!("ctl account {} {command}", expected["account"].as_str().unwrap()));
+            assert_contains(&actual, &expected, &["locked_for_ms", "ready_in_ms", "expires_in_ms"]);
+        }
+    }
+    assert_contains(&fixtures.json(dev, "ctl keys list"), &fixtures.answers("keys")[0], &["changes_after_ms"]);
+    let shards = fixtures.json(dev, "ctl shard list")["shards"].as_array().unwrap().clone();
+    assert_eq!(shards.iter().filter(|shard| shard["region"] == "amsterdam").count(), 2, "the split shard: {shards:?}");
+
+    let listed = fixtures.json(dev, "phone --keys devices/alice.json list");
+    let sessions: Vec<_> = listed["sessions"].as_array().unwrap().iter().map(|s| s["session"].clone()).collect();
+    assert_eq!(sessions, ["alice", "alice-tablet", "alice-watch"].map(|device| fixtures.session(device)));
+    // The laptop's tombstone is in an SST file. The desktop's and the lock are only in the write-ahead log.
+    for (device, reason) in [
+        ("alice-laptop", "USER_UNLINKED_FROM_PRIMARY"),
+        ("alice-desktop", "USER_UNLINKED_FROM_PRIMARY"),
+        ("carol-laptop", "ACCOUNT_DELETED"),
+        ("dave-laptop", "ACCOUNT_LOCKED"),
+    ] {
+        fixtures.assert_refused(dev, &format!("token --keys devices/{device}.json"), reason);
+    }
+    fixtures.assert_refused(dev, "phone --keys devices/another.json register carol", "ACCOUNT_EXISTS");
+}
+
+#[test]
+fn released_configuration_files_are_valid() {
+    RELEASES.map(Fixtures::copy).iter().for_each(assert_configuration_is_valid);
+}
+
+fn assert_configuration_is_valid(fixtures: &Fixtures) {
+    make_certificates(&fixtures.path("cluster/tls")).unwrap();
+    let written_by_dev = REGIONS.map(|region| format!("cluster/{region}-0/kindred.toml"));
+    for file in written_by_dev.iter().map(String::as_str).chain(["every-key.toml"]) {
+        let output =
+            kindred().unwrap().current_dir(&fixtures.dir).args(["serve", "--check", "--config", file]).output();
+        assert!(output.as_ref().unwrap().status.success(), "{file}: {output:?}");
+    }
+}
+
+#[tokio::test]
+async fn released_exports_are_imported() {
+    for release in RELEASES {
+        assert_export_is_imported(release).await;
+    }
+}
+
+async fn assert_export_is_imported(release: &str) {
+    run_test(async {
+        let (fixtures, dev) = (Fixtures::copy(release), DevCluster::start(&["--port", "0"]).await.unwrap());
+        let summary = fixtures.json(&dev, "ctl import accounts.export");
+        let accounts = fixtures.answers("show").len();
+        assert!(summary["accounts"] == accounts && summary["installed"] == accounts, "{summary}");
+        for expected in fixtures.answers("show") {
+            let actual = fixtures.json(&dev, &format!("ctl account {} show", expected["account"].as_str().unwrap()));
+            for key in ["home_region", "sessions", "companions", "companion_limit", "set_version"] {
+                assert_eq!(actual[key], expected[key], "{key} of {actual}");
+            }
+        }
+        let why = fixtures.json(&dev, &format!("ctl account alice why {}", fixtures.session("alice-laptop")));
+        assert!(why.to_string().contains("USER_UNLINKED_FROM_PRIMARY"), "{why}");
+        dev.stop().await.unwrap();
+    })
+    .await;
+}
+
+/// A clock that stands still at this Unix time in milliseconds.
+struct StoppedClock(u64);
+
+impl Clock for StoppedClock {
+    fn monotonic_ms(&self) -> u64 {
+        0
+    }
+
+    fn wall_ms(&self) -> u64 {
+        self.0
+    }
+}
+
+#[tokio::test]
+async fn released_gateway_state_decides_without_a_node() {
+    for release in RELEASES {
+        assert_gateway_state_decides(&Fixtures::copy(release)).await;
+    }
+}
+
+async fn assert_gateway_state_decides(fixtures: &Fixtures) {
+    let an_hour_later_s = fixtures.text("expected/time").parse::<u64>().unwrap() + 3_600;
+    let env = Env { clock: Arc::new(StoppedClock(an_hour_later_s * 1_000)), ..env::real() };
+    let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let client = Client::connect(Arc::new(Tcp), &[silent.local_addr().unwrap().to_string()]).unwrap();
+    let options = Options { file: Some(fixtures.path("gateway.state")), ..Options::default() };
+    let gateway = Gateway::start(&client, &env, options).unwrap();
+
+    let check = |device: &str| match gateway.check(&fixtures.text(&format!("expected/{device}.jwt"))) {
+        Verdict::Valid(session) => Ok(session.id.to_string()),
+        Verdict::SignedOut(ended) => Err(ended.session.to_string()),
+        other => panic!("{device}: {other:?}"),
+    };
+    assert_eq!(check("alice-tablet"), Ok(fixtures.session("alice-tablet")));
+    assert_eq!(check("alice-desktop"), Err(fixtures.session("alice-desktop")));
+    assert_eq!(gateway.status().revoked, 4, "two unlinked sessions and two of a deleted account");
+}

@@ -1,0 +1,97 @@
+//! Data directories at cluster version 1, before and after the upgrade is finalized.
+
+use kindred_tests::dev::DevCluster;
+use kindred_tests::{REGIONS, kindred, run_long_test};
+
+use super::assert_content;
+use super::fixtures::{Fixtures, start};
+use crate::support::{json_output, wait_for};
+
+fn assert_p256_keys_are_refused(fixtures: &Fixtures, dev: &DevCluster) {
+    for command in [
+        "phone --keys refused.json --key-type p256 register zoe",
+        "companion --keys refused.json",
+        "phone --keys devices/bob.json rotate-key --key-type p256",
+        "phone --keys devices/bob.json replace refused.json --companions keep",
+        "ctl account bob replace-primary refused.json --companions keep",
+        "ctl account bob why --device-key 026ff03b949241ce1dadd43519e6960e0a85b41a69a05c328103aa2bce1594ca16",
+    ] {
+        fixtures.assert_refused(dev, command, "only after an operator runs `kindred ctl upgrade finalize`");
+    }
+    assert!(!fixtures.text("devices/bob.json").contains("key_type"), "the release could no longer read the file");
+}
+
+fn assert_p256_keys_work(fixtures: &Fixtures, dev: &DevCluster) {
+    // Another key gets the id, so the refused registration did not reserve it.
+    fixtures.json(dev, "phone --keys zoe.json --key-type p256 register zoe");
+    fixtures.json(dev, "phone --keys devices/bob.json rotate-key --key-type p256");
+    for keys in ["zoe.json", "devices/bob.json"] {
+        assert_eq!(fixtures.json(dev, &format!("phone --keys {keys} list"))["sessions"][0]["key_type"], "p256");
+        fixtures.json(dev, &format!("token --keys {keys}"));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn released_data_directories_open_and_finalize() {
+    run_long_test(2, async {
+        let fixtures = Fixtures::copy("0.1.0");
+        let dev = start(&fixtures).await;
+        assert_content(&fixtures, &dev);
+        let status = fixtures.json(&dev, "ctl upgrade status");
+        assert!(status["cluster_version"] == 1 && status["finalized"] == false, "{status}");
+        assert_p256_keys_are_refused(&fixtures, &dev);
+        wait_for("the upgrade to be finalized", async || match fixtures.run(&dev, "ctl upgrade finalize") {
+            output if output.status.success() => Ok(()),
+            output => Err(format!("{output:?}")),
+        })
+        .await;
+        dev.stop().await.unwrap();
+
+        let dev = DevCluster::start(&["--data", fixtures.path("cluster").to_str().unwrap()]).await.unwrap();
+        assert_eq!(fixtures.json(&dev, "ctl upgrade status")["finalized"], true);
+        assert_content(&fixtures, &dev);
+        // Renewing needs a device key, and a signing key that the key-encryption key has decrypted.
+        for device in ["alice-tablet", "bob-laptop", "user1"] {
+            let renewed = fixtures.json(&dev, &format!("token --keys devices/{device}.json"));
+            assert!(renewed.to_string().contains(&fixtures.session(device)), "{renewed}");
+        }
+        let unlink = format!("phone --keys devices/bob.json unlink {}", fixtures.session("bob-laptop"));
+        assert_eq!(fixtures.json(&dev, &unlink)["tombstone"]["set_version"], 3);
+        assert_p256_keys_work(&fixtures, &dev);
+        dev.stop().await.unwrap();
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn released_data_is_backed_up_and_restored_before_finalizing() {
+    run_long_test(2, async {
+        let fixtures = Fixtures::copy("0.1.0");
+        let dev = start(&fixtures).await;
+        fixtures.json(&dev, "ctl backup key --out backup.key");
+        let saved = fixtures.json(&dev, "ctl backup save backups --backup-key backup.key");
+        dev.stop().await.unwrap();
+        for region in REGIONS {
+            std::fs::remove_dir_all(fixtures.path(&format!("cluster/{region}-0/data"))).unwrap();
+        }
+        let mut restore = kindred().unwrap();
+        restore.current_dir(&fixtures.dir).args(["ctl", "backup", "restore", "backups", "--backup-key", "backup.key"]);
+        restore.args(["--config", "cluster/boston-0/kindred.toml", "--output", "json", "--accept-loss"]);
+        let restored = json_output(&restore.arg(saved["cluster"].as_str().unwrap()).output().unwrap());
+        assert!(restored["accounts"] == 9 && restored["cluster_version"] == 1, "{restored}");
+
+        let dev = DevCluster::start(&["--data", fixtures.path("cluster").to_str().unwrap()]).await.unwrap();
+        assert_eq!(fixtures.json(&dev, "ctl upgrade status")["cluster_version"], 1, "a rollback is still possible");
+        for expected in fixtures.answers("show") {
+            let actual = fixtures.json(&dev, &format!("ctl account {} show", expected["account"].as_str().unwrap()));
+            for key in ["home_region", "sessions", "companions", "companion_limit", "locked"] {
+                assert_eq!(actual[key], expected[key], "{key} of {actual}");
+            }
+        }
+        fixtures.json(&dev, "token --keys devices/alice-tablet.json");
+        fixtures.assert_refused(&dev, "token --keys devices/alice-laptop.json", "USER_UNLINKED_FROM_PRIMARY");
+        fixtures.assert_refused(&dev, "phone --keys devices/another.json register carol", "ACCOUNT_EXISTS");
+        dev.stop().await.unwrap();
+    })
+    .await;
+}
