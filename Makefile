@@ -191,10 +191,10 @@ sim-smoke: build ## check that simulations are deterministic, then run 48 seeds
 	@"$(SIM)" sweep --seeds 1..40 --network messages --gates operations,leaders
 	@"$(SIM)" sweep --seeds 1..8 --network tonic --gates operations,leaders
 
-sim-sweep: release ## run SEEDS (1..10000) of SCENARIO (default) over NETWORK (messages); writes simulations/sweeps/NETWORK
-	@"$(RELEASE_DIR)/sim" sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "simulations/sweeps/$(NETWORK)"
+sim-sweep: release ## run SEEDS (1..10000) of SCENARIO (default) over NETWORK (messages); writes histories/sweeps/NETWORK
+	@"$(RELEASE_DIR)/sim" sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "histories/sweeps/$(NETWORK)"
 
-sim-mutants: build ## check that the simulator detects each deliberate bug; writes simulations/mutants.md (MUTANTS=flags)
+sim-mutants: build ## check that the simulator detects each deliberate bug; writes histories/mutants.md (MUTANTS=flags)
 	@"$(SIM)" mutants $(MUTANTS)
 
 fuzz: export FUZZ_ROUNDS := $(FUZZ_ROUNDS)

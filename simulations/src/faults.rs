@@ -428,7 +428,7 @@ pub const FAILPOINTS: [&str; 16] = [
 
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InjectError {
-    /// The network does not support the fault. See `docs/testing/simulation.md`.
+    /// The network does not support the fault. See `docs/testing.md`.
     #[error("{0} is not supported on this network")]
     Network(Fault),
     #[error("{0}: the node does not exist or is in the wrong state for this fault")]

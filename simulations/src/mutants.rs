@@ -21,7 +21,8 @@ pub struct Mutant {
     pub scenario: String,
     /// Conditions that a run must reach to trigger the bug.
     pub needs: Vec<String>,
-    /// Why the runtime checks in production code do not stop the bug.
+    /// Why the runtime checks in production code do not stop the bug: `passes`, `not reached`, `fooled` or `bypassed`.
+    /// Where one would stop it, the mutant bypasses it, because the checkers are what is being tested.
     pub runtime_check: String,
     /// Checkers that are expected to detect the bug.
     pub found_by: String,

@@ -1,4 +1,4 @@
-//! Parses scenario files (`simulations/scenarios/*.toml`). `docs/testing/scenarios.md` describes the format.
+//! Parses scenario files (`simulations/scenarios/*.toml`). The [parent module](super) describes the format.
 
 use std::num::NonZeroU64;
 use std::path::Path;
@@ -495,14 +495,13 @@ mod tests {
 
     #[test]
     fn every_fault_and_failpoint_is_documented() {
-        let guide = include_str!("../../../docs/testing/scenarios.md");
-        let all = include_str!("../../../docs/testing/simulation.md");
+        let guide: String = include_str!("mod.rs").lines().take_while(|line| line.starts_with("//!")).collect();
         // These two cannot be injected: one results from a power loss, the other is a setting.
         let words = Fault::ALL.iter().filter(|fault| ![Fault::UnsyncedLost, Fault::Knobs].contains(fault));
         for word in words.map(|fault| format!("`{fault}`")) {
-            assert!(guide.contains(&word) && all.contains(&word), "{word}");
+            assert!(guide.contains(&word), "{word}");
         }
-        assert!(FAILPOINTS.iter().all(|point| all.contains(&format!("`{point}`"))));
+        assert!(FAILPOINTS.iter().all(|point| guide.contains(&format!("`{point}`"))));
     }
 
     #[test]

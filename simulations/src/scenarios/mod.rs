@@ -1,4 +1,197 @@
-//! Scenarios: scripts written in Rust, which check their own results, and the loader for scenario files.
+//! Scenarios: scripts written in Rust, which check their own results, and scenario files.
+//!
+//! A scenario file is TOML with a cluster, a workload, faults and optional scripted steps. Its opening comment says
+//! what it tests. Every key has a default, and durations are written like `300ms`, `12.5s`, `2m`, `1h` or `1d`. An
+//! unknown key, fault, node, region, account, device or result is a usage error that lists the valid ones.
+//!
+//! # Cluster and workload
+//!
+//! ```toml
+//! [world]                        # default: 3 nodes, 3 regions, 1 shard each
+//! nodes = 5
+//! founders = 3                   # bootstrap nodes; the rest start later (needs `messages`)
+//! regions = [1, 3]               # here and in `founders`, a list lets the seed choose
+//! shards_per_region = 2
+//! replace_after = "15s"          # placement.replace_after
+//! split_above = "16KiB"          # cluster.split_above; off by default
+//! founds_for = "10s"             # bootstrap window
+//! snapshot_every_entries = 120
+//! networks = ["messages"]
+//! far_apart = true               # Raft timings for distant regions
+//! knobs = true                   # unusual timeouts and snapshot intervals in half of the seeds
+//!
+//! [run]
+//! storm = "60s"                  # length of the fault phase
+//! accounts = 6                   # named a0, a1, ...
+//! breath = "800ms"               # longest think time
+//! hasty_per_mille = 50           # requests abandoned before the first reply
+//! patient = true                 # wait for abandoned tickets to expire
+//! swarm = true                   # instead, draw the four keys above and the faults from the seed
+//! sparse = true                  # with swarm: less load
+//! upheavals = ["region_cut"]     # topology events
+//! milestones = ["replica_moved"] # what a sweep must reach in some run
+//! backups = "500ms"              # mean pause between backups through each node; each is restored and checked
+//! drill = "bad_policy"           # an outage on top of the load
+//! drill_every = 4                # in one of this many seeds
+//!
+//! [admission]                    # default: the production limits
+//! every = 7                      # only for seeds that are multiples of this
+//! account_per_minute = 12        # likewise device_, address_ and gateway_per_minute, and open_tickets_max
+//!
+//! [mix]                          # operation weights; omitted operations do not run
+//! link = 300
+//! unlink = 130
+//! ```
+//!
+//! The operations are `link`, `link_replacing`, `link_by_companion`, `link_by_code`, `link_again`, `unlink`,
+//! `unlink_self`, `unlink_sibling`, `unlink_others`, `list`, `validate`, `validate_local`, `why`, `deny`, `cancel`,
+//! `cancel_late`, `approve_late`, `rotate_key`, `replace_primary`, `lock`, `renew`, `turn_key` (rotate a region key)
+//! and `move_home`.
+//!
+//! `upheavals` lists [`TopologyEvent`](crate::workload::plan::TopologyEvent)s, and `milestones` lists
+//! [`Milestone`](crate::world::Milestone)s, both in snake case. Topology events repeat during the fault phase, and each
+//! must finish within 90 s of its end. `node_replaced`, `scaled` and `home_cut` need more `nodes` than `founders`.
+//! The [drills](crate::workload::drills) are `retry_storm` (needs `messages`), `policy_changes` and `bad_policy`.
+//!
+//! # Faults
+//!
+//! Nodes are named after their regions: `amsterdam-0`, `boston-0`, `chennai-0`, `dublin-0` and so on.
+//!
+//! ```toml
+//! [[fault]]
+//! at = "12.5s"
+//! fault = "partition"
+//! nodes = ["boston-0"]
+//! clients = false
+//! for = "4s"
+//! ```
+//!
+//! [`Fault`](crate::faults::Fault) and [`Injection`](crate::faults::Injection) describe the effects.
+//!
+//! | Fault | Fields |
+//! |---|---|
+//! | `message_loss`, `message_duplicate`, `message_reorder`, `feed_replay`, `feed_reorder` | `per_mille`, `for` |
+//! | `message_delay` | `per_mille`, `extra`, `for` |
+//! | `partition`, `one_way_partition` | `nodes`, `clients`, `for` |
+//! | `partial_partition`, `proxy_down` | `a`, `b`, `for` |
+//! | `connection_reset`, `half_open`, `state_divergence`, `finalize_upgrade` | `node` |
+//! | `names_gone`, `bad_config`, `pause`, `disk_low` | `node`, `for` |
+//! | `crash`, `crash_and_close`, `torn_write`, `sync_error`, `wipe`, `upgrade`, `rollback` | `node`, `down` |
+//! | `older_copy` | `node`, `age`, `down` |
+//! | `crash_at_point` | `node`, `point`, `skip`, `down` |
+//! | `power_loss` | `nodes`, `lose_per_mille`, `down` |
+//! | `read_error` | `node`, `reads` |
+//! | `disk_full` | `node`, `free_bytes`, `for` |
+//! | `slow_disk` | `node`, `sync_max`, `for` |
+//! | `bit_rot_log`, `bit_rot_state` | `node`, `records` |
+//! | `clock_skew` | `node`, `skew` |
+//! | `clock_drift` | `node`, `ppm` |
+//! | `clock_jump` | `node`, `by`, `monotonic` |
+//! | `restart_storm` | `nodes`, `times`, `every`, `down` |
+//! | `reply_lost` | `node`, `answers` |
+//! | `leader_transfer` | `node`, `to` |
+//! | `stampede`, `retry_storm`, `replay`, `stream_flood`, `stranger_codes` | `account` (a number), `amount` (a count) |
+//! | `broken_watch`, `slow_reader` | `account`, `amount` (ms) |
+//! | `source_gone`, `companion_gone` | `amount` (ms offline) |
+//! | `handoff_skipped`, `handoff_failed`, `handoff_unlinked`, `handoff_moved` | `amount` (ms into the handoff) |
+//! | `hot_account` | `account`, `amount` (load factor), `for` |
+//! | `wrong_phone`, `abandoned_ticket`, `swapped_key`, `malformed`, `oversized`, `foreign_token` | `account` |
+//!
+//! The failpoints of `crash_at_point` are:
+//!
+//! - Pairing: `ticket.approved`, `link.proposed`, `link.appended`, `link.synced`, `link.committed`, `link.applied`,
+//!   `link.answered`, `ticket.settled`.
+//! - Storage: `apply.mid`, `snapshot.mid`, `purge.mid`.
+//! - Account migration: `move.begun`, `move.brought`, `move.fenced`, `move.committed`, `move.entered`. In an
+//!   unscripted run, arming one of these also migrates a new account out of every region.
+//!
+//! A handoff fault registers an account of its own, but needs `accounts` of at least 1. A node starts at cluster
+//! version 1 if its first change of release is `upgrade`. `finalize_upgrade` is skipped within 15 s of a `rollback`.
+//!
+//! The world never destroys the data of a majority, or any data while a shard has fewer than three voters. Any two
+//! nodes may come to share a shard, so it damages one voter at a time, until that node is ready and no shard counts on
+//! a vote that it lost. Crashes and partitions may hit any number of nodes. A fault that finds its node down is
+//! skipped. Clock faults change what `Env` reports, while tokio's timers keep true time.
+//!
+//! Faults are numbered from 0 in time order. Select them with `--only-faults '#3,#7'`, `--only-faults crash,partition`,
+//! `--without-faults` or `--until-ms`. They are planned before the run, so removing one leaves the others in place.
+//!
+//! # Scripted steps
+//!
+//! ```toml
+//! [[step]]
+//! do = "link"
+//! account = "alice"
+//! companion = "laptop"           # default: `phone`, the primary
+//! at = "amsterdam-0"             # the node that the companion calls
+//! through = "boston-0"           # the node that the primary calls first
+//! expect = "COMPANION_LIMIT_REACHED"
+//! ```
+//!
+//! Steps run in order. A step may name only accounts, tickets and devices that earlier steps register, open or expect
+//! to link. `expect` is a word, a number or a list of alternatives, and another result is a `scenario` violation.
+//! Results are `ok` or an error reason, unless listed. The fault phase ends with the last step or after `storm`,
+//! whichever comes first.
+//!
+//! | `do` | Other keys | Result |
+//! |---|---|---|
+//! | `register`, `move` | `home` | |
+//! | `link` | `by`, `replaces`, `app`, `at`, `through` | |
+//! | `link_by_code` | `times` (wrong codes first) | `ok`, `REFUSED` |
+//! | `open`, `scan`, `approve`, `watch`, `deny`, `cancel` | `app`; `companion` may be another's, as `alice/tablet` | |
+//! | `approve_once` (no retry) | `through` | `ok`, `NO_ANSWER` |
+//! | `approve_again`, `unlink_again` (replay) | | |
+//! | `unlink` | `by`, `stays` (call only `through`) | also `SUSPENDED` |
+//! | `unlink_others`, `rotate_key`, `lock`, `unlock`, `renew` | | |
+//! | `replace_primary` | `keep` | |
+//! | `validate`, `edge` (local token check) | `times` (attempts) | a verdict, `VALID` by default; `NO_ANSWER` |
+//! | `list` | | number of sessions |
+//! | `why` | | sign-out reason, `ACTIVE` |
+//! | `lives` | `for` | home region, `ON_ITS_WAY` |
+//! | `sign_list_without` (omit the companion) | | |
+//! | `sweep` | | `NOTHING`, `WARNED`, `ENDED` |
+//! | `come_back` (readmit after a recovery) | | |
+//! | `connect`, `reconnect` | `by` (gateway name) | |
+//! | `begin_handoff` | `by` (the source), `times` (chunks), `for` (total limit) | a handoff status |
+//! | `heartbeat` | `by` (default: both), `times` (chunks sent), `for` (repeat every 5 s) | the last handoff status |
+//! | `ack_chunks`, `skip_handoff`, `fail_handoff` | `times` (chunks stored); `by` for a failure | a handoff status |
+//! | `resume_handoffs` | `by` | number of open handoffs |
+//! | `watch_handoff` | `for` (wait for the expected status) | a handoff status |
+//! | `fault` | `fault = { fault = "crash", … }` | |
+//! | `heal`, `wait` | `for` | |
+//! | `start`, `drain`, `undrain`, `decommission`, `recover` | `at` | |
+//! | `retire` (stop a decommissioned node), `settle` (await placement) | `at`, `for` | `ok`, `NOT_YET` |
+//! | `vote_at_home` | `home` | |
+//! | `cluster_version` | | a number |
+//!
+//! A handoff status is the owner of its stall (`SOURCE`, `COMPANION`, `SERVER`), or else its state, such as
+//! `TRANSFERRING`.
+//!
+//! # Violations
+//!
+//! Besides the checkers of [`kindred_check`], every run of a scenario file checks these rules. Deadlines in real time
+//! count from the last other fault.
+//!
+//! | Violation | Meaning |
+//! |---|---|
+//! | `unexplained_exit` | A process ended without a failpoint or a disk error, or a critical task panicked |
+//! | `unexplained_stop` | A replica stopped, although its data was intact and no read or write had failed for 10 s |
+//! | `unexplained_rebuild` | A replica was discarded, although neither a fault nor placement explains it |
+//! | `divergence_undetected` | Replicas still differ 40 s after `state_divergence` (I14) |
+//! | `older_copy_serves` | A replica whose log went backwards applied a new entry, or kept its id for 20 s (I26) |
+//! | `low_disk_leader` | A node led for 8 s while it was low on disk and another voter had room |
+//! | `early_election` | A replica skipped the lease of a leader that had kept its majority for 40 s (I35) |
+//! | `handoff_overdue` | For 12 s of shard time, a handoff is past its deadline, or lacks its timer or account (I13) |
+//! | `directory_entry` | At the end, an account has no directory entry, or the wrong shard stores it (I39) |
+//! | `slot_leftovers` | A replica keeps an account of a slot that it does not own, without cause or for 60 s (I40) |
+//! | `cluster_version` | A member does not support a stored version, or the version fell (I25) |
+//! | `member_deleted` | A node deleted an undamaged replica that was in its shard's committed membership (I37) |
+//! | `node_not_serving` | After healing, a node gave no verdict on a validation for 10 s (I38) |
+//! | `assigned_too_early` | A shard has an assignment before the upgrade is finalized |
+//! | `too_many_moves` | A shard began to copy while four others did, and no fault was active (I41) |
+//! | `misplaced` | 60 s after healing, replicas or leaders are not where the policies and an even spread put them |
+//! | `assignments_unstable` | An assignment changed after convergence, although nodes, policies and shards had not |
+//! | `drill` | The cluster did not react to a drill, or did not recover from it |
 
 mod admission;
 mod choice;

@@ -8,13 +8,13 @@ use super::output::{self, Exit, Output, exit, fields, print, thousands};
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// History file with one JSON object per line (docs/testing/history-format.md).
+    /// History file with one JSON object per line (docs/testing.md#histories).
     file: PathBuf,
 }
 
 pub fn run(args: &Args, output: Output) -> anyhow::Result<u8> {
     let events = read_file(&args.file)
-        .map_err(|error| Exit::usage(format!("{error}; see docs/testing/history-format.md for the format")))?;
+        .map_err(|error| Exit::usage(format!("{error}; see docs/testing.md#histories for the format")))?;
     if events.is_empty() {
         return Err(Exit::usage(format!("{} contains no events, so there is nothing to judge", args.file.display())));
     }

@@ -64,7 +64,7 @@ enum Command {
     Mutants(mutants::Args),
     /// List the scenarios.
     Scenarios,
-    /// Check a recorded history of client operations for invariant violations (docs/testing/history-format.md).
+    /// Check a recorded history of client operations for invariant violations (docs/testing.md#histories).
     Judge(judge::Args),
 }
 

@@ -62,7 +62,7 @@ fn usage_errors_exit_with_2_and_give_a_hint() {
     assert!(run_text("run nothing-of-this-name", dir.path(), 2).contains("sim scenarios"));
     assert!(run_text("run rolling-restart --only-faults #999", dir.path(), 2).contains("faults #0 to #2"));
     assert!(run_text("run nowhere.toml", dir.path(), 2).contains("nowhere.toml"));
-    assert!(run_text("judge nowhere.jsonl", dir.path(), 2).contains("docs/testing/history-format.md"));
+    assert!(run_text("judge nowhere.jsonl", dir.path(), 2).contains("docs/testing.md#histories"));
     assert!(run_text("explain --dir nowhere", dir.path(), 2).contains("--out"));
 }
 

@@ -10,9 +10,8 @@
 //!                 ──all Raft logs───────► raft::check   ──► violations
 //! ```
 //!
-//! This crate owns the history format (`docs/testing/history-format.md`) and one checker per property. It must not know
-//! how Kindred works: it depends on no other workspace crate, so that it cannot share a bug with the system it checks.
-//! Ids are plain strings.
+//! This crate owns the [`history`] format and one checker per property. It must not know how Kindred works: it depends
+//! on no other workspace crate, so that it cannot share a bug with the system it checks. Ids are plain strings.
 //!
 //! A write without a reply is *unknown*, never absent: it may take effect at any time after its call, or never. The
 //! crate reads no clock; the recorder takes one as an argument.

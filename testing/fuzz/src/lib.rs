@@ -1,7 +1,10 @@
-//! Coverage-guided fuzz targets for the parsers that Kindred wrote itself (docs/testing/fuzzing.md).
+//! Coverage-guided fuzz targets for the parsers that Kindred wrote itself (docs/testing.md).
 //!
 //! Each module of [`targets`] has two functions. `seeds` returns valid inputs. `check` parses one input, panics if a
-//! property is violated, and returns whether the input was accepted.
+//! property is violated, and returns whether the input was accepted. A mutation cannot pass a signature, tag or
+//! checksum, so the targets sign, skip or repair those.
+//!
+//! A new target also needs a program in `Cargo.toml`, and its name in `tests/targets.rs`.
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 pub mod targets;

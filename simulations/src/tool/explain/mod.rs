@@ -6,8 +6,7 @@
 //!                          lanes ──┴─► page    one self-contained HTML file
 //! ```
 //!
-//! It treats history events as generic JSON (docs/testing/history-format.md), so new operations and notes need no
-//! change here.
+//! It treats history events as generic JSON, so new operations and notes need no change here.
 
 pub mod lanes;
 pub mod page;

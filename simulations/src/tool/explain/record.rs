@@ -76,8 +76,7 @@ impl RunRecord {
     pub fn read(path: &Path) -> anyhow::Result<Self> {
         let is_dir = path.is_dir();
         let history = if is_dir { path.join(HISTORY) } else { path.to_owned() };
-        let hint =
-            "pass a directory written by `sim run --out DIR`, or a history file (docs/testing/history-format.md)";
+        let hint = "pass a directory written by `sim run --out DIR`, or a history file (docs/testing.md#histories)";
         let events = kindred_check::read_file(&history).map_err(|error| Exit::usage(format!("{error}; {hint}")))?;
         let summary = if is_dir { Summary::read(path).unwrap_or_default() } else { Summary::default() };
         let replay = std::fs::read_to_string(path.join(REPLAY)).ok().map(|line| line.trim_end().to_owned());

@@ -52,7 +52,7 @@ pub struct Args {
     /// Repository root [default: found from the current directory, or where this program was built].
     #[arg(long, value_name = "DIR")]
     repository: Option<PathBuf>,
-    /// Where to write the Markdown report, or `none` [default: simulations/mutants.md, unless --only is given].
+    /// Where to write the Markdown report, or `none` [default: histories/mutants.md, unless --only is given].
     #[arg(long, value_name = "FILE")]
     report: Option<PathBuf>,
 }
@@ -67,7 +67,7 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     let repository = repository(args.repository.as_deref())?;
     let registry_dir = repository.join(REGISTRY_DIR);
     let Registry { mut mutants, waiting } = Registry::load(&registry_dir)
-        .map_err(|error| Exit::usage(format!("{error:#}; see docs/testing/overview.md")))?;
+        .map_err(|error| Exit::usage(format!("{error:#}; see docs/testing.md#mutants")))?;
     if !args.only.is_empty() {
         if let Some(unknown) = args.only.iter().find(|name| mutants.iter().all(|mutant| mutant.name != **name)) {
             return Err(Exit::usage(format!("unknown mutant `{unknown}`; see `sim mutants --list`")));
@@ -103,7 +103,9 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
         None => args.only.is_empty().then(|| repository.join(report::FILE)),
     };
     if let Some(file) = file {
-        std::fs::write(&file, report.markdown())
+        file.parent()
+            .map_or(Ok(()), std::fs::create_dir_all)
+            .and_then(|()| std::fs::write(&file, report.markdown()))
             .map_err(|error| Exit::usage(format!("cannot write {}: {error}", file.display())))?;
     }
     match output {

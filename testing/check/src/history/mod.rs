@@ -1,4 +1,50 @@
-//! The history format: one JSON object per line. See `docs/testing/history-format.md`.
+//! The history format. A history records what clients requested and received, as JSON Lines with one [`Event`] per
+//! line. Unknown fields are ignored. An unknown `kind`, `op`, `outcome` or `note` is an error.
+//!
+//! ```json
+//! {"id":7,"client":"phone","at_us":1200,"kind":"call","op":"unlink","account":"a","session":"5e","request":"91"}
+//! {"id":7,"client":"phone","at_us":5200,"kind":"return","op":"unlink","outcome":"ok","set_version":5,"tombstones":[]}
+//! ```
+//!
+//! `kind` is `call` with an [`Operation`], `return` with an [`Outcome`], or `note` with a [`Note`]. Variants are
+//! written in snake case. Ids are any consistently spelled text.
+//!
+//! A call without a return is *unknown*: it may take effect at any later time, or never. After an unknown write, the
+//! client continues under a new name (`phone~1`), as does a gateway that restarts without its state. A retry is a new
+//! operation with the same `request`.
+//!
+//! # Fields of an `ok` return
+//!
+//! [`Answer`] describes the fields. `?` marks an optional one. A mutation may also give its `log_index`.
+//!
+//! | `op` | Fields |
+//! |---|---|
+//! | `register` | `session`, `seq`, `set_version` |
+//! | `open`, `open_code` | `ticket`, `policy_version`?, `node`? |
+//! | `scan_code` | `ticket`, `device_key` |
+//! | `approve` | `session`, `seq`, `set_version`, `sessions`, `by`? |
+//! | `watch_linked` | `account`, `session`, `seq`, `set_version`, `sessions`, `policy_version`? |
+//! | `list` | `sessions`, `set_version` |
+//! | `validate` | as `check`, and `set_version`, `age_ms`?, `shard`?, `log_index`? |
+//! | `check` | `verdict`, `tombstones`?, `problem`?, `held`? |
+//! | `renew` | `token`, `key` |
+//! | `revocations` | `shard`, `tombstones`, `snapshot`? |
+//! | `unlink` | `set_version`, `tombstones`, `by`?; or `held`, which counts as unknown |
+//! | `unlink_others` | `set_version`, `tombstones`, `by`? |
+//! | `replace_primary` | `session`, `set_version`, `tombstones` |
+//! | `delete` | `set_version`, `tombstones` |
+//! | `why` | `tombstones`? |
+//! | `watch` | `told` |
+//! | Handoff calls | `handoffs` |
+//! | `start_rollout` | `policy_version` |
+//! | `open_incident` | `incident` |
+//!
+//! # Writing another checker
+//!
+//! Use line numbers as time, and pair calls with returns by `id`. Treat attempts with one `request`, or approvals of
+//! one `ticket`, as one command. Fold watch events per `client` and `account`. Then sort mutations by the version that
+//! they produced, and compare that order with real time and with every set and verdict. Versions are dense, so this
+//! needs no search.
 
 pub mod handoff;
 pub mod linking;

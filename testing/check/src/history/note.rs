@@ -13,7 +13,7 @@ pub enum Note {
         #[serde(default, skip_serializing_if = "Option::is_none")]
         shard: Option<u32>,
         /// What the kill targeted: a failpoint (such as `link.committed`), the node's role (`follower`, `leader`,
-        /// `frontend`), or `power_loss` for all nodes.
+        /// `frontend`), `region` for all nodes of a region, or `power_loss` for all nodes.
         point: String,
         /// The log index that the node had reached when it was killed.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -31,7 +31,7 @@ pub enum Note {
     },
     /// Any other fault, such as a partition, a slow disk or a clock jump.
     Fault {
-        /// The kind, as listed in `docs/testing/simulation.md`: `partition`, `message_loss`, `clock_jump` and so on.
+        /// The kind, named as in a scenario file: `partition`, `message_loss`, `clock_jump` and so on.
         fault: String,
         /// The affected node; absent if the fault affects all nodes.
         #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -87,7 +87,9 @@ pub enum Note {
     Limits {
         account_per_minute: u32,
     },
-    /// A scenario step finished.
+    /// A scenario step finished. The step `serve` starts a *fault-free period*, which lasts until the next fault. The
+    /// step `transit` bounds the transit time of messages. From `quorum_lost` to `quorum_possible`, no shard has a
+    /// quorum.
     Step {
         name: String,
         ms: u64,

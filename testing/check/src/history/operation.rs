@@ -1,4 +1,4 @@
-//! The client operations in a history. See `docs/testing/history-format.md`.
+//! The client operations in a history.
 
 use serde::{Deserialize, Serialize};
 
@@ -67,7 +67,7 @@ pub enum Operation {
     },
     /// Rotates a region's token-signing key or ticket key.
     TurnKey {
-        /// The key being replaced.
+        /// The key being replaced. The id of a ticket key contains `.ticket.`.
         key: String,
         /// The key is retired at once, which invalidates everything it signed.
         retires: bool,

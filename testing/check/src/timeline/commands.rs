@@ -1,4 +1,9 @@
-//! Determines which sessions a command names, that is, may end. See `docs/testing/history-format.md`.
+//! Determines which sessions a command *names*, that is, may end.
+//!
+//! An `unlink` or a replacing `approve` names its target. `unlink_others`, `replace_primary` and `delete` name the
+//! affected sessions of one version: the call's `set_version`, or else the one before the version in the reply. Once a
+//! reply shows tombstones, the command names exactly those. A refused command names none. A session exists from the
+//! first reply or set that shows it, so a link whose reply was lost is protected too.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -1,5 +1,4 @@
-//! Links lost in a disaster recovery: the only case in which a session may be missing although no command named it. See
-//! `docs/testing/history-format.md`.
+//! Links lost in a disaster recovery: the only case in which a session may be missing although no command named it.
 //!
 //! A link is lost if it was committed before the recovery but after the last surviving entry of its shard's log. The
 //! session may be missing until a reply shows it again, readmitted by its token with a new `seq`. It must still never

@@ -5,15 +5,16 @@ use std::process::Output;
 
 use kindred_core::model::{Device, Requester};
 use kindred_tests::{REGIONS, kindred, run_test};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::support::{ctl, json_output, start_with_users, temp_dir, wait_for};
 
-/// The code blocks of the reference page's example: the snapshot, the report, the text output and the JSON output.
-fn example() -> [String; 4] {
-    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/diagnosis.md");
+/// The code blocks of the guide's example: the snapshot, the report and the text output.
+fn example() -> [String; 3] {
+    let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/how-to/incidents-and-rollouts.md");
     let page = std::fs::read_to_string(page).unwrap();
-    let blocks = page.split("```").skip(1).step_by(2).filter(|block| !block.starts_with("sh"));
+    let blocks =
+        page.split("```").skip(1).step_by(2).filter(|block| block.starts_with("json") || block.starts_with("text"));
     let blocks: Vec<_> = blocks.map(|block| block.split_once('\n').unwrap().1.to_owned()).collect();
     blocks.try_into().unwrap()
 }
@@ -29,9 +30,27 @@ fn diagnose_offline(snapshot: impl AsRef<[u8]>, report: impl AsRef<[u8]>, output
 
 #[test]
 fn the_documented_example_gives_the_documented_output() {
-    let [snapshot, report, text, json] = example();
+    let [snapshot, report, text] = example();
     assert_eq!(String::from_utf8(diagnose_offline(&snapshot, &report, "table").stdout).unwrap(), text);
-    let expected: Value = serde_json::from_str(&json).unwrap();
+    let expected = json!({
+        "cause": "APP_VERSION",
+        "subject": "2.4.0",
+        "advice": ["KEEP_SESSION", "UPDATE"],
+        "message": "Linking is failing with this app version: 181 of 450 recent attempts failed. Update the app. \
+                    Do not sign out of any device.",
+        "evidence": [
+            {"dimension": "app_version", "value": "2.4.0", "attempts": 450, "failures": 181,
+             "other_attempts": 750, "other_failures": 14, "score": 67.2},
+            {"dimension": "region", "value": "eu", "attempts": 500, "failures": 162,
+             "other_attempts": 700, "other_failures": 33, "score": 0.0},
+            {"dimension": "platform", "value": "web", "attempts": 1000, "failures": 192,
+             "other_attempts": 200, "other_failures": 3, "score": 0.0},
+            {"dimension": "all", "value": "", "attempts": 1200, "failures": 195,
+             "other_attempts": 0, "other_failures": 0, "score": 0.0},
+        ],
+        "incidents": [],
+        "is_partial": false,
+    });
     assert_eq!(json_output(&diagnose_offline(&snapshot, &report, "json")), expected);
 
     // As PowerShell and Notepad save them.

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::support::{TestAccount, client_as, ctl, start, start_with_users, temp_dir, wait_for};
 
-const GUIDE: &str = include_str!("../../../../docs/how-to/roll-out-a-policy.md");
+const GUIDE: &str = include_str!("../../../../docs/how-to/incidents-and-rollouts.md");
 
 /// Runs `kindred ctl rollout plan` or `start` on a file with this text.
 async fn submit(cluster: &Cluster, command: &str, plan: &str) -> Result<Value, String> {
