@@ -1,6 +1,6 @@
 """Talks to a Kindred cluster with nothing but its documents in hand.
 
-    python run.py vectors PAGE                            recomputes the test vectors of docs/reference/encoding.md
+    python run.py vectors FILE                            recomputes docs/reference/encoding-vectors.json
     python run.py cluster PAGE PROTOS NODES WEB [TLSDIR]  lives through a household's life on a cluster
 
 NODES are gateways' gRPC listeners, host:port by comma; WEB is the host:port of the public HTTP documents; TLSDIR has ca.pem,
@@ -81,11 +81,11 @@ class Household:
             act(self)
 
 
-def vectors(page):
+def vectors(file):
     """The command `vectors`."""
     import vectors as computed  # it computes them all as it is loaded, which the other command need not wait for
 
-    count, wrong = computed.differences(Path(page).read_text())
+    count, wrong = computed.differences(Path(file).read_text())
     if wrong:
         print("vectors that differ:", *wrong, sep="\n")
         return 1
@@ -116,8 +116,8 @@ def cluster(page, protos, nodes, web, tls=None):
 def main(arguments):
     """Picks the command by its name and the number of its arguments."""
     match arguments:
-        case ["vectors", page]:
-            return vectors(page)
+        case ["vectors", file]:
+            return vectors(file)
         case ["cluster", page, protos, nodes, web, *tls] if len(tls) < 2:
             return cluster(page, protos, nodes, web, *tls)
     print(__doc__.strip(), file=sys.stderr)

@@ -1,12 +1,12 @@
-"""Recomputes every test vector of docs/reference/encoding.md from the prose around it.
+"""Recomputes every test vector of docs/reference/encoding-vectors.json by the rules of docs/reference/encoding.md.
 
-The page says who the people are (keys, ids, names) and then gives labels with values. `VECTORS` has one way to compute for
+The file says who the people are (keys, ids, names) and then gives labels with values. `VECTORS` has one way to compute for
 each label; a label that is not there is a failure, because a vector that nobody can compute documents nothing.
 """
 
 import hashlib
 import hmac
-import re
+import json
 from types import SimpleNamespace as Fields
 
 from cryptography.hazmat.primitives.asymmetric.utils import decode_dss_signature
@@ -199,19 +199,10 @@ def p256_vectors():
 VECTORS.update({f"P-256 {label}": value for label, value in p256_vectors().items()})
 
 
-def read_page(text):
-    """(label, value) of every line in the fenced blocks below "Test vectors". Values have no spaces, labels may."""
-    section = re.search(r"^## Test vectors$(.*?)(?=^## |\Z)", text, re.M | re.S)
-    for block in re.findall(r"^```\w*\n(.*?)^```$", section[1] if section else "", re.M | re.S):
-        for line in filter(None, map(str.strip, block.splitlines())):
-            label, _, value = line.rpartition(" ")
-            yield label.strip() or line, value
-
-
 def differences(text):
-    """Goes through the page; returns how many vectors it has, and a line for each that is not what is computed here."""
-    found = list(read_page(text))
-    wrong = [] if found else ["the page: has no section \"Test vectors\" with any in it"]
+    """Goes through the file; returns how many vectors it has, and a line for each that is not what is computed here."""
+    found = json.loads(text)["vectors"].items()
+    wrong = [] if found else ["the file: has no vectors"]
     for label, value in found:
         if label not in VECTORS:
             wrong.append(f"{label}: this client does not know how to compute it")
@@ -219,5 +210,5 @@ def differences(text):
         ours = VECTORS[label]
         ours = ours.hex() if isinstance(ours, bytes) else ours
         if value != ours:
-            wrong.append(f"{label}: the page has {value}, computed is {ours}")
+            wrong.append(f"{label}: the file has {value}, computed is {ours}")
     return len(found), wrong

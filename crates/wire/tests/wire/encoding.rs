@@ -1,6 +1,7 @@
 //! Checks the documented signing test vectors against the code. A change to any vector breaks every deployed device.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
+use std::sync::LazyLock;
 
 use ed25519_dalek::{Signer as _, SigningKey};
 use kindred_core::account::set_digest;
@@ -19,6 +20,9 @@ use kindred_core::reconcile::{ClientView, Set};
 use kindred_wire::convert;
 use kindred_wire::token::signing::{KeySet, Signer, kid, thumbprint};
 use kindred_wire::token::{Audience, Claims, sign, verify as verify_token};
+
+/// Labels and values, as in the file of vectors.
+type Vectors = Vec<(String, String)>;
 
 const CLUSTER: ClusterId = ClusterId([0xC1; 16]);
 const REQUEST: RequestId = RequestId([0x22; 16]);
@@ -64,9 +68,9 @@ fn proof(method: &str, arguments: &Digest) -> DeviceProof {
     proof_by(&phone(), Some(SESSION), 1, &[], method, arguments)
 }
 
-fn vectors() -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
+fn vectors() -> Vectors {
+    let mut vectors = Vectors::new();
+    let mut line = |name: &str, bytes: &[u8]| vectors.push((name.to_owned(), hex(bytes)));
     let key = TicketKey([0x44; 32]);
     let reference = key.reference(&ticket(), 3);
     let requester = Requester { device: device(), location: "Lyon".into() };
@@ -98,12 +102,12 @@ fn vectors() -> String {
     line("approval signature, replacing", replacing.signature.as_bytes());
     line("proof bytes, Unlink", &proof_bytes(&CLUSTER, request_hash::METHOD_UNLINK, &proof, &unlink));
     line("proof signature, Unlink", proof.signature.as_bytes());
-    text + &nonce_and_manage_vectors()
+    [vectors, nonce_and_manage_vectors()].concat()
 }
 
-fn nonce_and_manage_vectors() -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
+fn nonce_and_manage_vectors() -> Vectors {
+    let mut vectors = Vectors::new();
+    let mut line = |name: &str, bytes: &[u8]| vectors.push((name.to_owned(), hex(bytes)));
     let (ann, new, victim) = (account(), companion(), SessionId([0x55; 16]));
     let nonce = nonce(&TicketKey([0x44; 32]), ShardId(100), 60_000);
     let (unlink, rotate) = (request_hash::unlink(&ann, &victim), request_hash::rotate(&ann, &SESSION, &new));
@@ -122,7 +126,7 @@ fn nonce_and_manage_vectors() -> String {
     line("proof signature, Unlink, nonce", renewed.signature.as_bytes());
     line("possession bytes, Rotate", &proof_bytes(&CLUSTER, request_hash::METHOD_ROTATE, &possession, &rotate));
     line("possession signature, Rotate", possession.signature.as_bytes());
-    text
+    vectors
 }
 
 fn proof_by(
@@ -140,9 +144,9 @@ fn proof_by(
 }
 
 /// Vectors for pairing by code, with the same devices and ticket.
-fn code_vectors() -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, value: &str| writeln!(text, "{name:<32} {value}").unwrap();
+fn code_vectors() -> Vectors {
+    let mut vectors = Vectors::new();
+    let mut line = |name: &str, value: &str| vectors.push((name.to_owned(), value.to_owned()));
     let requester = Requester { device: device(), location: "Lyon".into() };
     let code = TicketKey([0x44; 32]).code(&ticket());
     let number = MatchNumber::of(&companion(), &ticket());
@@ -152,13 +156,13 @@ fn code_vectors() -> String {
     line("arguments OpenTicket, code", &request_hash::open_code(&companion(), &requester, &account()).to_string());
     line("arguments ScanTicket, code", &request_hash::scan_code(&code).to_string());
     line("arguments ApproveTicket, number", &request_hash::approve_with(&link, Some(number)).to_string());
-    text
+    vectors
 }
 
 /// Vectors for the digest chain: register, link, replacing link and unlink.
-fn chain_vectors() -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, bytes: &[u8]| writeln!(text, "{name:<32} {}", hex(bytes)).unwrap();
+fn chain_vectors() -> Vectors {
+    let mut vectors = Vectors::new();
+    let mut line = |name: &str, bytes: &[u8]| vectors.push((name.to_owned(), hex(bytes)));
     let phone_key = PublicKey::ed25519(phone().verifying_key().to_bytes());
     let (primary, linked) = (SESSION, SessionId([0x55; 16]));
     let start = set_digest::empty(&account());
@@ -184,13 +188,13 @@ fn chain_vectors() -> String {
     line("arguments Reconcile, list", by_list.as_bytes());
     line("proof bytes, Reconcile, list", &proof_bytes(&CLUSTER, request_hash::METHOD_RECONCILE, &proof, &by_list));
     line("proof signature, Reconcile, list", proof.signature.as_bytes());
-    text
+    vectors
 }
 
 /// Vectors for a complete token of the primary's session.
-fn token_vectors() -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, value: &str| writeln!(text, "{name:<32} {value}").unwrap();
+fn token_vectors() -> Vectors {
+    let mut vectors = Vectors::new();
+    let mut line = |name: &str, value: &str| vectors.push((name.to_owned(), value.to_owned()));
     let (signer, phone_key) = (Signer::new(&[0x03; 32]), PublicKey::ed25519(phone().verifying_key().to_bytes()));
     let claims = Claims {
         audience: Audience::Edge,
@@ -215,13 +219,13 @@ fn token_vectors() -> String {
     line("thumbprint of the phone's key", &thumbprint(&phone_key).to_string());
     line("kid", &kid("eu", &signer.id()));
     line("token", &token);
-    text
+    vectors
 }
 
 /// The vectors for P-256 keys. The DER and high-s signatures are checked by verifying them.
-fn p256_vectors() -> String {
-    let mut text = String::new();
-    let mut line = |name: &str, value: &dyn Display| writeln!(text, "P-256 {name:<26} {value}").unwrap();
+fn p256_vectors() -> Vectors {
+    let mut vectors = Vectors::new();
+    let mut line = |name: &str, value: &dyn Display| vectors.push((format!("P-256 {name}"), value.to_string()));
     let [phone, companion] = [0x01, 0x02].map(|seed| SecretKey::new(KeyType::P256, &[seed; 32]));
     let (phone_key, key) = (phone.public_key(), companion.public_key());
     let ticket = TicketId::compose(RegionIndex(1), Slot::of(key.as_bytes()), &key, &REQUEST);
@@ -242,15 +246,16 @@ fn p256_vectors() -> String {
     line("arguments ApproveTicket", &request_hash::approve_by(KeyType::P256, &link, None));
     line("arguments Approve, number", &request_hash::approve_by(KeyType::P256, &link, Some(number)));
     line("proof signature", &phone.sign(&documented("proof bytes, Unlink, nonce")));
-    text
+    vectors
 }
 
 const DOCUMENT: &str = include_str!("../../../../docs/reference/encoding.md");
+static VECTOR_FILE: LazyLock<serde_json::Value> =
+    LazyLock::new(|| serde_json::from_str(include_str!("../../../../docs/reference/encoding-vectors.json")).unwrap());
 
 /// The bytes of the vector with this label.
 fn documented(label: &str) -> Vec<u8> {
-    let mut lines = DOCUMENT.lines().filter_map(|line| line.rsplit_once(' '));
-    unhex(lines.find(|(name, _)| name.trim_end() == label).unwrap().1).unwrap()
+    unhex(VECTOR_FILE["vectors"][label].as_str().unwrap()).unwrap()
 }
 
 #[test]
@@ -271,8 +276,8 @@ fn every_documented_form_of_a_p256_proof_verifies() {
 
 #[test]
 fn documented_vectors_match_code() {
-    for vectors in [vectors(), code_vectors(), chain_vectors(), token_vectors(), p256_vectors()] {
-        assert!(DOCUMENT.contains(&vectors), "docs/reference/encoding.md must contain exactly:\n{vectors}");
+    for (label, value) in [vectors(), code_vectors(), chain_vectors(), token_vectors(), p256_vectors()].concat() {
+        assert_eq!(VECTOR_FILE["vectors"][&label], value, "`{label}` in docs/reference/encoding-vectors.json");
     }
     for method in [
         request_hash::METHOD_REGISTER,

@@ -53,16 +53,17 @@ async fn run_lifecycle(cluster: &Cluster, tls: Option<&Path>) {
 #[tokio::test]
 async fn recomputes_documented_vectors_and_detects_a_wrong_digit() {
     run_test(async {
-        let page = root().join("docs/reference/encoding.md");
-        let right = run_python_client(&[OsStr::new("vectors"), page.as_os_str()]).await;
+        let file = root().join("docs/reference/encoding-vectors.json");
+        let right = run_python_client(&[OsStr::new("vectors"), file.as_os_str()]).await;
         assert!(right.status.success(), "{}", output_text(&right));
 
-        let text = std::fs::read_to_string(&page).unwrap();
-        let line = text.lines().find(|line| line.starts_with("ticket id  ")).unwrap();
-        let digit = if line.ends_with('0') { "1" } else { "0" };
+        let mut document: serde_json::Value = serde_json::from_slice(&std::fs::read(&file).unwrap()).unwrap();
+        let mut id = document["vectors"]["ticket id"].as_str().unwrap().to_owned();
+        let digit = if id.pop() == Some('0') { "1" } else { "0" };
+        document["vectors"]["ticket id"] = (id + digit).into();
         let dir = tempfile::tempdir().unwrap();
-        let copy = dir.path().join("encoding.md");
-        std::fs::write(&copy, text.replace(line, &format!("{}{digit}", &line[..line.len() - 1]))).unwrap();
+        let copy = dir.path().join("vectors.json");
+        std::fs::write(&copy, document.to_string()).unwrap();
         let wrong = run_python_client(&[OsStr::new("vectors"), copy.as_os_str()]).await;
         let text = output_text(&wrong);
         assert!(!wrong.status.success() && text.contains("vectors that differ:\nticket id:"), "{text}");

@@ -13,14 +13,14 @@ use tokio::time::timeout;
 use super::sidecar::Sidecar;
 use crate::support::wait_for;
 
-const PAGE: &str = include_str!("../../../../docs/how-to/integrate-a-gateway.md");
+const EXAMPLE: &str = include_str!("../../../../deploy/examples/envoy.yaml");
 /// Longer than the timeout for a request's headers.
 const IDLE_TIME: Duration = Duration::from_secs(6);
 
 /// Whether the documented `allowed_client_headers` lets this header through.
 fn reaches_client(name: &str) -> bool {
-    let (_, rest) = PAGE.split_once("allowed_client_headers:").expect("the page lists the headers");
-    let patterns = rest.split("```").next().unwrap();
+    let (_, rest) = EXAMPLE.split_once("allowed_client_headers:").expect("the example lists the headers");
+    let patterns = rest.split("\n---").next().unwrap();
     patterns.contains(&format!("{{ exact: {name} }}"))
         || name.starts_with("x-kindred-") && patterns.contains("{ prefix: x-kindred- }")
 }

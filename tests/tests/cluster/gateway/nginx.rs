@@ -1,4 +1,4 @@
-//! NGINX in front of the sidecar, with the configuration from docs/how-to/integrate-a-gateway.md.
+//! NGINX in front of the sidecar, with the configuration from deploy/examples/nginx.conf.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -28,17 +28,14 @@ struct Nginx {
 
 impl Nginx {
     fn start(dir: &Path, sidecar: &Sidecar, service: &str) -> Self {
-        let page = include_str!("../../../../docs/how-to/integrate-a-gateway.md");
-        let (_, rest) = page.split_once("```nginx\n").expect("the page has an nginx block");
-        let server = rest.split("```").next().unwrap();
         let address = format!("127.0.0.1:{}", free_ports(1).unwrap()[0]);
-        let mut server = server.to_owned();
+        let mut server = include_str!("../../../../deploy/examples/nginx.conf").to_owned();
         for (documented, here) in [
             ("127.0.0.1:7403", &*sidecar.checks),
             ("127.0.0.1:9000", service),
             ("listen 8080", &format!("listen {address}")),
         ] {
-            assert!(server.contains(documented), "docs/how-to/integrate-a-gateway.md has no {documented}");
+            assert!(server.contains(documented), "deploy/examples/nginx.conf has no {documented}");
             server = server.replace(documented, here);
         }
         std::fs::create_dir_all(dir).unwrap();
