@@ -9,7 +9,7 @@
 //! This crate knows nothing about gRPC, signatures or commands; keys are opaque bytes. All state belongs to one node,
 //! is bounded ([`limits`]) and is deterministic: rates use the injected [`Clock`], and latencies use `tokio::time`.
 //!
-//! Start with [`Gate`], then [`Budgets`]. docs/design/admission.md gives the reasons.
+//! Start with [`Gate`], then [`Budgets`]. docs/design/overload-and-rollouts.md gives the reasons.
 
 mod address;
 mod budgets;

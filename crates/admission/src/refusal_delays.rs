@@ -52,8 +52,8 @@ impl Drop for Counted<'_> {
     }
 }
 
-/// The calls that are queued or delayed on one HTTP/2 connection. Refusals are not delayed while those take seven eighths of
-/// its streams, because the connection's validations would wait for a free stream.
+/// The calls that are queued or delayed on one HTTP/2 connection. Refusals are not delayed while those take seven
+/// eighths of its streams, because the connection's validations would wait for a free stream.
 #[derive(Clone, Debug)]
 pub struct ConnectionLoad(Arc<Count>);
 

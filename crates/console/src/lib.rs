@@ -8,7 +8,7 @@
 //! The crate must call no RPC that changes anything, and its pages need no script and no other origin. **Invariant:**
 //! text from the cluster reaches a page only through a template that escapes it.
 //!
-//! Start with [`Console`]. docs/reference/console.md describes the pages.
+//! Start with [`Console`]. docs/how-to/monitor.md describes the pages.
 
 mod limits;
 mod nodes;

@@ -1,4 +1,4 @@
-//! The console's limits, as listed in docs/reference/console.md.
+//! The console's limits.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! The gateway's settings and limits (docs/reference/public-gateway.md).
+//! The gateway's settings and limits (docs/how-to/run-the-public-gateway.md).
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -6,7 +6,7 @@
 //!             timeouts       origin, quotas       redaction
 //! ```
 //!
-//! The gateway stores nothing, and enforces docs/reference/gateway-security.md. It must not know how the cluster stores
+//! The gateway stores nothing, and enforces docs/how-to/integrate-a-gateway.md. It must not know how the cluster stores
 //! sessions or verifies device proofs. **Invariant:** it reports SIGNED_OUT only with a tombstone from the cluster. Its
 //! own failures are retryable errors.
 //!

@@ -1,4 +1,4 @@
-//! Pairing health over one window. Its JSON form is a stable file format (docs/reference/health.md).
+//! Pairing health over one window. Its JSON form is a stable file format.
 
 use std::collections::BTreeMap;
 

@@ -70,7 +70,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let data_dir = setup.config.node.data_dir.clone();
     // On another thread, so that the operations port answers meanwhile.
     let engine = runtime.block_on(runtime.spawn_blocking(move || open_store(&data_dir)))??;
-    let served = runtime.block_on(serve(&setup, &engine, (tasks, operations), reload));
+    let served = runtime.block_on(serve(&setup, &engine, tasks, operations, reload));
     // Dropping the runtime drops all tasks, which also stops the log writer's thread.
     drop(runtime);
     close(engine);
@@ -231,7 +231,8 @@ impl Drop for LogWriterGuard {
 async fn serve(
     setup: &Setup,
     engine: &Arc<RocksEngine>,
-    (tasks, operations): (CriticalTasks, Option<Arc<Operations>>),
+    tasks: CriticalTasks,
+    operations: Option<Arc<Operations>>,
     reload: Arc<Notify>,
 ) -> anyhow::Result<()> {
     let Setup { config, keks, transport, .. } = setup;
@@ -292,7 +293,7 @@ async fn serve(
 }
 
 pub fn shared_settings(config: &Config) -> anyhow::Result<Settings> {
-    Ok(kindred_node::shared_settings((&shard_map(config), config.cluster.id()?), &tokens(config), raft(config)))
+    Ok(kindred_node::shared_settings(&shard_map(config), config.cluster.id()?, &tokens(config), raft(config)))
 }
 
 fn shard_map(config: &Config) -> ShardMap {

@@ -114,7 +114,8 @@ pub struct Options {
 
 /// The settings that a node compares with its peers, its data directory and the node registry.
 pub fn shared_settings(
-    (map, cluster_id): (&ShardMap, Option<ClusterId>),
+    map: &ShardMap,
+    cluster_id: Option<ClusterId>,
     tokens: &TokenOptions,
     raft: RaftOptions,
 ) -> Settings {
@@ -217,7 +218,7 @@ impl Node {
         let vault = Arc::new(vault::KekVault { keks: options.keks, env: options.env.clone() });
         let RaftOptions { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = options.raft;
         let replicas = Replicas::start(kindred_replica::Options {
-            settings: shared_settings((&options.map, options.cluster_id), &options.tokens, options.raft),
+            settings: shared_settings(&options.map, options.cluster_id, &options.tokens, options.raft),
             build: options.build,
             public_id: options.cluster_id,
             critical: options.critical.clone(),
@@ -255,7 +256,7 @@ impl Node {
         let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
         let health = health_reporter();
         let policies = (options.account_recovery_wait, options.admission);
-        let (public, rollouts) = public_routes(&replicas, (hook, failpoints), &env, signer.clone(), limits, policies);
+        let (public, rollouts) = public_routes(&replicas, hook, failpoints, &env, signer.clone(), limits, policies);
         let public = public.with(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let (shorten_age, shortened_age) = tokio::sync::watch::channel(None);
@@ -319,7 +320,8 @@ impl Node {
 /// The services for gateways and operators, except health, and the rollout controller.
 fn public_routes(
     replicas: &Arc<Replicas>,
-    (hook, failpoints): (Arc<dyn FailpointHook>, Option<FailpointRegistry>),
+    hook: Arc<dyn FailpointHook>,
+    failpoints: Option<FailpointRegistry>,
     env: &Env,
     signer: Arc<TokenSigner>,
     limits: Limits,

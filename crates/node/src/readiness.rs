@@ -1,5 +1,5 @@
 //! Whether a node can serve, for `/readyz`, gRPC health, the metrics and the log. There are two answers: the strict one
-//! needs every shard, and the other allows degraded shards (docs/reference/probes.md).
+//! needs every shard, and the other allows degraded shards (docs/how-to/deploy.md).
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -123,7 +123,7 @@ impl Engine for RocksEngine {
                 Write::DeleteRange(column, from, to) if from < to => {
                     writes.delete_range_cf(handles[*column as usize], from, to);
                     if let (Column::Log, Some(reclaimer)) = (column, &self.reclaimer) {
-                        reclaimer.on_log_deletion(&self.db, handles[*column as usize], (from, to));
+                        reclaimer.on_log_deletion(&self.db, handles[*column as usize], from, to);
                     }
                 }
                 Write::DeleteRange(..) => {}

@@ -1,4 +1,4 @@
-//! RocksDB options. docs/design/storage.md gives the reasons and the memory that they need.
+//! RocksDB options.
 //!
 //! None of them changes the file formats, so the previous release opens the same directory.
 

@@ -61,7 +61,7 @@ impl Reclaimer {
         self.backlog.written_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
     }
 
-    pub(crate) fn on_log_deletion(&self, db: &DB, log: &ColumnFamily, (from, to): (&[u8], &[u8])) {
+    pub(crate) fn on_log_deletion(&self, db: &DB, log: &ColumnFamily, from: &[u8], to: &[u8]) {
         let bytes = db.get_approximate_sizes_cf(log, &[Range::new(from, to)]).into_iter().sum();
         self.backlog.purged_bytes.fetch_max(bytes, Ordering::Relaxed);
         self.backlog.has_deletions.store(true, Ordering::Relaxed);

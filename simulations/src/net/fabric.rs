@@ -259,7 +259,7 @@ impl Fabric {
         if dead || core.machines[from].muted {
             return;
         }
-        record(&self.traffic, at_us, (from, to), &kind);
+        record(&self.traffic, at_us, from, to, &kind);
         if core.rules.conditions.closing.contains(&(from, to)) {
             return core.close_stream(stream);
         }
@@ -270,7 +270,7 @@ impl Fabric {
         }
         let is_peer_message = between_nodes && matches!(kind, Kind::Data(_));
         let Core { rules, rng, .. } = &mut *core;
-        let delivery = rules.draw_delivery(rng, (from, to), is_peer_message);
+        let delivery = rules.draw_delivery(rng, from, to, is_peer_message);
         let delivery = if is_feed_event { rules.apply_feed_faults(rng, delivery) } else { delivery };
         let Some(after_us) = delivery.after_us else {
             // Between nodes only this message is lost, unless it ends the stream.
@@ -424,7 +424,7 @@ fn is_success_head(kind: &Kind) -> bool {
     matches!(kind, Kind::Head { head, .. } if !head.headers.contains_key("grpc-status"))
 }
 
-fn record(traffic: &TrafficDigest, at_us: u64, (from, to): (Host, Host), kind: &Kind) {
+fn record(traffic: &TrafficDigest, at_us: u64, from: Host, to: Host, kind: &Kind) {
     let (from, to) = (from as u64, to as u64);
     match kind {
         Kind::Open { head, body, .. } => {

@@ -96,7 +96,7 @@ impl Lockstep {
         let until = self.now + if is_idle { IDLE_TICK } else { TICK };
         for (number, group) in self.groups.iter_mut().enumerate() {
             if let Some(group) = group.as_mut().filter(|group| !group.paused) {
-                group.advance(number, &self.fabric, (self.now, until));
+                group.advance(number, &self.fabric, self.now, until);
             }
         }
         self.now = until;
@@ -105,7 +105,7 @@ impl Lockstep {
 }
 
 impl Group {
-    fn advance(&mut self, number: usize, fabric: &Arc<Fabric>, (from, until): (Duration, Duration)) {
+    fn advance(&mut self, number: usize, fabric: &Arc<Fabric>, from: Duration, until: Duration) {
         clock::follow_runtime(self.base, self.started);
         // After a pause, jump over the missed time as a stopped process would, so that timers fire late.
         let missed = from.saturating_sub(self.at);

@@ -49,10 +49,10 @@ impl NetworkConditions {
                 Injection::FeedReplay { per_mille, .. } => conditions.feed.0 = conditions.feed.0.max(*per_mille),
                 Injection::FeedReorder { per_mille, .. } => conditions.feed.1 = conditions.feed.1.max(*per_mille),
                 Injection::Partition { nodes: isolated, clients, .. } => {
-                    conditions.partition(isolated, nodes, (true, true), *clients);
+                    conditions.partition(isolated, nodes, true, true, *clients);
                 }
                 Injection::OneWayPartition { nodes: isolated, clients, .. } => {
-                    conditions.partition(isolated, nodes, (true, false), *clients);
+                    conditions.partition(isolated, nodes, true, false, *clients);
                 }
                 Injection::ProxyDown { a, b, .. } => conditions.closing.extend([(*a, *b), (*b, *a)]),
                 Injection::PartialPartition { a, b, .. } => conditions.blocked.extend([(*a, *b), (*b, *a)]),
@@ -62,7 +62,7 @@ impl NetworkConditions {
         conditions
     }
 
-    fn partition(&mut self, isolated: &[usize], nodes: usize, (out, back): (bool, bool), clients: bool) {
+    fn partition(&mut self, isolated: &[usize], nodes: usize, out: bool, back: bool, clients: bool) {
         for node in isolated {
             for other in (0..nodes).filter(|other| !isolated.contains(other)) {
                 self.blocked.extend(out.then_some((*node, other)));
@@ -96,7 +96,7 @@ pub struct Delivery {
 
 impl NetworkFaults {
     /// Draws the delivery of a message. Only messages between nodes can be duplicated or reordered.
-    pub fn draw_delivery(&mut self, rng: &mut StdRng, (from, to): (Host, Host), is_peer_message: bool) -> Delivery {
+    pub fn draw_delivery(&mut self, rng: &mut StdRng, from: Host, to: Host, is_peer_message: bool) -> Delivery {
         let latency = |rng: &mut StdRng| rng.random_range(LATENCY_US.0..=LATENCY_US.1);
         let mut delivery = Delivery { after_us: Some(latency(rng)), duplicate_after_us: None, is_reordered: false };
         if from == to {

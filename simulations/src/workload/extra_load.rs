@@ -57,7 +57,7 @@ async fn run_short_lived(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRn
         }
         match number % 2 {
             0 => registration::race((driver.as_ref(), clients.node_count()), &format!("raced{number}"), &mut rng).await,
-            _ => _ = pins::attack_pin((driver, clients.node_count()), &format!("old{number}"), &mut rng).await,
+            _ => _ = pins::attack_pin(driver, clients.node_count(), &format!("old{number}"), &mut rng).await,
         }
     }
 }

@@ -174,7 +174,7 @@ impl SimAccount {
         let wrong_tries = if rng.random_bool(0.25) { rng.random_range(4..7) } else { rng.random_range(0..3) };
         // A code typed at once races with the ticket's way to the account.
         let delay = Duration::from_millis(if rng.random_bool(0.3) { 0 } else { 400 });
-        self.link_by_code(actor, (delay, wrong_tries), options).await;
+        self.link_by_code(actor, delay, wrong_tries, options).await;
     }
 
     /// Links whose replies were lost may have filled the account with companions that no client knows.

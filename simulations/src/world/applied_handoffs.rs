@@ -12,8 +12,10 @@ use kindred_store::state::StateView;
 
 /// `None` if the batch changes no handoff of the shard's live generation.
 pub(super) fn read_writes(
-    (batch, visible): (&[Write], &dyn Read),
-    (shard, generation): (ShardId, u32),
+    batch: &[Write],
+    visible: &dyn Read,
+    shard: ShardId,
+    generation: u32,
     log_index: u64,
 ) -> Option<HandoffWrites> {
     let mut writes = HandoffWrites { shard: shard.0, log_index, ..HandoffWrites::default() };

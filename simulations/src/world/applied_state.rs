@@ -25,7 +25,7 @@ pub(super) type SessionIds = Vec<SessionId>;
 const ENDED_MAX: usize = 100_000;
 
 /// SHA-256 of the account's record, tombstones and stubs. `None` if they cannot be read.
-pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id: &AccountId) -> Option<Digest> {
+pub(super) fn digest(visible: &dyn Read, shard: ShardId, generation: u32, id: &AccountId) -> Option<Digest> {
     let account = visible.get(Column::State, &keys::state(shard, generation, &Key::Account(id.clone()))).ok()?;
     let mut records: Vec<Bytes> = account.into_iter().collect();
     for range in [keys::tombstones_range, keys::stubs_range] {
@@ -40,7 +40,8 @@ pub(super) fn digest(visible: &dyn Read, (shard, generation): (ShardId, u32), id
 /// Adds the account's stored state and the effects of the entry's commands to `found`. `None` if a read fails.
 pub(super) fn read_account(
     visible: &dyn Read,
-    (shard, generation): (ShardId, u32),
+    shard: ShardId,
+    generation: u32,
     id: &AccountId,
     entry: Option<&Bytes>,
     versions: &VecDeque<(u64, SessionIds)>,

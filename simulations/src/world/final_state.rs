@@ -49,9 +49,9 @@ impl World {
             })
             .collect();
         let disk = sim_node.disk();
-        let digests = accounts.iter().filter_map(|id| {
-            Some((id.to_string(), digest(disk.as_ref(), (replica.shard, generation), id)?.to_string()))
-        });
+        let digests = accounts
+            .iter()
+            .filter_map(|id| Some((id.to_string(), digest(disk.as_ref(), replica.shard, generation, id)?.to_string())));
         digests.collect()
     }
 

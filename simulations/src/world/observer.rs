@@ -270,11 +270,11 @@ impl Tap {
         }
         for account in touched_accounts(batch, shard) {
             let entry = (shard, log_id.index, log_id.leader_id.term);
-            if let Some(applied) = self.account(state, entry, (&account, generation), visible) {
+            if let Some(applied) = self.account(state, entry, &account, generation, visible) {
                 state.applied.push(applied);
             }
         }
-        state.handoff_writes.extend(applied_handoffs::read_writes((batch, visible), (shard, generation), log_id.index));
+        state.handoff_writes.extend(applied_handoffs::read_writes(batch, visible, shard, generation, log_id.index));
         state.prune_reported(shard, log_id.index);
     }
 
@@ -283,10 +283,11 @@ impl Tap {
         &self,
         state: &mut TapState,
         (shard, log_index, term): (ShardId, u64, u64),
-        (account, generation): (&AccountId, u32),
+        account: &AccountId,
+        generation: u32,
         visible: &dyn Read,
     ) -> Option<AppliedState> {
-        let digest = digest(visible, (shard, generation), account)?;
+        let digest = digest(visible, shard, generation, account)?;
         let head = AppliedState {
             node: self.name.clone(),
             replica: read_replica_id(visible, shard).unwrap_or_default(),
@@ -305,7 +306,7 @@ impl Tap {
         }
         let data = state.entry(shard, log_index, term);
         let versions = state.versions.entry((shard.0, account.clone())).or_default();
-        let found = read_account(visible, (shard, generation), account, data.as_ref(), versions, head)?;
+        let found = read_account(visible, shard, generation, account, data.as_ref(), versions, head)?;
         if versions.back().is_none_or(|(version, _)| *version < found.set_version) {
             let ids = found.sessions.iter().filter_map(|live| SessionId::from_slice(&unhex(&live.id)?));
             versions.push_back((found.set_version, ids.collect()));

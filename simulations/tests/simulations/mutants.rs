@@ -73,11 +73,7 @@ fn registry_matches_source() {
             "{}: declared {declared:?}, found {found:?}",
             mutant.name
         );
-        assert!(
-            declared.iter().all(|path| text(path).contains("cfg(kindred_mutants)")),
-            "{}: {declared:?}",
-            mutant.name
-        );
+        assert!(declared.iter().all(|path| text(path).contains("mutant!")), "{}: {declared:?}", mutant.name);
         assert!(!mutant.breaks.is_empty() && !mutant.found_by.is_empty(), "{}", mutant.name);
         let checks = ["passes", "not reached", "fooled", "bypassed"];
         assert!(checks.iter().any(|check| mutant.runtime_check.starts_with(check)), "{}", mutant.name);
@@ -132,22 +128,47 @@ fn listed() -> BTreeSet<String> {
     names.map(str::to_owned).collect()
 }
 
-/// For each mutant, the source files that check whether it is active.
+/// For each mutant, the product files with a hook that reaches it.
 fn call_sites() -> BTreeMap<String, BTreeSet<PathBuf>> {
     let mut found: BTreeMap<String, BTreeSet<PathBuf>> = BTreeMap::new();
-    let mut pending = vec![root().join("crates")];
-    while let Some(path) = pending.pop() {
-        if path.is_dir() {
-            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
-        } else if path.extension().is_some_and(|extension| extension == "rs") && !path.ends_with(LIST) {
-            let text = fs::read_to_string(&path).unwrap();
-            for (at, _) in text.match_indices("mutants::is(\"") {
-                let name = text[at..].split('"').nth(1).unwrap();
-                found.entry(name.to_owned()).or_default().insert(path.strip_prefix(root()).unwrap().to_owned());
+    for package in fs::read_dir(root().join("crates")).unwrap() {
+        let files = sources(&package.unwrap().path().join("src"));
+        let (bugs, product): (Vec<_>, Vec<_>) =
+            files.iter().partition(|(path, _)| path.to_str().unwrap().contains("/mutants"));
+        let functions: Vec<_> = bugs.iter().flat_map(|(_, text)| text.split("fn ").skip(1)).collect();
+        for function in &functions {
+            for (at, _) in function.match_indices("mutants::is(\"") {
+                let name = function[at..].split('"').nth(1).unwrap();
+                let callers = functions.iter().filter(|caller| calls(caller, function));
+                let is_hook = |line: &str| line.contains("mutant!") && callers.clone().any(|it| calls(line, it));
+                let hooked = product.iter().filter(|(_, text)| text.lines().any(is_hook));
+                found.entry(name.to_owned()).or_default().extend(hooked.map(|(path, _)| path.clone()));
             }
+        }
+        for (path, text) in product {
+            assert!(!text.contains("mutants::is("), "{}: move the bug to the crate's mutants module", path.display());
         }
     }
     found
+}
+
+/// Whether `code` names the function whose definition, after `fn `, is `function`.
+fn calls(code: &str, function: &str) -> bool {
+    let is_boundary = |c: char| !c.is_alphanumeric() && c != '_';
+    let name = function.split(is_boundary).next().unwrap();
+    code.match_indices(name).any(|(at, _)| {
+        let (before, after) = (&code[..at], &code[at + name.len()..]);
+        (before.is_empty() || before.ends_with(is_boundary)) && after.starts_with(['(', ')', '<', ','])
+    })
+}
+
+/// The Rust files under `path`, each with its path from the root.
+fn sources(path: &Path) -> Vec<(PathBuf, String)> {
+    if path.is_dir() {
+        return fs::read_dir(path).unwrap().flat_map(|entry| sources(&entry.unwrap().path())).collect();
+    }
+    let relative = path.strip_prefix(root()).unwrap();
+    path.extension().filter(|it| *it == "rs").map(|_| (relative.to_owned(), text(relative))).into_iter().collect()
 }
 
 fn text(path: &Path) -> String {

@@ -16,7 +16,8 @@ impl RecordingClient<'_> {
         self,
         source: &LinkedDevice,
         companion: &SessionId,
-        (chunks, limits): (u32, Option<HandoffLimits>),
+        chunks: u32,
+        limits: Option<HandoffLimits>,
         request: RequestId,
     ) -> Result<HandoffStatus, Error> {
         let (account, session) = ids(source);
@@ -46,7 +47,8 @@ impl RecordingClient<'_> {
     pub async fn ack_chunks(
         self,
         companion: &LinkedDevice,
-        (attempt, chunks_acked): (u64, u32),
+        attempt: u64,
+        chunks_acked: u32,
         request: RequestId,
     ) -> Result<HandoffStatus, Error> {
         let (account, session) = ids(companion);

@@ -28,7 +28,8 @@ impl RecordingClient<'_> {
         self,
         account_id: &AccountId,
         device: &Device,
-        (info, keep_companions): (&DeviceInfo, bool),
+        info: &DeviceInfo,
+        keep_companions: bool,
         request: RequestId,
     ) -> Result<(LinkedDevice, account::ReplacePrimaryReply), Error> {
         let op = replacement(account_id, device, keep_companions, request);

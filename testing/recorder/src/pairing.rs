@@ -55,7 +55,8 @@ impl RecordingClient<'_> {
     pub async fn open_code(
         self,
         device: &Device,
-        (account_id, requester): (&AccountId, &Requester),
+        account_id: &AccountId,
+        requester: &Requester,
         request: RequestId,
     ) -> Result<pairing::OpenTicketReply, Error> {
         let op = Operation::OpenCode { device_key: device.key().to_string(), account: account_id.to_string() };
@@ -72,23 +73,26 @@ impl RecordingClient<'_> {
         (code, wrong): (&Code, bool),
         request: RequestId,
     ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
-        self.type_code(signer, (code, wrong, None), request).await
+        self.type_code(signer, code, wrong, None, request).await
     }
 
     /// Submits the code of `ticket`, which must have been opened at cluster version 2 or later.
     pub async fn scan_code_of(
         self,
         signer: &LinkedDevice,
-        (code, ticket): (&Code, &TicketId),
+        code: &Code,
+        ticket: &TicketId,
         request: RequestId,
     ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
-        self.type_code(signer, (code, false, Some(ticket.to_string())), request).await
+        self.type_code(signer, code, false, Some(ticket.to_string()), request).await
     }
 
     async fn type_code(
         self,
         signer: &LinkedDevice,
-        (code, wrong, ticket): (&Code, bool, Option<String>),
+        code: &Code,
+        wrong: bool,
+        ticket: Option<String>,
         request: RequestId,
     ) -> Result<(LinkedDevice, pairing::ScanTicketReply), Error> {
         let account = signer.account.to_string();

@@ -40,7 +40,7 @@ impl CustomCluster {
     }
 
     /// Writes a node's configuration. The first `peers` nodes are its peers, and `tls` ends the `[tls]` section.
-    pub fn configure(&self, node: usize, (peers, bootstrap): (usize, &str), tls: &str) {
+    pub fn configure(&self, node: usize, peers: usize, bootstrap: &str, tls: &str) {
         let NodeProcess { name, gateway, peer, operations, .. } = &self.nodes[node];
         let peers = Vec::from_iter(self.nodes[..peers].iter().map(|node| format!("{} = '{}'", node.name, node.peer)));
         let config = format!(

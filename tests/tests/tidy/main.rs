@@ -4,13 +4,15 @@
 mod docs;
 mod layers;
 mod protos;
+mod types;
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-const SOURCE_LINES_MAX: usize = 600;
+/// Only a backstop. The limits that matter are in `types`.
+const SOURCE_LINES_MAX: usize = 1000;
 const TEST_LINES_MAX: usize = 1500;
 
 /// The workspace crates that each crate may depend on, all without the `kindred-` prefix.

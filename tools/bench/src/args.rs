@@ -61,8 +61,8 @@ pub(super) struct Args {
     pub(super) seed: u64,
     #[command(flatten)]
     pub(super) local: ClusterArgs,
-    /// Run the nodes with their default settings, as deployed: admission control is on, and each has a worker thread per
-    /// core. A call that admission control refuses counts as an error.
+    /// Run the nodes with their default settings, as deployed: admission control is on, and each has a worker thread
+    /// per core. A call that admission control refuses counts as an error.
     #[arg(long, conflicts_with_all = ["plaintext", "threads", "shards"])]
     pub(super) node_defaults: bool,
     /// Number of home regions. With 1, and one shard per region, all links go to one Raft group.

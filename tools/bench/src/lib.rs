@@ -98,7 +98,7 @@ async fn start_cluster<'a>(args: &Args, env: &'a Env) -> anyhow::Result<Harness<
     }
     // 0 means one thread per core.
     let local = ClusterArgs { threads: Some(0), ..args.local.clone() };
-    Harness::start_with(env, (&local, "kindred"), (args.homes, args.shards), Admission::default()).await
+    Harness::start_with(env, &local, "kindred", args.homes, args.shards, Admission::default()).await
 }
 
 async fn run_operation(

@@ -78,13 +78,14 @@ impl<'a> Run<'a> {
         snapshot_every_entries: Option<u64>,
         timing: Timing,
     ) -> anyhow::Result<(Cluster, FailpointClients, Harness)> {
-        self.start_with_layout((Layout::ThreeRegions, 1), topology, snapshot_every_entries, timing).await
+        self.start_with_layout(Layout::ThreeRegions, 1, topology, snapshot_every_entries, timing).await
     }
 
     /// Nodes that the layout does not start count as down.
     pub(crate) async fn start_with_layout(
         &self,
-        (layout, shards_per_region): (Layout, u32),
+        layout: Layout,
+        shards_per_region: u32,
         topology: Topology,
         snapshot_every_entries: Option<u64>,
         timing: Timing,

@@ -111,6 +111,11 @@ impl ShardMap {
         shard <= initial_owner(self.initial_per_region, last, Slot(Slot::COUNT - 1))
     }
 
+    /// The shard with the node registry, the keys and this map. `None` only in a damaged map.
+    pub fn metadata_shard(&self) -> Option<ShardId> {
+        self.directory.first().copied()
+    }
+
     /// Owner of the ticket.
     pub fn ticket(&self, ticket: &TicketId) -> Option<ShardId> {
         self.slot(ticket.region(), ticket.slot())
@@ -168,7 +173,7 @@ impl ShardMap {
 
     /// Whether the shard stores the node registry, the shard map and the region keys.
     pub fn is_metadata(&self, shard: ShardId) -> bool {
-        self.directory.first() == Some(&shard)
+        self.metadata_shard() == Some(shard)
     }
 
     pub fn region(&self, name: &str) -> Option<RegionIndex> {

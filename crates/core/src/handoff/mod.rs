@@ -1,4 +1,4 @@
-//! History handoff: the progress of a transfer from a sibling to a new session. See `docs/design/handoff.md`.
+//! History handoff: the progress of a transfer from a sibling to a new session. See `docs/design/pairing.md`.
 //!
 //! ```text
 //!   (no record) ─Begin─► Transferring ─┬─ last chunk acknowledged ─► Completed ─┐

@@ -47,7 +47,7 @@ impl AuthenticationContext<'_> {
     /// Rejects a proof whose nonce is missing or stale. An Unlink forwarded from a suspension is exempt: the suspending
     /// shard checked its nonce, under a key that this region may not have.
     fn check_nonce(&self, submission: &Submission, proof: &DeviceProof) -> Result<(), Rejection> {
-        let Invocation { principal, command, .. } = &submission.invocation;
+        let Invocation { principal, command, .. } = &submission.envelope;
         let is_from_suspension = *principal == Principal::Cluster && matches!(command, Command::Unlink { .. });
         let is_fresh = is_from_suspension || self.keys.accepts_nonce(&proof.nonce, self.shard, self.now_ms);
         // A ticket with terms may be removed soon after it ends, and its stored reply no longer stops a replay then.
@@ -122,10 +122,10 @@ pub fn examine(
     let nonce = context.next_nonce(submission);
     let answer =
         |reply, log_index| CommitResult { reply, log_index, shard_time_ms: context.now_ms, nonce, shard: None };
-    if !Shard::of(view)?.accepts_writes(|| submission.invocation.command.slot()) {
+    if !Shard::of(view)?.accepts_writes(|| submission.envelope.command.slot()) {
         return Ok(Err(answer(Err(Rejection::WrongShard), 0)));
     }
-    let mut invocation = submission.invocation.clone();
+    let mut invocation = submission.envelope.clone();
     if let Err(rejection) = fill_leader_fields(view, context, &mut invocation.command, submission.reference.as_deref())?
     {
         return Ok(Err(answer(Err(rejection), 0)));
@@ -205,7 +205,7 @@ fn verified_principal(
     submission: &Submission,
     checks: &mut SignatureChecks,
 ) -> Result<Result<Principal, Rejection>, ReadError> {
-    let Invocation { command, principal, .. } = &submission.invocation;
+    let Invocation { command, principal, .. } = &submission.envelope;
     let Properties { action, signer, .. } = command.properties();
     if action == Action::Bookkeeping {
         // Only cluster nodes may submit these.
@@ -259,7 +259,7 @@ fn check_proof(
     key: &PublicKey,
     checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
-    let invocation = &submission.invocation;
+    let invocation = &submission.envelope;
     if proof.request != invocation.request {
         return Err(Rejection::ProofInvalid);
     }
@@ -279,7 +279,7 @@ fn check_possession(
     hash: &Digest,
     checks: &mut SignatureChecks,
 ) -> Result<(), Rejection> {
-    let Signer::SessionAndKey(account, key) = submission.invocation.command.properties().signer else { return Ok(()) };
+    let Signer::SessionAndKey(account, key) = submission.envelope.command.properties().signer else { return Ok(()) };
     let Some(proof) = &submission.possession else { return Err(Rejection::ProofInvalid) };
     if proof.account.as_ref() != Some(account) || proof.session.is_some() {
         return Err(Rejection::ProofInvalid);

@@ -218,7 +218,8 @@ pub enum Decision {
 /// approval's signature is.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Submission {
-    pub invocation: Invocation,
+    /// Unrelated to an approval's envelope. The field keeps its name because releases have published it.
+    pub envelope: Invocation,
     /// The device's signature over the request; `None` if no device signed it.
     pub proof: Option<DeviceProof>,
     /// For ReplacePrimary and RotateDeviceKey: proof of possession of the new key. It names the account and no session.

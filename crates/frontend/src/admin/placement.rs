@@ -82,7 +82,7 @@ pub(super) fn balance(
         return None;
     }
     // Every node is a member of the metadata shard, so its status shows which ones respond.
-    let Some(metadata) = map.directory.first().and_then(|shard| statuses.get(shard)) else {
+    let Some(metadata) = map.metadata_shard().and_then(|shard| statuses.get(&shard)) else {
         return Some(pb::Balance::default());
     };
     let health = node_health(registry, metadata, view);

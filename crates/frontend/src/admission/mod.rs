@@ -1,4 +1,5 @@
-//! Connects the services to admission control (docs/design/admission.md). `open` and `scan` apply the link budgets.
+//! Connects the services to admission control (docs/design/overload-and-rollouts.md). `open` and `scan` apply the link
+//! budgets.
 //!
 //! **Invariant:** `Validate`, `WhySignedOut` and unlinks never wait here, and no budget applies to `RenewToken` (I17).
 
@@ -136,7 +137,7 @@ impl Admission {
             submission.propose_within_ms = submission.propose_within_ms.min(millis(left));
         }
         let Some(controls) = &self.controls else { return self.shards.submit(shard, submission).await };
-        let _permit = match submission.invocation.command.properties().urgency {
+        let _permit = match submission.envelope.command.properties().urgency {
             Urgency::SignOut => controls.enter(shard, Priority::Unlink, Flow::default()).await.ok(),
             Urgency::Routine | Urgency::Urgent | Urgency::Heartbeat => None,
         };
@@ -157,7 +158,7 @@ impl Admission {
         shard: ShardId,
         submission: &Submission,
     ) -> Result<Option<Permit<'_>>, Failure> {
-        let is_new = matches!(submission.invocation.command, Command::Open { .. });
+        let is_new = matches!(submission.envelope.command, Command::Open { .. });
         let Some(controls) = self.controls.as_ref().filter(|_| !is_new) else { return Ok(None) };
         mutant!(crate::mutants::block_approval(&controls.budgets, submission)?);
         let proof = submission.proof.as_ref();

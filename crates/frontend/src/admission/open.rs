@@ -154,7 +154,7 @@ impl<'a> Place<'a> {
     /// False if the leader will open no ticket for this submission, because it lacks a nonce or a valid proof.
     async fn could_open(&self, submission: &Submission) -> bool {
         let Some(proof) = submission.proof.as_ref().filter(|proof| !proof.nonce.is_empty()) else { return false };
-        let signed = request_hash::of_command(&submission.invocation.command, submission.reference.as_deref());
+        let signed = request_hash::of_command(&submission.envelope.command, submission.reference.as_deref());
         let Some((method, arguments)) = signed else { return false };
         self.admission.is_chargeable(&self.applicant.device_key, proof, method, &arguments).await
     }
@@ -167,7 +167,7 @@ async fn refuse_open(controls: &Controls, refusal: Refusal, origin: &Origin, tim
 }
 
 fn ttl_ms(submission: &Submission) -> u64 {
-    match &submission.invocation.command {
+    match &submission.envelope.command {
         Command::Open { terms: Some(terms), .. } => terms.ttl_ms,
         _ => CODE_TICKET_TTL_MS,
     }

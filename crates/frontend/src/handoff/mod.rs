@@ -1,4 +1,4 @@
-//! The `Handoff` service. See `docs/design/handoff.md`.
+//! The `Handoff` service. See `docs/design/pairing.md`.
 //!
 //! ```text
 //!   Begin, Skip, Fail ──────────────► signed command ─────────────────────────────► shard

@@ -14,7 +14,7 @@ use crate::admission::{Admission, failure};
 
 /// An account that has used up its scans cannot approve a ticket that it has already scanned.
 pub(crate) fn block_approval(budgets: &Budgets, submission: &Submission) -> Result<(), Failure> {
-    match &submission.invocation.command {
+    match &submission.envelope.command {
         Command::Approve { approval, .. } if mutants::is("budget-blocks-approval") => {
             check_scans(budgets, &approval.account)
         }
@@ -33,7 +33,7 @@ fn check_scans(budgets: &Budgets, account: &AccountId) -> Result<(), Failure> {
 
 /// A request for a typed code is charged to the account that it names.
 pub(crate) fn charge_named_account(budgets: &Budgets, submission: &Submission) {
-    if let Command::Open { method: Method::Code { account, .. }, ticket, .. } = &submission.invocation.command
+    if let Command::Open { method: Method::Code { account, .. }, ticket, .. } = &submission.envelope.command
         && mutants::is("stranger-spends-budget")
     {
         drop(budgets.charge_scan(ScanKeys { account: account.as_bytes(), request: sha256(&[&ticket.0]).0 }));

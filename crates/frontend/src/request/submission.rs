@@ -53,7 +53,13 @@ pub(crate) fn trusted_submission(request: RequestId, principal: Principal, comma
 }
 
 pub(crate) fn unsigned_submission(invocation: Invocation) -> Submission {
-    Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_WITHIN_MS }
+    Submission {
+        envelope: invocation,
+        proof: None,
+        possession: None,
+        reference: None,
+        propose_within_ms: PROPOSE_WITHIN_MS,
+    }
 }
 
 /// Builds the submission of an idempotent command that the cluster issues itself. It needs no request id.
@@ -67,7 +73,7 @@ pub(crate) fn operator_submission(request: RequestId, name: &str, command: Comma
 
 /// The session that a submission claims to come from.
 pub(crate) fn calling_session(submission: &Submission) -> Option<SessionId> {
-    match &submission.invocation.principal {
+    match &submission.envelope.principal {
         Principal::Session { session, .. } | Principal::Token(session) => Some(*session),
         _ => None,
     }

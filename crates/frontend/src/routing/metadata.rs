@@ -26,7 +26,7 @@ impl Metadata {
     }
 
     pub(crate) fn shard(&self) -> Result<ShardId, Failure> {
-        self.router.shards().map().directory.first().copied().ok_or_else(|| Failure::new(Reason::ShardUnavailable))
+        self.router.shards().map().metadata_shard().ok_or_else(|| Failure::new(Reason::ShardUnavailable))
     }
 
     pub(crate) async fn registry(&self) -> Result<Registry, Failure> {

@@ -45,7 +45,7 @@ impl VersionChecks {
 
     /// Covers the key that the proof claims too, because that is forwarded to the leader.
     pub(crate) async fn check_key_types(&self, submission: &Submission) -> Result<(), Failure> {
-        self.require_p256_if(submission.invocation.has_p256_key()).await
+        self.require_p256_if(submission.envelope.has_p256_key()).await
     }
 
     pub(crate) async fn require_p256_if(&self, is_needed: bool) -> Result<(), Failure> {

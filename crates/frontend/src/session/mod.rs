@@ -219,7 +219,7 @@ impl SessionService {
         let mut submission = principal.submission(command);
         // Use a separate request id namespace: anyone with the token can compute the id of a logout by token.
         let id = Canonical::new("kindred/connect/v1").bytes(session.as_bytes()).bytes(request.as_bytes()).digest();
-        submission.invocation.request.0.copy_from_slice(&id.0[..RequestId::LEN]);
+        submission.envelope.request.0.copy_from_slice(&id.0[..RequestId::LEN]);
         match self.accounts.submit(&account, "", submission).await?.0 {
             Outcome::Session(record) => {
                 Ok(pb::AcquireConnectionReply { connection: record.connection.as_ref().map(convert::connection) })

@@ -1,4 +1,4 @@
-//! Decides what a refusal means for pairing health. docs/reference/health.md has the same table.
+//! Decides what a refusal means for pairing health.
 
 use kindred_health::snapshot::Stage;
 use kindred_wire::reason::Reason;

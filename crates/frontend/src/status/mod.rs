@@ -1,4 +1,4 @@
-//! The `kindred.status.v1.Status` service, and the counting behind it. See `docs/design/health.md`.
+//! The `kindred.status.v1.Status` service, and the counting behind it. See `docs/design/overload-and-rollouts.md`.
 //!
 //! ```text
 //!   applied entry ── opened, scanned, approved, linked, history, sign-out ──► the proposer's counts ─┐

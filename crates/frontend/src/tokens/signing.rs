@@ -239,7 +239,7 @@ impl TokenSigner {
     }
 
     async fn read(&self, level: Consistency) -> Result<CachedKeys, Failure> {
-        let shard = *self.shards.map().directory.first().ok_or_else(unavailable)?;
+        let shard = self.shards.map().metadata_shard().ok_or_else(unavailable)?;
         let observed = self.query(shard, Query::RegionKeys, level).await?;
         let ReadResult { answer: Answer::RegionKeys(keys), age_ms, shard_time_ms, .. } = observed else {
             return Err(unavailable());

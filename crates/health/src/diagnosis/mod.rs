@@ -1,6 +1,6 @@
 //! Finds the most likely cause of a client's failure, as a pure function of a snapshot and the client's report.
 //!
-//! docs/design/diagnosis.md explains the method.
+//! docs/design/overload-and-rollouts.md explains the method.
 
 mod attribution;
 mod conclusion;

@@ -1,4 +1,4 @@
-//! The input and output of a diagnosis. Their JSON forms are stable file formats (docs/reference/diagnosis.md).
+//! The input and output of a diagnosis. Their JSON forms are stable file formats.
 
 use serde::{Deserialize, Serialize};
 

@@ -1,4 +1,4 @@
-//! Decides whether a rollout's candidate fails more often than its control (docs/design/guardrail.md).
+//! Decides whether a rollout's candidate fails more often than its control (docs/design/overload-and-rollouts.md).
 //!
 //! Devices are assigned to the candidate at random, so under a harmless policy each failure is the candidate's with a
 //! known probability, whatever the failure rate is at the time. The likelihood ratio against that is a

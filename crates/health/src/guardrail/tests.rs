@@ -1,4 +1,4 @@
-//! Seeded simulations of rollouts. With `--nocapture` they print the figures in docs/design/guardrail.md.
+//! Seeded simulations of rollouts. With `--nocapture` they print the rates of detection and of false alarms.
 
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};

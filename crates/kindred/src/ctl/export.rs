@@ -70,7 +70,7 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     if !writer.extent.is_complete {
         write(client, &mut writer, info.instance).await?;
     }
-    print_summary(args, (cluster, &writer.extent), before, started.elapsed(), output)?;
+    print_summary(args, cluster, &writer.extent, before, started.elapsed(), output)?;
     check_omissions(args, &writer.extent)
 }
 
@@ -112,7 +112,8 @@ pub(super) fn id_setting(cluster: &ClusterId) -> String {
 
 fn print_summary(
     args: &Args,
-    (cluster, extent): (ClusterId, &Extent),
+    cluster: ClusterId,
+    extent: &Extent,
     before: u64,
     elapsed: Duration,
     output: Output,

@@ -120,9 +120,9 @@ pub async fn run(client: &Client, args: &Args, output: Output) -> anyhow::Result
     let before = progress.total();
     let bar = bar(preflight.extent.accounts + preflight.extent.deleted, "accounts");
     bar.set_position(before);
-    let result = send(client, args, reader, &mut progress, (&bar, output)).await;
+    let result = send(client, args, reader, &mut progress, &bar, output).await;
     bar.finish_and_clear();
-    print_summary(&progress, before, (args, &preflight), started.elapsed(), output)?;
+    print_summary(&progress, before, args, &preflight, started.elapsed(), output)?;
     result?;
     match progress.refused.values().sum::<u64>() {
         0 => Ok(()),
@@ -135,7 +135,8 @@ async fn send(
     args: &Args,
     mut reader: Reader,
     progress: &mut Progress,
-    (bar, output): (&ProgressBar, Output),
+    bar: &ProgressBar,
+    output: Output,
 ) -> anyhow::Result<()> {
     let (export_id, done) = (reader.header.export_id.clone(), progress.pages);
     let file = args.file.display();
@@ -249,7 +250,8 @@ impl Progress {
 fn print_summary(
     progress: &Progress,
     before: u64,
-    (args, preflight): (&Args, &Preflight),
+    args: &Args,
+    preflight: &Preflight,
     elapsed: Duration,
     output: Output,
 ) -> anyhow::Result<()> {

@@ -127,9 +127,9 @@ pub(super) enum FailureDomain {
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
     let (shard, topology) = match command {
         Command::List => return list(&ClusterStatus::get(client).await?.topology, |_| true, output),
-        Command::Split { shard, wait_args } => return move_slots(client, (shard, None), wait_args, output).await,
+        Command::Split { shard, wait_args } => return move_slots(client, shard, None, wait_args, output).await,
         Command::Merge { shard, into, wait_args } => {
-            return move_slots(client, (shard, Some(into)), wait_args, output).await;
+            return move_slots(client, shard, Some(into), wait_args, output).await;
         }
         Command::Abort { wait_args } => return abort(client, wait_args, output).await,
         Command::Move { shard, to, wait_args, .. } => {
@@ -146,7 +146,8 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
 
 async fn move_slots(
     client: &Client,
-    (shard, into): (u32, Option<u32>),
+    shard: u32,
+    into: Option<u32>,
     wait_args: WaitArgs,
     output: Output,
 ) -> anyhow::Result<()> {

@@ -1,4 +1,4 @@
-//! `kindred gateway`: the public gateway for browsers and phones (docs/reference/public-gateway.md).
+//! `kindred gateway`: the public gateway for browsers and phones (docs/how-to/run-the-public-gateway.md).
 
 mod flags;
 

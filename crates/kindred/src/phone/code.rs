@@ -97,7 +97,7 @@ impl Phone {
     }
 
     async fn approve_matched(&mut self, link: &LinkRequest, replaces: Option<SessionId>) -> anyhow::Result<()> {
-        self.send_approval((link.ticket, link.device_key), Some(link.number()), replaces).await
+        self.send_approval(link.ticket, link.device_key, Some(link.number()), replaces).await
     }
 }
 

@@ -380,12 +380,13 @@ impl Phone {
         if let Some(number) = number {
             check_numbers_match(number, MatchNumber::of(&qr.device_key, &ticket))?;
         }
-        self.send_approval((ticket, qr.device_key), number, replaces).await
+        self.send_approval(ticket, qr.device_key, number, replaces).await
     }
 
     async fn send_approval(
         &mut self,
-        (ticket, device_key): (TicketId, PublicKey),
+        ticket: TicketId,
+        device_key: PublicKey,
         number: Option<MatchNumber>,
         replaces: Option<SessionId>,
     ) -> anyhow::Result<()> {

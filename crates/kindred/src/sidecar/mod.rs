@@ -1,4 +1,5 @@
-//! `kindred edge`: a sidecar that checks tokens for gateways written in any language (docs/reference/sidecar.md).
+//! `kindred edge`: a sidecar that checks tokens for gateways written in any language
+//! (docs/how-to/integrate-a-gateway.md).
 //!
 //! ```text
 //!   NGINX auth_request, Envoy ext_authz over HTTP ─► http  ─┐

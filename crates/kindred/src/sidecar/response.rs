@@ -1,4 +1,4 @@
-//! Maps a token verdict to an HTTP response (docs/reference/sidecar.md).
+//! Maps a token verdict to an HTTP response (docs/how-to/integrate-a-gateway.md).
 //!
 //! **Invariant:** a 401 reports `SIGNED_OUT` only for that verdict, and `UNDETERMINED` is always 503.
 

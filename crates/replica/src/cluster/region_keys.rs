@@ -69,7 +69,7 @@ impl KeyManager {
     }
 
     async fn propose(&self, step: KeyStep) {
-        let Some(shard) = self.router.map().directory.first().copied() else { return };
+        let Some(shard) = self.router.map().metadata_shard() else { return };
         let _ = self.router.submit(shard, internal_submission(Command::RegionKeys(step))).await;
     }
 }

@@ -112,7 +112,7 @@ impl Registration {
 
     /// Asks all peers for the registry; only the leader returns it. Returns false if none does.
     async fn fetch_from_leader(&self) -> bool {
-        let Some(shard) = self.shard_map.latest().directory.first().copied() else { return false };
+        let Some(shard) = self.shard_map.latest().metadata_shard() else { return false };
         let frame = || Frame::request(shard.0, 0, Kind::Query, encode_query(&Query::Registry));
         let peers = self.peers.all();
         let responses = futures::future::join_all(peers.iter().map(|peer| peer.call(frame(), RPC_TIMEOUT))).await;
@@ -196,7 +196,7 @@ impl Registration {
     }
 
     async fn register(&self, Announcement(name, node): Announcement) -> Result<(), PeerError> {
-        let metadata = self.shard_map.latest().directory.first().copied().ok_or(Failure::NoReplica)?;
+        let metadata = self.shard_map.latest().metadata_shard().ok_or(Failure::NoReplica)?;
         let command = Command::Registry(RegistryStep::Announce { name, node });
         let committed = self.router.submit(metadata, internal_submission(command)).await;
         match committed.map_err(|_| Failure::Unavailable)?.reply {

@@ -119,7 +119,7 @@ impl ShardLeaders {
     /// Keeps the balancer from moving the shard's leadership away from `node`, if the metadata shard responds.
     async fn pin_leader(&self, shard: ShardId, node: &str) {
         let is_assigned = self.registry.latest().assignments.contains_key(&shard);
-        let Some(metadata) = self.shard_map.latest().directory.first().copied().filter(|_| is_assigned) else { return };
+        let Some(metadata) = self.shard_map.latest().metadata_shard().filter(|_| is_assigned) else { return };
         let command = Command::Registry(RegistryStep::PinLeader { shard, node: node.to_owned() });
         if !matches!(timeout(STEP_TIMEOUT, self.router.submit(metadata, internal_submission(command))).await, Ok(Ok(_)))
         {

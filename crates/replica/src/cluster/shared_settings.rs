@@ -78,7 +78,7 @@ pub fn stored_differences(
     map: &ShardMap,
     vault: Arc<dyn Vault>,
 ) -> Result<Vec<String>, Error> {
-    let Some(shard) = map.directory.first().copied() else { return Ok(Vec::new()) };
+    let Some(shard) = map.metadata_shard() else { return Ok(Vec::new()) };
     let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)? else { return Ok(Vec::new()) };
     let (view, mut found) = (StateView::new(engine, shard, applied.generation), Vec::new());
     if let Some(Record::Registry(registry)) = view.get(&Key::Registry)? {
@@ -202,7 +202,7 @@ impl SettingsSync {
     /// Writes the data directory's version to a registry that lacks it: that of a new cluster, or one that a disaster
     /// recovery has set back. A failed attempt is repeated at the next poll.
     async fn publish_version(&self, version: ClusterVersion) {
-        let Some(metadata) = self.shard_map.latest().directory.first().copied() else { return };
+        let Some(metadata) = self.shard_map.latest().metadata_shard() else { return };
         let step = RegistryStep::Finalize { version, settings: self.settings.recorded() };
         let _ = timeout(STEP_TIMEOUT, self.router.submit(metadata, internal_submission(Command::Registry(step)))).await;
     }

@@ -200,7 +200,7 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
 }
 
 fn applied_registry(engine: &dyn Engine, map: &ShardMap) -> Result<Registry, Error> {
-    if let Some(&shard) = map.directory.first()
+    if let Some(shard) = map.metadata_shard()
         && let Some(applied) = read_meta::<AppliedMeta>(engine, shard, MetaKey::Applied)?
         && let Some(Record::Registry(registry)) =
             StateView::new(engine, shard, applied.generation).get(&Key::Registry)?

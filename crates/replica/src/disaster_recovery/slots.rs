@@ -72,7 +72,7 @@ pub(crate) type CutMaps = BTreeMap<ShardId, Option<ShardMap>>;
 pub(crate) fn slot_owners(first: &ShardMap, maps: &CutMaps) -> Result<(ShardMap, BTreeMap<ShardId, Slots>), String> {
     let own = |shard: &ShardId| maps.get(shard).and_then(Option::as_ref).unwrap_or(first);
     let latest = maps.keys().map(own).max_by_key(|map| map.epoch).unwrap_or(first);
-    if Settings::of_map(latest) != Settings::of_map(first) || latest.directory.first() != first.directory.first() {
+    if Settings::of_map(latest) != Settings::of_map(first) || latest.metadata_shard() != first.metadata_shard() {
         return Err("the shard map does not fit the settings".into());
     }
     if !latest.shards().iter().map(|(shard, _)| shard).eq(maps.keys()) {

@@ -46,7 +46,7 @@ impl RunningReplicas {
 
     /// The local replica of the metadata shard.
     pub(crate) fn metadata(&self) -> Option<Arc<Replica>> {
-        self.get(self.shard_map.latest().directory.first().copied()?)
+        self.get(self.shard_map.latest().metadata_shard()?)
     }
 
     /// All replicas running on this node, ordered by shard id.

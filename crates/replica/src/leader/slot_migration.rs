@@ -242,7 +242,7 @@ impl MigrationDriver<'_> {
             tracing::info!(shard = leftovers.shard.0, "deleted the leftovers of an aborted slot migration");
         }
         // While slots move between other shards, their source writes the map.
-        let metadata = map.directory.first().copied().filter(|_| map.moving().is_none())?;
+        let metadata = map.metadata_shard().filter(|_| map.moving().is_none())?;
         self.submit_step(metadata, SlotMigrationStep::Decide(Box::new(map.without_leftovers(&leftovers)))).await
     }
 
@@ -282,7 +282,7 @@ impl MigrationDriver<'_> {
         let (shard, effects) = self.read(|view| Ok((Shard::of(view)?, view.outbox(0, 1)?)))?;
         let empty = shard.ownership.filter(|ownership| ownership.owned.is_empty())?;
         let is_removable = effects.is_empty() && shard.time_ms > empty.since_ms + REVOCATION_TTL_MS;
-        let metadata = without.directory.first().copied().filter(|_| is_removable)?;
+        let metadata = without.metadata_shard().filter(|_| is_removable)?;
         self.submit_step(metadata, SlotMigrationStep::Decide(Box::new(without))).await
     }
 

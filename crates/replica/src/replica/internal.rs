@@ -21,7 +21,13 @@ pub fn internal_invocation(command: Command) -> Invocation {
 }
 
 pub fn submission(invocation: Invocation) -> Submission {
-    Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: PROPOSE_TIMEOUT_MS }
+    Submission {
+        envelope: invocation,
+        proof: None,
+        possession: None,
+        reference: None,
+        propose_within_ms: PROPOSE_TIMEOUT_MS,
+    }
 }
 
 pub fn internal_submission(command: Command) -> Submission {

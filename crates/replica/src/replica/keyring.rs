@@ -139,7 +139,7 @@ impl Keyring {
 }
 
 pub(crate) async fn fetch_from_leader(shards: &dyn ShardData) -> Option<RegionKeys> {
-    let shard = shards.map().directory.first().copied()?;
+    let shard = shards.map().metadata_shard()?;
     let query = shards.query(shard, Query::RegionKeys, Consistency::Linearizable);
     match timeout(STEP_TIMEOUT, query).await.ok()?.ok()?.answer {
         Answer::RegionKeys(keys) => Some(keys),

@@ -218,7 +218,7 @@ impl Replica {
             Err(_) => {
                 // The rejection was based on locally applied state. Confirm that it is current, then check again.
                 self.read_index().await?;
-                if self.lacks_ticket_key(&submission.invocation.command) {
+                if self.lacks_ticket_key(&submission.envelope.command) {
                     self.refresh_keys().await?;
                 }
                 match Box::pin(self.authenticate(submission)).await? {
@@ -437,5 +437,5 @@ impl Replica {
 /// Whether this is a signed unlink, which another region may turn into a suspension (docs/design/sharding.md). The
 /// client then has that region's nonce, and a leader without a quorum must not keep demanding its own.
 fn may_become_suspension(submission: &Submission) -> bool {
-    submission.proof.is_some() && matches!(submission.invocation.command, Command::Unlink { .. })
+    submission.proof.is_some() && matches!(submission.envelope.command, Command::Unlink { .. })
 }

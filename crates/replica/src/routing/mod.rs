@@ -78,7 +78,7 @@ impl Router {
         loop {
             let committed = self.submit_to_leader(shard, &mut submission).await?;
             let is_wrong = matches!(committed.reply, Err(Rejection::WrongShard));
-            let Some(slot) = is_wrong.then(|| submission.invocation.command.slot()).flatten() else {
+            let Some(slot) = is_wrong.then(|| submission.envelope.command.slot()).flatten() else {
                 return Ok(CommitResult { shard: committed.shard.or(Some(shard)), ..committed });
             };
             shard = Box::pin(self.resolve_owner(shard, slot, &mut deadline)).await?;

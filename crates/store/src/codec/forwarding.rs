@@ -19,7 +19,7 @@ use super::{Codec, Decoded, Malformed, QueryResult};
 use crate::proto as pb;
 
 struct_codec! {
-    Submission = Submission { invocation: envelope, proof, possession, reference, propose_within_ms }
+    Submission = Submission { envelope, proof, possession, reference, propose_within_ms }
     DeviceProof = DeviceProof { account, session, request, auth_epoch, nonce, signature }
     CommitResult = Committed { reply, log_index, shard, shard_time_ms, nonce }
     QueryResult = Observed { answer, age_ms, shard_time_ms, applied_index }

@@ -84,7 +84,8 @@ fn answers() -> Vec<Answer> {
 fn round_trips() {
     let invocation = samples::invocation(Principal::Operator("ops".into()), install());
     check_entry(samples::entry(vec![invocation.clone()]));
-    let submission = Submission { invocation, proof: None, reference: None, possession: None, propose_within_ms: 5 };
+    let submission =
+        Submission { envelope: invocation, proof: None, reference: None, possession: None, propose_within_ms: 5 };
     assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     for outcome in outcomes() {
         check_committed(commit_result(Ok(outcome)));

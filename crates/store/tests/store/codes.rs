@@ -102,7 +102,7 @@ fn round_trips() {
         let invocation = samples::invocation(Principal::Cluster, command);
         let typed = Some(b"BCDFGHJK".to_vec());
         let submission =
-            Submission { invocation, proof: None, possession: None, reference: typed, propose_within_ms: 5 };
+            Submission { envelope: invocation, proof: None, possession: None, reference: typed, propose_within_ms: 5 };
         assert_eq!(codec::decode_submission(&codec::encode_submission(&submission)), Ok(submission));
     }
     for rejection in rejections() {

@@ -508,7 +508,7 @@ pub fn submissions() -> Vec<Submission> {
     };
     let bare = DeviceProof { account: None, session: None, nonce: vec![], ..proof.clone() };
     let of = |command, proof, reference| Submission {
-        invocation: invocation(Principal::Cluster, command),
+        envelope: invocation(Principal::Cluster, command),
         proof,
         possession: None,
         reference,

@@ -246,8 +246,13 @@ mod tests {
                 principal: Principal::Cluster,
                 command: Command::Tick,
             };
-            let submission =
-                Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: 1 };
+            let submission = Submission {
+                envelope: invocation,
+                proof: None,
+                possession: None,
+                reference: None,
+                propose_within_ms: 1,
+            };
             let ann = AccountId::new(b"ann").unwrap();
             let result = submit(self, (&ann, RegionIndex(0)), &submission, Duration::from_secs(1)).await;
             (Lookup::from_command(&result), std::mem::take(&mut *self.visited.lock()))

@@ -165,7 +165,8 @@ impl Files {
     pub(super) fn build(
         &self,
         bytes: FileContents,
-        (roles, process): (&Roles, &LocalProcess),
+        roles: &Roles,
+        process: &LocalProcess,
         before: Option<&Material>,
     ) -> Result<Material, Error> {
         let chain = certificates(&bytes.certificate, &self.certificate)?;
@@ -194,7 +195,7 @@ impl Files {
         let parts = ParsedFiles { chain, key, roots: Arc::new(roots), policy, provider };
         let now = UnixTime::now();
         let verifier = self.verify(&parts, identity.role, now)?;
-        let validity = Validity::of((&parts.chain, &authorities), self, &parts.provider, now);
+        let validity = Validity::of(&parts.chain, &authorities, self, &parts.provider, now);
         validity.check(now.as_secs())?;
         let pair = |why| Error::Pair { certificate: self.certificate.clone(), key: self.key.clone(), why };
         let (server, client) = (parts.server(verifier).map_err(pair)?, parts.client().map_err(pair)?);

@@ -83,7 +83,7 @@ impl Tls {
     }
 
     fn load(inner: Arc<dyn Net>, files: Files, roles: Roles, process: LocalProcess) -> Result<Self, Error> {
-        let material = files.build(files.read()?, (&roles, &process), None)?;
+        let material = files.build(files.read()?, &roles, &process, None)?;
         Ok(Self { inner, files, roles, process, material: Arc::new(ArcSwap::from_pointee(material)) })
     }
 
@@ -129,7 +129,7 @@ impl Tls {
         if before.bytes == bytes {
             return Ok(ReloadOutcome::Unchanged);
         }
-        let next = self.files.build(bytes, (&self.roles, &self.process), Some(&before))?;
+        let next = self.files.build(bytes, &self.roles, &self.process, Some(&before))?;
         if let (Some(left), None) = (before.names.built_in(), next.names.built_in())
             && matches!((&self.process, &self.roles.built_in), (LocalProcess::Node(_), BuiltIn::OwnTrustDomain))
         {

@@ -1,4 +1,4 @@
-//! Maps the names in a certificate to a role and a name (docs/reference/certificates.md).
+//! Maps the names in a certificate to a role and a name (docs/how-to/deploy.md).
 //!
 //! **Invariant:** a certificate has at most one role. One that matches two is refused, whatever the order of the rules.
 

@@ -52,7 +52,8 @@ impl Validity {
     /// Finds the path from `chain` to one of `roots` that stays valid the longest. During a rotation the files can hold
     /// several, as well as expired certificates that no path needs.
     pub(super) fn of(
-        (chain, roots): (&[CertificateDer<'_>], &[CertificateDer<'_>]),
+        chain: &[CertificateDer<'_>],
+        roots: &[CertificateDer<'_>],
         files: &Files,
         provider: &CryptoProvider,
         now: UnixTime,

@@ -97,7 +97,7 @@ pub async fn check_sessions(clients: &Clients) {
         let known = &known;
         async move {
             for (number, known) in known.iter().enumerate().skip(*worker).step_by(CONCURRENCY) {
-                check_session(clients, (*worker, number), known, began).await;
+                check_session(clients, *worker, number, known, began).await;
             }
         }
     })
@@ -145,7 +145,7 @@ impl SimAccount {
         let (device, request, info) =
             (self.clients.device(), request_id(&self.clients.env), device_info("phone", &self.name));
         let result = self.clients.retry(&actor, Route::write(self.home), async |caller| {
-            caller.replace_primary_as_operator(&self.account, &device, (&info, true), request).await
+            caller.replace_primary_as_operator(&self.account, &device, &info, true, request).await
         });
         if let Reply::Ok((member, _)) = result.await {
             self.adopt_primary(member);
@@ -153,7 +153,7 @@ impl SimAccount {
     }
 }
 
-async fn check_session(clients: &Clients, (worker, first_node): (usize, usize), known: &KnownSession, began: Instant) {
+async fn check_session(clients: &Clients, worker: usize, first_node: usize, known: &KnownSession, began: Instant) {
     let (deadline, actor) = (Instant::now() + REQUEST_TIMEOUT, format!("auditor {worker}"));
     for node in first_node.. {
         let result =

@@ -40,7 +40,7 @@ async fn approve(account: &SimAccount, device: Device, node: usize) -> Option<()
         let attempt = async |caller: RecordingClient<'_>| caller.approve_as(&signed.approver, &signed.approval).await;
         account.clients.retry(&actor, Route::write(options.primary_at), attempt).await.ok()
     };
-    watch_during(account, (&displayed.name, &displayed.device, &displayed.ticket), node, decide).await
+    watch_during(account, &displayed.name, &displayed.device, &displayed.ticket, node, decide).await
 }
 
 async fn deny(account: &SimAccount, node: usize) -> Option<()> {
@@ -51,13 +51,13 @@ async fn deny(account: &SimAccount, node: usize) -> Option<()> {
         let attempt = async |caller: RecordingClient<'_>| caller.deny(&primary, &displayed.ticket, request).await;
         account.clients.retry(&actor, Route::write(node + 1), attempt).await.ok()
     };
-    watch_during(account, (&displayed.name, &displayed.device, &displayed.ticket), node, decide).await
+    watch_during(account, &displayed.name, &displayed.device, &displayed.ticket, node, decide).await
 }
 
 async fn cancel(account: &SimAccount, node: usize) -> Option<()> {
     let displayed = account.open(node).await?;
     let decide = account.cancel(&displayed.name, (&displayed.device, &displayed.ticket), node + 1);
-    watch_during(account, (&displayed.name, &displayed.device, &displayed.ticket), node, decide).await
+    watch_during(account, &displayed.name, &displayed.device, &displayed.ticket, node, decide).await
 }
 
 async fn lock(account: &SimAccount, node: usize) -> Option<()> {
@@ -69,13 +69,15 @@ async fn lock(account: &SimAccount, node: usize) -> Option<()> {
             account.cancel(&displayed.name, (&displayed.device, &displayed.ticket), node).await;
         }
     };
-    watch_during(account, (&displayed.name, &displayed.device, &displayed.ticket), node, decide).await
+    watch_during(account, &displayed.name, &displayed.device, &displayed.ticket, node, decide).await
 }
 
 /// Watches a ticket as its companion, and runs `decide` once the watch is established.
 async fn watch_during(
     account: &SimAccount,
-    (name, device, ticket): (&str, &Device, &TicketId),
+    name: &str,
+    device: &Device,
+    ticket: &TicketId,
     node: usize,
     decide: impl Future,
 ) -> Option<()> {

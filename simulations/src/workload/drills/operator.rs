@@ -155,7 +155,7 @@ impl<'a> Operator<'a> {
     pub(super) async fn try_before_upgrade(&mut self) {
         let (route, request) = (Route::write(self.node()), request_id(&self.clients.env));
         let reply = self.clients.retry(&self.actor, route, async |caller| caller.close_incident(1, request).await);
-        check_gated(&self.clients.run_state, ("CloseIncident", Rollout::Mixed), &reply.await);
+        check_gated(&self.clients.run_state, "CloseIncident", Rollout::Mixed, &reply.await);
     }
 
     pub(super) async fn start(&mut self, plan: &pb::RolloutPlan) -> DrillResult<u64> {

@@ -64,7 +64,7 @@ async fn attack(victim: &SimAccount, node: usize, attempts: u32) -> DrillResult 
         if clients.run_state.phase() != Phase::Faults {
             break;
         }
-        _ = caller.open_code(&clients.device(), (&victim.account, &requester), request_id(&clients.env)).await;
+        _ = caller.open_code(&clients.device(), &victim.account, &requester, request_id(&clients.env)).await;
     }
     if victim.link(&victim.actor("phone"), &LinkOptions::via(node + 1, node)).await.is_some() {
         reach(clients, OWNER_LINKED);
@@ -86,14 +86,14 @@ pub(super) async fn check_owner_code(clients: &Arc<Clients>) -> DrillResult {
         let (actor, device) = (format!("stranger {node}"), clients.device());
         _ = clients
             .recording(node, &actor)
-            .open_code(&device, (&owner.account, &requester), request_id(&clients.env))
+            .open_code(&device, &owner.account, &requester, request_id(&clients.env))
             .await;
     }
     sleep(ATTACH_DELAY).await;
     let (actor, options) = (owner.actor("phone"), LinkOptions::via(1, 2));
     let typed = owner.type_code(&actor, (&displayed.code, false), options.primary_at).await;
     let (signer, key) = typed.ok_or("a stranger's requests for codes voided the owner's")?;
-    let signed = owner.sign_with_number(displayed, signer, (key, &options));
+    let signed = owner.sign_with_number(displayed, signer, key, &options);
     owner.finish(&actor, &signed, &options).await.ok_or("the owner's code did not link after a stranger's requests")?;
     reach(clients, CODE_KEPT);
     Ok(())

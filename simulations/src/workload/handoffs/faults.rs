@@ -30,12 +30,12 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     });
     let inject_when_due = async |(index, at_ms, fault): (usize, u64, ClientFault)| {
         sleep(Duration::from_millis(at_ms).saturating_sub(clock::now())).await;
-        Box::pin(inject(clients, (index, fault), spec.rng(RNG_STREAM + index as u64))).await
+        Box::pin(inject(clients, index, fault, spec.rng(RNG_STREAM + index as u64))).await
     };
     join_all(due.map(inject_when_due)).await;
 }
 
-async fn inject(clients: &Clients, (index, planned): (usize, ClientFault), mut rng: StdRng) -> Option<()> {
+async fn inject(clients: &Clients, index: usize, planned: ClientFault, mut rng: StdRng) -> Option<()> {
     if clients.run_state.rollout() != Rollout::Finalized {
         return None;
     }
@@ -56,7 +56,7 @@ async fn inject(clients: &Clients, (index, planned): (usize, ClientFault), mut r
     let disturb = async {
         if absent.is_none() {
             sleep(amount).await;
-            interrupt(clients, (&account, &transfer), (planned.fault, side), (status.attempt, node)).await?;
+            interrupt(clients, &account, &transfer, planned.fault, side, status.attempt, node).await?;
         }
         clients.run_state.count_fault(planned.fault);
         Some(())
@@ -73,9 +73,12 @@ async fn inject(clients: &Clients, (index, planned): (usize, ClientFault), mut r
 /// Makes the call that a one-off fault consists of. Returns `None` unless it succeeded.
 async fn interrupt(
     clients: &Clients,
-    (account, transfer): (&TestAccount, &Transfer<'_>),
-    (fault, side): (Fault, Side),
-    (attempt, node): (u64, usize),
+    account: &TestAccount,
+    transfer: &Transfer<'_>,
+    fault: Fault,
+    side: Side,
+    attempt: u64,
+    node: usize,
 ) -> Option<()> {
     let (actor, route, request) = (account.actor("user"), Route::write(node), request_id(&clients.env));
     let (companion, device) = (transfer.device(Side::Companion), transfer.device(side));

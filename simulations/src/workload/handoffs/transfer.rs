@@ -89,10 +89,10 @@ impl<'a> Transfer<'a> {
         let (actor, rollout) = (self.account.actor("source"), self.clients.run_state.rollout());
         let route = Route::write(rng.random_range(0..self.clients.node_count()));
         let begin = async |caller: RecordingClient<'_>| {
-            caller.begin_handoff(&source, &self.companion.session, (self.chunks, self.limits), request).await
+            caller.begin_handoff(&source, &self.companion.session, self.chunks, self.limits, request).await
         };
         let reply = self.clients.retry(&actor, route, begin).await;
-        check_gated(&self.clients.run_state, ("BeginHandoff", rollout), &reply);
+        check_gated(&self.clients.run_state, "BeginHandoff", rollout, &reply);
         reply.ok().filter(|status| status.state == HandoffState::Transferring)
     }
 
@@ -117,7 +117,7 @@ impl<'a> Transfer<'a> {
                 must_resume = true;
             }
             let caller = self.clients.recording(node, &actor);
-            match self.call(caller, (side, must_resume), &status).await {
+            match self.call(caller, side, must_resume, &status).await {
                 Ok(None) => must_resume = false,
                 Ok(Some(latest)) if (latest.state, latest.attempt) != (HandoffState::Transferring, status.attempt) => {
                     return Some(latest.state);
@@ -137,7 +137,8 @@ impl<'a> Transfer<'a> {
     async fn call(
         &self,
         caller: RecordingClient<'_>,
-        (side, resumes): (Side, bool),
+        side: Side,
+        resumes: bool,
         status: &HandoffStatus,
     ) -> Result<Option<HandoffStatus>, Error> {
         let (device, request) = (self.device(side), request_id(&self.clients.env));
@@ -150,7 +151,7 @@ impl<'a> Transfer<'a> {
         let latest = match side {
             Side::Source => caller.handoff_heartbeat(&device, target, sent, request).await,
             Side::Companion if status.chunks_acked < status.chunks_sent => {
-                caller.ack_chunks(&device, (status.attempt, status.chunks_sent), request).await
+                caller.ack_chunks(&device, status.attempt, status.chunks_sent, request).await
             }
             Side::Companion => caller.handoff_heartbeat(&device, target, 0, request).await,
         };

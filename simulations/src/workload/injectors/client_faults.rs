@@ -41,7 +41,7 @@ impl SimAccount {
             Fault::SlowReader => self.read_slowly(at, Duration::from_millis(client_fault.amount)).await,
             Fault::StreamFlood => self.flood_streams(at, client_fault.amount).await,
             Fault::StrangerCodes => {
-                Box::pin(self.request_strangers_codes((index, client_fault.amount), at)).await.is_some()
+                Box::pin(self.request_strangers_codes(index, client_fault.amount, at)).await.is_some()
             }
             Fault::HotAccount => {
                 self.make_hot(client_fault);

@@ -17,7 +17,7 @@ const ATTACH_DELAY: Duration = Duration::from_millis(500);
 impl SimAccount {
     /// Registers an account, whose owner opens a code ticket and mistypes once. That mismatch shows the checker that
     /// the code has reached the account. Then `count` strangers request codes, and the owner types the right one.
-    pub(super) async fn request_strangers_codes(&self, (index, count): (usize, u64), node: usize) -> Option<()> {
+    pub(super) async fn request_strangers_codes(&self, index: usize, count: u64, node: usize) -> Option<()> {
         // At cluster version 1 the latest code does displace the others.
         if self.clients.run_state.rollout() != Rollout::Finalized {
             return None;
@@ -37,7 +37,7 @@ impl SimAccount {
         let (primary, request) = (owner.primary(), request_id(&self.clients.env));
         let actor = Actor::new(format!("{} is typed", displayed.name));
         let typed = self.clients.retry(&actor, Route::write(node + 1), async |caller| {
-            caller.scan_code_of(&primary, (&displayed.code, &displayed.ticket), request).await
+            caller.scan_code_of(&primary, &displayed.code, &displayed.ticket, request).await
         });
         typed.await.ok().map(drop)
     }

@@ -23,13 +23,13 @@ pub struct DisplayedCode {
 impl SimAccount {
     /// Links a companion by code, typed after `delay` and `wrong_tries` wrong codes. Five wrong codes lock the ticket.
     /// The companion cancels a ticket that does not link, so that later codes can only be meant for the next one.
-    pub async fn link_by_code(&self, actor: &Actor, (delay, wrong_tries): (Duration, usize), options: &LinkOptions) {
+    pub async fn link_by_code(&self, actor: &Actor, delay: Duration, wrong_tries: usize, options: &LinkOptions) {
         let Some(displayed) = self.open_code(options.companion_at).await else { return };
         let (name, device, ticket) = (displayed.name.clone(), displayed.device.clone(), displayed.ticket);
         tokio::time::sleep(delay).await;
         self.mistype(&displayed, wrong_tries, options.primary_at).await;
         if let Some((signer, key)) = self.type_code(actor, (&displayed.code, false), options.primary_at).await {
-            let signed = self.sign_with_number(displayed, signer, (key, options));
+            let signed = self.sign_with_number(displayed, signer, key, options);
             if self.finish(actor, &signed, options).await.is_some() {
                 return;
             }
@@ -55,7 +55,7 @@ impl SimAccount {
         let requester = Requester { device: device_info("desktop", &name), location: "somewhere".into() };
         let (request, actor) = (request_id(&clients.env), Actor::new(&name));
         let result = clients.retry(&actor, Route::write(node), async |caller| {
-            caller.open_code(&device, (&self.account, &requester), request).await
+            caller.open_code(&device, &self.account, &requester, request).await
         });
         let reply = result.await.ok()?;
         let (ticket, code) = (TicketId::from_slice(&reply.ticket)?, Code::parse(&reply.code)?);
@@ -91,7 +91,8 @@ impl SimAccount {
         &self,
         displayed: DisplayedCode,
         signer: LinkedDevice,
-        (device_key, options): (PublicKey, &LinkOptions),
+        device_key: PublicKey,
+        options: &LinkOptions,
     ) -> SignedApproval {
         let DisplayedCode { name, device, ticket, .. } = displayed;
         let (request, replaces) = (request_id(&self.clients.env), options.replaces);

@@ -17,7 +17,7 @@ use rand::rngs::StdRng;
 const SESSIONS: usize = 4;
 
 /// Imports the account `name`, pins a companion, attacks it from a sibling, and finally unpins and unlinks it.
-pub async fn attack_pin((driver, nodes): (&Arc<Driver>, usize), name: &str, rng: &mut StdRng) -> Option<()> {
+pub async fn attack_pin(driver: &Arc<Driver>, nodes: usize, name: &str, rng: &mut StdRng) -> Option<()> {
     let (node, home) = (rng.random_range(0..nodes), rng.random_range(0..driver.regions.len()));
     let route = Route::write(node);
     let [primary, sibling, pinned, _] = import(driver, name, home, route).await?;

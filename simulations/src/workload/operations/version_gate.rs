@@ -18,13 +18,13 @@ impl SimAccount {
         let open = self
             .clients
             .retry(&actor, Route::write(node), async |caller| caller.open(&device, &requester, request).await);
-        check_gated(&self.clients.run_state, ("OpenTicket with a P-256 key", Rollout::Mixed), &open.await);
+        check_gated(&self.clients.run_state, "OpenTicket with a P-256 key", Rollout::Mixed, &open.await);
     }
 }
 
 /// Checks the reply to a request that was sent during `rollout`. In a mixed cluster it is a refusal that names the next
 /// step, and in a finalized one it is not.
-pub fn check_gated<T>(run_state: &RunState, (what, rollout): (&str, Rollout), reply: &Reply<T>) {
+pub fn check_gated<T>(run_state: &RunState, what: &str, rollout: Rollout, reply: &Reply<T>) {
     let names_step = |error: &Error| error.to_string().contains("kindred ctl upgrade finalize");
     let problem = match (rollout, reply) {
         _ if run_state.rollout() != rollout => return,

@@ -83,12 +83,12 @@ pub const ALL: &[FaultRate] = &[
 ];
 
 /// Draws one event. Faults that destroy data hit only `victim`, so that a majority keeps the data.
-pub fn draw_event(fault: Fault, (victim, bounds): (usize, PlanBounds), rng: &mut StdRng) -> Option<Event> {
+pub fn draw_event(fault: Fault, victim: usize, bounds: PlanBounds, rng: &mut StdRng) -> Option<Event> {
     if fault.is_client_fault() {
         return Some(Event::Clients(client_fault(fault, bounds, rng)));
     }
     network_fault(fault, bounds, rng)
-        .or_else(|| machine_fault(fault, (victim, bounds), rng))
+        .or_else(|| machine_fault(fault, victim, bounds, rng))
         .or_else(|| clock_fault(fault, bounds, rng))
         .map(Event::World)
 }
@@ -140,7 +140,7 @@ fn network_fault(fault: Fault, bounds: PlanBounds, rng: &mut StdRng) -> Option<I
     })
 }
 
-fn machine_fault(fault: Fault, (victim, bounds): (usize, PlanBounds), rng: &mut StdRng) -> Option<Injection> {
+fn machine_fault(fault: Fault, victim: usize, bounds: PlanBounds, rng: &mut StdRng) -> Option<Injection> {
     let nodes = shuffled_nodes(bounds, rng);
     let node = *nodes.first()?;
     // Usually short; sometimes so long that the missed log entries are purged.

@@ -139,7 +139,7 @@ pub fn draw(seed: u64, bounds: PlanBounds) -> Vec<PlannedFault> {
         }
         for _ in 0..events {
             let at_ms = kind_rng.random_range(bounds.from_ms..bounds.until_ms.max(bounds.from_ms + 1));
-            let event = kinds::draw_event(kind.fault, (victim, bounds), &mut kind_rng);
+            let event = kinds::draw_event(kind.fault, victim, bounds, &mut kind_rng);
             plan.extend(event.map(|event| PlannedFault { index: 0, at_ms, event }));
         }
     }

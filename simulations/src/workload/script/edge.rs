@@ -37,7 +37,7 @@ impl ScriptRunner<'_> {
             return status(result.await);
         }
         if step.verb == Verb::Edge {
-            return self.gateway_verdict(sim_account, (session, &token), step).await;
+            return self.gateway_verdict(sim_account, session, &token, step).await;
         }
         let gateway = step.by.clone().unwrap_or_else(|| DEFAULT_GATEWAY.into());
         let connection_key = (key, gateway.clone());
@@ -61,7 +61,8 @@ impl ScriptRunner<'_> {
     async fn gateway_verdict(
         &self,
         sim_account: &SimAccount,
-        (session, token): (SessionId, &Token),
+        session: SessionId,
+        token: &Token,
         step: &Step,
     ) -> String {
         let mut last = String::new();

@@ -25,7 +25,7 @@ impl ScriptRunner<'_> {
             Verb::WatchHandoff => return self.watch_handoff(&companion, step).await,
             Verb::Heartbeat => {
                 let sides = if step.by.is_some() { vec![&signer] } else { vec![&signer, &companion] };
-                let heartbeats = sides.into_iter().map(|side| self.send_heartbeats(side, (&companion, attempt), step));
+                let heartbeats = sides.into_iter().map(|side| self.send_heartbeats(side, &companion, attempt, step));
                 return join_all(heartbeats).await.pop().unwrap_or_default();
             }
             Verb::ResumeHandoffs => {
@@ -37,9 +37,9 @@ impl ScriptRunner<'_> {
                     (step.for_ms > 0).then(|| HandoffLimits { total_ms: step.for_ms, ..HandoffLimits::default() });
                 let call = async |caller: RecordingClient<'_>| match verb {
                     Verb::BeginHandoff => {
-                        caller.begin_handoff(&signer, &companion.session, (chunks.max(1), limits), request).await
+                        caller.begin_handoff(&signer, &companion.session, chunks.max(1), limits, request).await
                     }
-                    Verb::AckChunks => caller.ack_chunks(&companion, (attempt, chunks), request).await,
+                    Verb::AckChunks => caller.ack_chunks(&companion, attempt, chunks, request).await,
                     Verb::SkipHandoff => caller.skip_handoff(&companion, request).await,
                     _ => caller.fail_handoff(&signer, target, request).await,
                 };
@@ -56,7 +56,8 @@ impl ScriptRunner<'_> {
     async fn send_heartbeats(
         &self,
         side: &LinkedDevice,
-        (companion, attempt): (&LinkedDevice, u64),
+        companion: &LinkedDevice,
+        attempt: u64,
         step: &Step,
     ) -> String {
         let until = Instant::now() + Duration::from_millis(step.for_ms);

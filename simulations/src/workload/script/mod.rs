@@ -301,7 +301,7 @@ impl ScriptRunner<'_> {
         let Some((signer, key)) = sim_account.type_code(actor, (&displayed.code, false), step.through).await else {
             return "REFUSED".into();
         };
-        let signed = sim_account.sign_with_number(displayed, signer, (key, options));
+        let signed = sim_account.sign_with_number(displayed, signer, key, options);
         match sim_account.finish(actor, &signed, options).await {
             Some(receipt) => {
                 self.record_link(sim_account, step, &signed, &receipt);

@@ -136,7 +136,7 @@ impl World {
 
     /// The registry on the node's disk, and the applied index of its shard.
     fn stored_registry(&self, node: usize) -> Option<(u64, Registry)> {
-        let (disk, shard) = (self.disk(node)?, *self.map.directory.first()?);
+        let (disk, shard) = (self.disk(node)?, self.map.metadata_shard()?);
         let (generation, applied) = position(disk.as_ref(), shard)?;
         match StateView::new(disk.as_ref(), shard, generation).get(&Key::Registry).ok()?? {
             Record::Registry(registry) => Some((applied, registry)),

@@ -28,11 +28,11 @@ impl World {
         let mut by_home = BTreeMap::<Home, Vec<&Assignment>>::new();
         for (shard, home) in shards {
             let in_shard = |problem: String| format!("shard {shard} {problem}");
-            let is_metadata = self.map.directory.first() == Some(&shard);
+            let is_metadata = self.map.metadata_shard() == Some(shard);
             match registry.assignments.get(&shard) {
                 Some(_) if is_metadata => return Err("the metadata shard has an assignment".into()),
                 Some(assignment) => {
-                    check_policy(registry, (shard, home), assignment).map_err(in_shard)?;
+                    check_policy(registry, shard, home, assignment).map_err(in_shard)?;
                     self.check_roles(shard, assignment).map_err(in_shard)?;
                     by_home.entry(home).or_default().push(assignment);
                 }
@@ -92,7 +92,7 @@ fn eligible(registry: &Registry, home: Home) -> BTreeMap<&String, &Site> {
 }
 
 /// The assignment has the voters and learners that the region's policies ask for, in as many failure domains as it can.
-fn check_policy(registry: &Registry, (shard, home): (ShardId, Home), assignment: &Assignment) -> Verdict {
+fn check_policy(registry: &Registry, shard: ShardId, home: Home, assignment: &Assignment) -> Verdict {
     let (nodes, policy) = (eligible(registry, home), registry.policy(home));
     if let Some(name) = assignment.nodes().find(|name| !nodes.contains_key(name)) {
         return Err(format!("is assigned to {name}, which is not active or is outside its confined region"));

@@ -26,7 +26,7 @@ pub(super) fn step(before: &AppliedState, after: &AppliedState) -> Vec<String> {
     let removed: BTreeSet<&str> = old.difference(&new).copied().collect();
     let known: BTreeMap<&str, &Tombstone> = before.tombstones.iter().map(|t| (t.session.as_str(), t)).collect();
     let fresh: Vec<&Tombstone> = after.tombstones.iter().filter(|t| !known.contains_key(t.session.as_str())).collect();
-    problems.extend(tombstones(&known, &fresh, (before, after), &removed));
+    problems.extend(tombstones(&known, &fresh, before, after, &removed));
     problems.extend(siblings(before, after));
     problems.extend(version(before, after, &added, &fresh));
     if !after.has_unknown_commands {
@@ -70,7 +70,8 @@ fn well_formed(applied: &AppliedState) -> Vec<String> {
 fn tombstones(
     known: &BTreeMap<&str, &Tombstone>,
     fresh: &[&Tombstone],
-    (before, after): (&AppliedState, &AppliedState),
+    before: &AppliedState,
+    after: &AppliedState,
     removed: &BTreeSet<&str>,
 ) -> Vec<String> {
     let mut problems = Vec::new();

@@ -15,8 +15,8 @@ impl HistoryBuilder {
         let mut history = Self::default();
         let primary = Answer { session: Some("s1".into()), seq: Some(1), set_version: Some(1), ..Answer::default() };
         history.ok("phone", Operation::Register { account: "a".into(), device_key: "k1".into() }, primary);
-        history.link(("t2", "k2"), "s2", 2, &["s1", "s2"]);
-        history.link(("t3", "k3"), "s3", 3, &["s1", "s2", "s3"]);
+        history.link("t2", "k2", "s2", 2, &["s1", "s2"]);
+        history.link("t3", "k3", "s3", 3, &["s1", "s2", "s3"]);
         history
     }
 
@@ -113,13 +113,13 @@ impl HistoryBuilder {
         self.ok(client, Operation::Open { device_key: key.into() }, answer);
     }
 
-    pub(crate) fn link(&mut self, (ticket, key): (&str, &str), session: &str, version: u64, after: &[&str]) {
+    pub(crate) fn link(&mut self, ticket: &str, key: &str, session: &str, version: u64, after: &[&str]) {
         self.ok("phone", Self::approve(ticket, key), Self::linked(session, version, after));
     }
 
     /// Adds `s4` to the base set by ticket `t4`, at version 4.
     pub(crate) fn link_s4(&mut self, key: &str) {
-        self.link(("t4", key), "s4", 4, &["s1", "s2", "s3", "s4"]);
+        self.link("t4", key, "s4", 4, &["s1", "s2", "s3", "s4"]);
     }
 
     /// Links `s4` in place of `s2`, at version 4.

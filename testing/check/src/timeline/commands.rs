@@ -62,14 +62,14 @@ impl<'a> Commands<'a> {
             Operation::Unlink { session: named, .. } => named == session,
             Operation::Approve { replaces: Some(named), .. } => named == session,
             Operation::UnlinkOthers { account, keep, set_version, request } => {
-                keep != session && self.is_in_scope(request, *set_version, account, (session, origin))
+                keep != session && self.is_in_scope(request, *set_version, account, session, origin)
             }
             Operation::ReplacePrimary { ends: Some(named), .. } => named.iter().any(|named| named == session),
             Operation::ReplacePrimary { account, keep_companions, request, .. } => {
                 let is_ended = !keep_companions || origin.is_none_or(|origin| origin.is_primary);
-                is_ended && self.is_in_scope(request, None, account, (session, origin))
+                is_ended && self.is_in_scope(request, None, account, session, origin)
             }
-            Operation::Delete { account, request } => self.is_in_scope(request, None, account, (session, origin)),
+            Operation::Delete { account, request } => self.is_in_scope(request, None, account, session, origin),
             _ => false,
         }
     }
@@ -80,7 +80,8 @@ impl<'a> Commands<'a> {
         request: &str,
         set_version: Option<u64>,
         account: &str,
-        (session, origin): (&str, Option<&SessionOrigin<'_>>),
+        session: &str,
+        origin: Option<&SessionOrigin<'_>>,
     ) -> bool {
         let known = self.0.get(request);
         if let Some(ended) = known.and_then(|known| known.ended.as_ref()) {

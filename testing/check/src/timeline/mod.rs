@@ -418,7 +418,7 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.unanswered("phone", HistoryBuilder::unlink_others("s1", "r9", None));
         history.end_others();
-        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
+        history.link("t4", "k4", "s4", 5, &["s1", "s4"]);
         let timeline = Timeline::new(&history.events).unwrap();
         assert_eq!(timeline.named_from("a", "s4"), Position::MAX, "linked after the command");
         assert_eq!(timeline.named_from("a", "s2"), timeline.operations[3].call);

@@ -64,7 +64,9 @@ impl OpenSslDevice {
     /// Sends a call until it succeeds, each time with a new signature and the latest nonce.
     async fn call<T>(
         &self,
-        (method, request, arguments): (&str, u8, Digest),
+        method: &str,
+        request: u8,
+        arguments: Digest,
         send: impl AsyncFn(Channel, Option<session::DeviceProof>) -> Result<Response<T>, Status>,
     ) -> T {
         let (account, session) = self.caller.clone();
@@ -90,7 +92,7 @@ impl OpenSslDevice {
             let request = RegisterRequest { proof, account, device_key, ..Default::default() };
             AccountClient::new(channel).register(request).await
         };
-        self.caller.1 = SessionId::from_slice(&self.call((METHOD_REGISTER, 1, hash), send).await.session);
+        self.caller.1 = SessionId::from_slice(&self.call(METHOD_REGISTER, 1, hash, send).await.session);
     }
 
     async fn open(&self) -> Qr {
@@ -99,7 +101,7 @@ impl OpenSslDevice {
             let request = pairing::OpenTicketRequest { proof, device_key: self.point(), ..Default::default() };
             PairingClient::new(channel).open_ticket(request).await
         };
-        Qr::parse(&self.call((METHOD_OPEN, 2, hash), send).await.qr_payload).unwrap()
+        Qr::parse(&self.call(METHOD_OPEN, 2, hash, send).await.qr_payload).unwrap()
     }
 
     async fn scan(&self, qr: &Qr) -> Approval {
@@ -107,7 +109,7 @@ impl OpenSslDevice {
             let request = pairing::ScanTicketRequest { proof, reference: raw(&qr.reference), ..Default::default() };
             PairingClient::new(channel).scan_ticket(request).await
         };
-        let scanned = self.call((METHOD_SCAN, 3, request_hash::scan(&qr.reference)), send).await;
+        let scanned = self.call(METHOD_SCAN, 3, request_hash::scan(&qr.reference), send).await;
         Approval {
             kind: ApprovalKind::Link,
             account: self.caller.0.clone().unwrap(),
@@ -129,7 +131,7 @@ impl OpenSslDevice {
             PairingClient::new(channel).approve_ticket(request).await
         };
         let hash = request_hash::approve_by(KeyType::P256, approval, None);
-        self.call((METHOD_APPROVE, 4, hash), send).await.receipt.unwrap()
+        self.call(METHOD_APPROVE, 4, hash, send).await.receipt.unwrap()
     }
 }
 
@@ -159,8 +161,7 @@ async fn p256_signatures_by_openssl_link_a_device() {
         let send = async |channel, proof| {
             SessionClient::new(channel).renew_token(session::RenewTokenRequest { proof, ..Default::default() }).await
         };
-        let renewed =
-            laptop.call((METHOD_RENEW, 5, request_hash::renew(&account, &session, "kindred-edge")), send).await;
+        let renewed = laptop.call(METHOD_RENEW, 5, request_hash::renew(&account, &session, "kindred-edge"), send).await;
         let (token, holder) = (renewed.token.unwrap().jwt, laptop.point());
         let reply = client.validate(session::ValidateRequest { token, holder, ..Default::default() }).await.unwrap();
         assert!(matches!(reply.verdict, Some(session::validate_reply::Verdict::Valid(_))), "{reply:?}");

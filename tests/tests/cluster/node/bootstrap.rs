@@ -14,7 +14,7 @@ const BOOTSTRAPPED: &str = "bootstrapping a new cluster";
 fn prepare(names: &[&str], peers: usize) -> CustomCluster {
     let cluster = CustomCluster::new(names);
     cluster.succeed("certificates --layout kubernetes --out tls");
-    (0..names.len()).for_each(|node| cluster.configure(node, (peers, "manual"), "directory = 'tls/node'"));
+    (0..names.len()).for_each(|node| cluster.configure(node, peers, "manual", "directory = 'tls/node'"));
     cluster
 }
 
@@ -120,7 +120,7 @@ async fn first_nodes_that_lose_their_data_do_not_form_a_second_cluster() {
         // Once it is among the peers, a request has no effect either.
         for node in 0..2 {
             cluster.nodes[node].kill();
-            cluster.configure(node, (3, "manual"), "directory = 'tls/node'");
+            cluster.configure(node, 3, "manual", "directory = 'tls/node'");
             cluster.nodes[node].spawn().unwrap();
         }
         wait_unready(&cluster.nodes[0].operations, "node c").await;
@@ -134,7 +134,7 @@ async fn first_nodes_that_lose_their_data_do_not_form_a_second_cluster() {
         // A reachable survivor brings empty nodes back even if they do not list it.
         (0..2).for_each(|node| wipe(&mut cluster, node));
         for node in 0..2 {
-            cluster.configure(node, (2, "manual"), "directory = 'tls/node'");
+            cluster.configure(node, 2, "manual", "directory = 'tls/node'");
             cluster.nodes[node].spawn().unwrap();
         }
         for node in 0..2 {

@@ -99,7 +99,7 @@ fn roles(identity: impl Fn(&str) -> String) -> String {
 
 /// Starts one node from the directories `node`, `gateway` and `operator`, and checks what each role may do.
 async fn check_roles(cluster: &mut CustomCluster, identity: impl Fn(&str) -> String) {
-    cluster.configure(0, (1, "manual"), &format!("directory = 'node'\n{}", roles(&identity)));
+    cluster.configure(0, 1, "manual", &format!("directory = 'node'\n{}", roles(&identity)));
     cluster.nodes[0].spawn().unwrap();
     let (node, address) = (identity("node"), &cluster.nodes[0].gateway);
     let flags = |role: &str| {
@@ -174,7 +174,7 @@ async fn refusals_name_the_identities_and_the_setting() {
         let mut cluster = CustomCluster::new(&["a"]);
         let root = cluster.root().to_owned();
         create_authority(&root);
-        cluster.configure(0, (1, "window"), &format!("directory = 'node'\n{}", roles(|role| SPIRE.identity(role))));
+        cluster.configure(0, 1, "window", &format!("directory = 'node'\n{}", roles(|role| SPIRE.identity(role))));
         for (shape, role, parts) in [
             (SPIRE, "other", ["spiffe://example.org/kindred/other, kindred.example.org matches no role", "tls.roles"]),
             (SPIRE, "gateway", ["which is gateway", "tls.roles.node"]),
@@ -225,7 +225,7 @@ async fn a_cluster_moves_between_forms_of_certificate() {
             SPIRE.issue(&root, &format!("node/{name}"), &format!("mapped-{name}"));
             mount(&cluster, name, &format!("built-in-{name}"));
             let tls = format!("directory = '{name}/tls'\ntrust_domain = 'prod'\nroles = {{ node = '{patterns}' }}");
-            cluster.configure(node, (3, "window"), &tls);
+            cluster.configure(node, 3, "window", &tls);
             cluster.nodes[node].spawn().unwrap();
         }
         cluster.wait_ready().await;

@@ -17,7 +17,8 @@ type TestAccount = (LinkedDevice, Vec<SessionId>);
 /// Links companions round-robin while the `ctl` command runs. Returns the slot count of each shard that it reports.
 async fn link_during(
     cluster: &Cluster,
-    (users, all): (&TestUsers, &mut [TestAccount]),
+    users: &TestUsers,
+    all: &mut [TestAccount],
     args: &[&str],
 ) -> Vec<(Value, Value)> {
     let (client, command) = (cluster.client(&[0, 1, 2]).unwrap(), ctl(cluster, args));
@@ -45,7 +46,7 @@ async fn split_and_merge_under_load_survive_restart() {
         let steps: [(&[&str], _); 2] =
             [(&["shard", "split", "100"], 512), (&["shard", "merge", "10000", "--into", "100"], 0)];
         for (args, slots) in steps {
-            let shards = link_during(&cluster, (&users, &mut all), args).await;
+            let shards = link_during(&cluster, &users, &mut all, args).await;
             assert_eq!(shards, [(100.into(), (1_024 - slots).into()), (10_000.into(), slots.into())]);
             cluster.kill_all();
             restart_all(&mut cluster).await;

@@ -73,13 +73,14 @@ impl Harness<'_> {
     fn generate_account(&self, number: usize, shape: AccountShape) -> anyhow::Result<(AccountBundle, TestAccount)> {
         let (env, home) = (self.fixtures.env, number % self.fixtures.homes);
         let account = AccountId::new(&env.random::<16>()).context("account id")?;
-        self.build_account((account, home), shape, |_| (self.fixtures.device(), SessionId(env.random())))
+        self.build_account(account, home, shape, |_| (self.fixtures.device(), SessionId(env.random())))
     }
 
     /// Builds an account's bundle. `session` returns the device and session id for a sequence number, counted from 1.
     pub(crate) fn build_account(
         &self,
-        (account, home): (AccountId, usize),
+        account: AccountId,
+        home: usize,
         shape: AccountShape,
         session: impl Fn(u64) -> (Device, SessionId),
     ) -> anyhow::Result<(AccountBundle, TestAccount)> {

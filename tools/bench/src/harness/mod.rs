@@ -139,17 +139,18 @@ impl<'a> Harness<'a> {
         shards_per_region: u32,
     ) -> anyhow::Result<Self> {
         let admission = Admission { enabled: false, ..Admission::default() };
-        Self::start_with(env, (local, name), (homes, shards_per_region), admission).await
+        Self::start_with(env, local, name, homes, shards_per_region, admission).await
     }
 
     pub(super) async fn start_with(
         env: &'a Env,
-        (local, name): (&ClusterArgs, &str),
-        (homes, shards_per_region): (u32, u32),
+        local: &ClusterArgs,
+        name: &str,
+        homes: u32,
+        shards_per_region: u32,
         admission: Admission,
     ) -> anyhow::Result<Self> {
-        let harness =
-            Self::launch(env, (local, name), (Layout::ThreeRegions, homes, shards_per_region), admission).await?;
+        let harness = Self::launch(env, local, name, Layout::ThreeRegions, homes, shards_per_region, admission).await?;
         harness.wait_for_home_leaders().await?;
         Ok(harness)
     }
@@ -158,18 +159,22 @@ impl<'a> Harness<'a> {
     /// index of the node to call.
     pub(super) async fn start_in_one_region(
         env: &'a Env,
-        (local, name): (&ClusterArgs, &str),
+        local: &ClusterArgs,
+        name: &str,
         nodes: usize,
         shards: u32,
     ) -> anyhow::Result<Self> {
         let admission = Admission { enabled: false, ..Admission::default() };
-        Self::launch(env, (local, name), (Layout::OneRegion { nodes, started: nodes }, 1, shards), admission).await
+        Self::launch(env, local, name, Layout::OneRegion { nodes, started: nodes }, 1, shards, admission).await
     }
 
     async fn launch(
         env: &'a Env,
-        (local, name): (&ClusterArgs, &str),
-        (layout, homes, shards_per_region): (Layout, u32, u32),
+        local: &ClusterArgs,
+        name: &str,
+        layout: Layout,
+        homes: u32,
+        shards_per_region: u32,
         admission: Admission,
     ) -> anyhow::Result<Self> {
         let data = local.data.as_ref().map(|dir| dir.join(name));

@@ -83,7 +83,7 @@ async fn measure(args: &Args, env: &Env, cpus: &CpuSplit, mode: Mode) -> anyhow:
     // The nodes inherit this thread's affinity.
     cpus.enter_cluster()?;
     let name = format!("overload-{mode:?}").to_lowercase();
-    let mut harness = Harness::start_with(env, (&args.local, &name), (3, 1), admission).await?;
+    let mut harness = Harness::start_with(env, &args.local, &name, 3, 1, admission).await?;
     cpus.enter_generator()?;
     let users = Users::new(&harness)?;
     let capacity_before = users.capacity(args.local.batch_size()).await?;

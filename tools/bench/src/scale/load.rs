@@ -76,7 +76,7 @@ impl Load {
                 let session = number * self.sessions + seq - 1;
                 (self.keys[(session % KEYS) as usize].clone(), session_id(session))
             };
-            anyhow::Ok(harness.build_account((account_id(number)?, 0), shape, session)?.0)
+            anyhow::Ok(harness.build_account(account_id(number)?, 0, shape, session)?.0)
         };
         let bar = progress((accounts.end - accounts.start) as usize, "accounts");
         let export_id = harness.fixtures.env.random::<16>();
@@ -119,14 +119,16 @@ impl Load {
     pub(super) async fn validate(
         &self,
         harness: &Harness<'_>,
-        (accounts, level): (u64, Level),
-        (pace, time): (&Pace, Duration),
+        accounts: u64,
+        level: Level,
+        pace: &Pace,
+        time: Duration,
     ) -> anyhow::Result<CallStats> {
         let picker = KeyPicker::new((accounts * self.sessions) as usize, 0.0, level as u64)?;
         let (picker, turn) = (RefCell::new(picker), Cell::new(0));
         let next = || Some((turn.replace(turn.get() + 1), picker.borrow_mut().pick() as u64));
         let call = async |worker: usize, (turn, session): (usize, u64)| {
-            self.validate_one(harness, (worker, turn % harness.cluster.nodes.len()), session, level).await
+            self.validate_one(harness, worker, turn % harness.cluster.nodes.len(), session, level).await
         };
         drive(pace, RunLength::Time(time), next, call).await
     }
@@ -134,7 +136,8 @@ impl Load {
     pub(super) async fn validate_one(
         &self,
         harness: &Harness<'_>,
-        (worker, node): (usize, usize),
+        worker: usize,
+        node: usize,
         session: u64,
         level: Level,
     ) -> CallResult {

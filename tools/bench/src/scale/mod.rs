@@ -170,7 +170,7 @@ async fn measure(args: &Args) -> anyhow::Result<Report> {
     let mut report = Report::new(args, &env)?;
     for nodes in &sizes {
         let grows = args.only.contains(&Section::Accounts) && Some(nodes) == sizes.last();
-        if let Err(error) = measure_cluster(args, &env, (*nodes, grows), &mut report).await {
+        if let Err(error) = measure_cluster(args, &env, *nodes, grows, &mut report).await {
             let failure = format!("{nodes} nodes: {error:#}");
             print_status(&failure);
             report.failures.push(failure);
@@ -181,12 +181,7 @@ async fn measure(args: &Args) -> anyhow::Result<Report> {
     Ok(report)
 }
 
-async fn measure_cluster(
-    args: &Args,
-    env: &Env,
-    (nodes, grows): (usize, bool),
-    report: &mut Report,
-) -> anyhow::Result<()> {
+async fn measure_cluster(args: &Args, env: &Env, nodes: usize, grows: bool, report: &mut Report) -> anyhow::Result<()> {
     let mut subject = Subject::start(args, env, nodes).await?;
     for accounts in [args.accounts].into_iter().chain(grows.then(|| args.large_accounts())) {
         report.stages.push(subject.measure(accounts.into()).await?);

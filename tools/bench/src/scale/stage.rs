@@ -69,7 +69,7 @@ impl<'a> Subject<'a> {
     pub(super) async fn start(args: &'a Args, env: &'a Env, nodes: usize) -> anyhow::Result<Self> {
         print_status(&format!("{nodes} nodes: starting"));
         let (started, name) = (Instant::now(), format!("scale-{nodes}"));
-        let harness = Harness::start_in_one_region(env, (&args.local, &name), nodes, args.shards).await?;
+        let harness = Harness::start_in_one_region(env, &args.local, &name, nodes, args.shards).await?;
         let load = Load::new(&harness, args.large_accounts().into(), args.sessions.into());
         let mut watch = BalanceWatch::new(harness.cluster.operator()?);
         watch.wait(nodes, BALANCE_TIMEOUT).await?;
@@ -111,7 +111,7 @@ impl<'a> Subject<'a> {
         for (level, cost) in [(Level::Linearizable, &mut stage.validation), (Level::Local, &mut stage.local_validation)]
         {
             let timers = NodeTimers::start(harness);
-            let stats = self.load.validate(harness, (accounts, level), (&args.closed_loop(), time)).await?;
+            let stats = self.load.validate(harness, accounts, level, &args.closed_loop(), time).await?;
             *cost = Cost::new(&stats, timers.stop());
             self.status(&format!("validations, {}: {cost}", level.as_str_name()));
         }
@@ -193,6 +193,6 @@ impl<'a> Subject<'a> {
 
     async fn is_serving(&self, node: usize) -> bool {
         self.harness.cluster.nodes[node].health(self.harness.net.clone()).await.is_ok()
-            && self.load.validate_one(&self.harness, (0, node), 0, Level::Linearizable).await.is_ok()
+            && self.load.validate_one(&self.harness, 0, node, 0, Level::Linearizable).await.is_ok()
     }
 }

@@ -38,7 +38,7 @@ impl Harness<'_> {
     /// Measures links through `ApproveTicket` on the node in each account's home region.
     pub(crate) async fn links(&self, origin: TicketOrigin, count: usize, pace: &Pace) -> anyhow::Result<Measurement> {
         let approve = async |worker: usize, item: &EncodedApproval| self.approve(worker, item).await;
-        self.run_batches((origin, count, pace), encode_approval, approve).await
+        self.run_batches(origin, count, pace, encode_approval, approve).await
     }
 
     /// Measures home-region links through the Rust client, which batches concurrent approvals.
@@ -52,12 +52,14 @@ impl Harness<'_> {
             self.live_sessions.borrow_mut().push(LiveSession { home: item.home, account, session: receipt.session });
             Ok(None)
         };
-        self.run_batches((TicketOrigin::HomeRegion, count, pace), |item| item, approve).await
+        self.run_batches(TicketOrigin::HomeRegion, count, pace, |item| item, approve).await
     }
 
     async fn run_batches<T>(
         &self,
-        (origin, count, pace): (TicketOrigin, usize, &Pace),
+        origin: TicketOrigin,
+        count: usize,
+        pace: &Pace,
         make: impl Fn(SignedApproval) -> T,
         approve: impl AsyncFn(usize, &T) -> CallResult,
     ) -> anyhow::Result<Measurement> {
@@ -188,7 +190,8 @@ fn submission(map: &ShardMap, item: SignedApproval) -> Option<(ShardId, Bytes)> 
     let command = Command::Approve { ticket, approval, envelope: envelope.to_vec(), number: None };
     let invocation = Invocation { request, policy_version: 0, principal, command };
     let (proof, timeout_ms) = (Some(proof), PROPOSE_TIMEOUT_MS);
-    let submission = Submission { invocation, proof, possession: None, reference: None, propose_within_ms: timeout_ms };
+    let submission =
+        Submission { envelope: invocation, proof, possession: None, reference: None, propose_within_ms: timeout_ms };
     Some((shard, encode_submission(&submission)))
 }
 

@@ -84,7 +84,7 @@ impl Harness<'_> {
             };
             let approvals: Vec<_> = signed.into_iter().map(encode_approval).collect();
             let started = Instant::now();
-            measurement.add(&self.mixed_batch((mix, remaining), pace, (&requests, &keys), &approvals).await?)?;
+            measurement.add(&self.mixed_batch(mix, remaining, pace, &requests, &keys, &approvals).await?)?;
             remaining = remaining.saturating_sub(started.elapsed());
         }
         Ok(measurement)
@@ -93,9 +93,11 @@ impl Harness<'_> {
     /// Runs the mix until the time is up or the approvals run out.
     async fn mixed_batch(
         &self,
-        (mix, duration): (Mix, Duration),
+        mix: Mix,
+        duration: Duration,
         pace: &Pace,
-        (requests, keys): (&[SessionRequests], &RefCell<KeyPicker>),
+        requests: &[SessionRequests],
+        keys: &RefCell<KeyPicker>,
         approvals: &[EncodedApproval],
     ) -> anyhow::Result<Measurement> {
         let bar = spinner("mixed calls");

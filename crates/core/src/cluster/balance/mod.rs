@@ -1,4 +1,4 @@
-//! Plans the assignment of shards to nodes (docs/design/placement.md). A plan depends only on the registry and on what
+//! Plans the assignment of shards to nodes (docs/design/sharding.md). A plan depends only on the registry and on what
 //! the shards' leaders report, so a new balancer continues where the last one stopped.
 //!
 //! **Invariant:** a move for the sake of balance keeps the shard's failure domains and lowers the sum of squared
@@ -58,7 +58,7 @@ impl Cluster<'_> {
         if !is_needed(self.registry, self.map) {
             return Vec::new();
         }
-        let homes = self.map.hosted().into_iter().filter(|(shard, _)| self.map.directory.first() != Some(shard));
+        let homes = self.map.hosted().into_iter().filter(|(shard, _)| self.map.metadata_shard() != Some(*shard));
         let mut draft = Draft { cluster: *self, homes: homes.collect(), next: self.registry.assignments.clone() };
         draft.next.retain(|shard, _| draft.homes.contains_key(shard) || *shard >= self.map.next_shard);
         draft.finish_copies();

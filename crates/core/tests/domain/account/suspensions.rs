@@ -104,7 +104,7 @@ impl World {
 
 fn submission(principal: Principal, command: Command, proof: DeviceProof) -> Submission {
     let invocation = invocation(proof.request, principal, command);
-    Submission { invocation, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 }
+    Submission { envelope: invocation, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 }
 }
 
 fn run_authentication(shard: &Shard, id: ShardId, submission: &Submission) -> Result<Invocation, CommitResult> {
@@ -156,10 +156,10 @@ fn foreign_nonce_is_accepted_only_for_forwarded_unlink() {
     let sent = world.forwarded_unlink(&world.suspended()[0]);
     let authenticate_home = |submission: &Submission| authenticated(&world.home, HOME, submission);
     let mut by_device = sent.clone();
-    by_device.invocation.principal = Principal::Key(public_key(1));
+    by_device.envelope.principal = Principal::Key(public_key(1));
     assert!(matches!(authenticate_home(&by_device), Err(Rejection::NonceStale { .. })));
     let mut another = sent.clone();
-    another.invocation.command = unlink(&world.id, world.tablet.id);
+    another.envelope.command = unlink(&world.id, world.tablet.id);
     assert_eq!(authenticate_home(&another), Err(Rejection::ProofInvalid), "it names another session");
     let mut forged = sent;
     forged.proof.as_mut().unwrap().signature.0[5] ^= 1;

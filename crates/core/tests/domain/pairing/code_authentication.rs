@@ -52,7 +52,13 @@ impl Fixture {
         let mut proof = DeviceProof { account, session, request, auth_epoch: 1, nonce, signature: Signature([0; 64]) };
         proof.signature = signature(by, &proof_bytes(&CLUSTER, method, &proof, &hash));
         let invocation = invocation(request, Principal::Key(key(0xAB)), command);
-        Submission { invocation, proof: Some(proof), possession: None, reference: typed, propose_within_ms: 5_000 }
+        Submission {
+            envelope: invocation,
+            proof: Some(proof),
+            possession: None,
+            reference: typed,
+            propose_within_ms: 5_000,
+        }
     }
 
     /// A code attempt in which the caller sets `is_correct` to `claimed`.
@@ -117,7 +123,7 @@ fn attempt_with_invalid_proof_is_not_counted() {
     let swapped =
         Submission { reference: Some(letters(&fixture.wrong_code())), ..fixture.attempt(1, 5, &fixture.code(), false) };
     assert_eq!(fixture.rejection(&swapped), Rejection::ProofInvalid);
-    let command = fixture.attempt(1, 5, &fixture.code(), false).invocation.command;
+    let command = fixture.attempt(1, 5, &fixture.code(), false).envelope.command;
     let elsewhere = fixture.signed(1, 5, &account(2), command, Some(letters(&fixture.code())));
     assert_eq!(fixture.rejection(&elsewhere), Rejection::ProofInvalid);
     for typed in [None, Some(b"BCDFGHJ".to_vec()), Some(b"bcdfghjk".to_vec())] {
@@ -192,7 +198,7 @@ fn code_survives_key_rotation_but_not_retirement() {
 #[test]
 fn code_ticket_rejects_a_ref() {
     let fixture = Fixture::new();
-    let Command::ScanCode { ticket, scan, .. } = fixture.attempt(1, 5, &fixture.code(), true).invocation.command else {
+    let Command::ScanCode { ticket, scan, .. } = fixture.attempt(1, 5, &fixture.code(), true).envelope.command else {
         panic!()
     };
     let reference = TICKET_KEY.reference(&ticket, 0);
@@ -226,7 +232,7 @@ fn approval_proof_covers_the_match_number() {
     assert!(fixture.authenticate(&valid).is_ok());
     for other in [None, MatchNumber::new((number.number() + 1) % 10_000)] {
         let mut changed = valid.clone();
-        changed.invocation.command = approve(other);
+        changed.envelope.command = approve(other);
         assert_eq!(fixture.rejection(&changed), Rejection::ProofInvalid);
     }
 }

@@ -123,7 +123,7 @@ fn measure(shard: &mut Shard, commands: Vec<Invocation>) -> (Vec<Key>, [Vec<Key>
     answer(&view, &TICKET_KEYS, 0, &Query::Account(account(1))).unwrap();
     for invocation in commands.iter().cloned() {
         let submission =
-            Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: 1 };
+            Submission { envelope: invocation, proof: None, possession: None, reference: None, propose_within_ms: 1 };
         assert!(examine(&view, &context(shard.now()), &submission).unwrap().is_ok());
     }
     let missed_by_authenticate = view.missed.take();

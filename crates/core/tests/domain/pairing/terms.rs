@@ -286,7 +286,16 @@ fn signed_open() -> (TicketId, Submission) {
     let mut proof = DeviceProof { account: None, session: None, request, auth_epoch: 0, nonce, signature: unsigned };
     proof.signature = signature(2, &proof_bytes(&CLUSTER, method, &proof, &hash));
     let invocation = invocation(request, Principal::Key(device_key), command);
-    (ticket, Submission { invocation, proof: Some(proof), possession: None, reference: None, propose_within_ms: 5_000 })
+    (
+        ticket,
+        Submission {
+            envelope: invocation,
+            proof: Some(proof),
+            possession: None,
+            reference: None,
+            propose_within_ms: 5_000,
+        },
+    )
 }
 
 #[test]

@@ -27,7 +27,7 @@ impl InvariantChecker {
     pub fn check(&mut self, before: &Memory, after: &Memory, limit: u32) {
         for account in accounts(after) {
             let old = accounts(before).find(|old| old.id == account.id);
-            self.check_account(old, account, (limit, after));
+            self.check_account(old, account, limit, after);
         }
         for account in accounts(before).filter(|a| !after.records.contains_key(&Key::Account(a.id.clone()))) {
             check_deleted(account, after);
@@ -47,7 +47,7 @@ impl InvariantChecker {
     }
 
     /// I5, and with it I1–I4, I8 and I20: the earlier state plus the changes equals the later state.
-    fn check_account(&mut self, old: Option<&Account>, account: &Account, (limit, after): (u32, &Memory)) {
+    fn check_account(&mut self, old: Option<&Account>, account: &Account, limit: u32, after: &Memory) {
         // An imported account starts with its own history.
         if old.is_none() && account.home_epoch > 1 {
             return self.check_installed(account, after);
@@ -68,7 +68,7 @@ impl InvariantChecker {
                 panic!("I5: change {version} is missing");
             };
             assert_eq!(change.version, version, "I5");
-            self.check_change(account, &mut live, change, (limit, after));
+            self.check_change(account, &mut live, change, limit, after);
             self.chain(account, change);
         }
         assert_eq!(live.len(), account.sessions.len(), "I1, I2, I5: the changes do not lead to the set");
@@ -119,7 +119,8 @@ impl InvariantChecker {
         account: &Account,
         live: &mut Vec<Session>,
         change: &SetChange,
-        (limit_before, after): (u32, &Memory),
+        limit_before: u32,
+        after: &Memory,
     ) {
         assert!(!(change.added.is_empty() && change.ended.is_empty()), "I5: empty change");
         assert!(change.added.len() <= 1, "I1: more than one session added");

@@ -309,7 +309,8 @@ pub fn session_principal(account: &Account, session: &Session) -> Principal {
     Principal::Session { session: session.id, key: session.device_key, auth_epoch: account.auth_epoch }
 }
 
-/// A valid approval for the device with `key(n)`. The signature is a placeholder, because only `authenticate` verifies it.
+/// A valid approval for the device with `key(n)`. The signature is a placeholder, because only `authenticate` verifies
+/// it.
 pub fn approval(account: &Account, approver: &Session, ticket: &TicketId, n: u8) -> Approval {
     Approval {
         kind: ApprovalKind::Link,

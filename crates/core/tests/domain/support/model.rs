@@ -193,7 +193,7 @@ impl Model {
             }
         }
         if let Some((scope, arguments)) = id {
-            self.store_reply(op, (scope, request), (arguments, reply.to_owned(), self.now));
+            self.store_reply(op, scope, request, (arguments, reply.to_owned(), self.now));
         }
         Ok(())
     }
@@ -205,7 +205,7 @@ impl Model {
         ticket.replies.get(&request).or(separate.filter(|_| ticket.has_other_replies))
     }
 
-    fn store_reply(&mut self, op: &Op, (scope, request): (String, u64), stored: (String, String, u64)) {
+    fn store_reply(&mut self, op: &Op, scope: String, request: u64, stored: (String, String, u64)) {
         if let Some(t) = op.ticket().filter(|_| crate::is_compact()) {
             let Some(ticket) = self.tickets.get_mut(&t) else { return };
             if !stored.1.starts_with("no ") && ticket.replies.len() < 4 {

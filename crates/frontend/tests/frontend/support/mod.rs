@@ -65,7 +65,7 @@ impl Entropy for FakeEnv {
 
 /// The public services, with token signing keys.
 pub fn routes(shards: Arc<dyn Shards>, failpoints: Arc<FailpointLog>, env: &Env) -> Services {
-    routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env, (true, Default::default()))
+    routes_with(Arc::new(PlaintextVault::default()), shards, failpoints, env, true, Default::default())
 }
 
 fn routes_with(
@@ -73,7 +73,8 @@ fn routes_with(
     shards: Arc<dyn Shards>,
     failpoints: Arc<FailpointLog>,
     env: &Env,
-    (has_account_recovery, admission): (bool, kindred_admission::Config),
+    has_account_recovery: bool,
+    admission: kindred_admission::Config,
 ) -> Services {
     let account_recovery_wait = has_account_recovery.then_some(std::time::Duration::from_millis(RECOVERY_WAIT_MS));
     let issuer = Some("https://kindred.example".to_owned());
@@ -158,7 +159,7 @@ impl Cluster {
         for (region, index, is_ops) in [("north", 0, false), ("east", 1, false), ("west", 2, false), (OPS, 1, true)] {
             let shards = Arc::new(MemoryShards::at(groups.clone(), RegionIndex(index)).named(NODES[servers.len()]));
             let vault: Arc<dyn Vault> = if is_ops { Arc::new(NoVault) } else { Arc::new(PlaintextVault::default()) };
-            let services = routes_with(vault, shards, failpoints.clone(), &env, (!is_ops, admission));
+            let services = routes_with(vault, shards, failpoints.clone(), &env, !is_ops, admission);
             let router = Router::without_authz(&services, &env);
             let mut routes = Routes::from(Routes::default().into_axum_router().fallback_service(router));
             if is_ops {

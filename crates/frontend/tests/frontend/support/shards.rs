@@ -504,7 +504,7 @@ impl ShardData for MemoryShards {
         if self.is_unresponsive {
             return Box::pin(std::future::pending());
         }
-        self.groups.note_leader_call("submit", &submission.invocation.command);
+        self.groups.note_leader_call("submit", &submission.envelope.command);
         Box::pin(async move {
             if self.groups.groups.lock()[&shard].leaderless_for_ms.is_some() {
                 return Err(ShardError::Unavailable { retry_after_ms: 1 });

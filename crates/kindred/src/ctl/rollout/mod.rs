@@ -56,9 +56,9 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         Command::Plan(PlanArgs { file }) => start(client, &file, true, output).await,
         Command::Start(PlanArgs { file }) => start(client, &file, false, output).await,
         Command::Status => status(client, output).await,
-        Command::Halt(args) => change(client, ("halt", pb::RolloutAction::Halt), args, output).await,
-        Command::Resume(args) => change(client, ("resume", pb::RolloutAction::Resume), args, output).await,
-        Command::Rollback(args) => change(client, ("rollback", pb::RolloutAction::RollBack), args, output).await,
+        Command::Halt(args) => change(client, "halt", pb::RolloutAction::Halt, args, output).await,
+        Command::Resume(args) => change(client, "resume", pb::RolloutAction::Resume, args, output).await,
+        Command::Rollback(args) => change(client, "rollback", pb::RolloutAction::RollBack, args, output).await,
     }
 }
 
@@ -115,7 +115,8 @@ async fn status(client: &Client, output: Output) -> anyhow::Result<()> {
 
 async fn change(
     client: &Client,
-    (operation, action): (&str, pb::RolloutAction),
+    operation: &str,
+    action: pb::RolloutAction,
     ChangeArgs { version, note }: ChangeArgs,
     output: Output,
 ) -> anyhow::Result<()> {

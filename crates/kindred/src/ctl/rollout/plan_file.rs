@@ -1,4 +1,4 @@
-//! Reads a rollout plan from a TOML file (docs/reference/linking-policy.md). The cluster checks the ranges.
+//! Reads a rollout plan from a TOML file (docs/how-to/incidents-and-rollouts.md). The cluster checks the ranges.
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -25,13 +25,13 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             let is_current = op.op.is_linearizable_read();
             match answer.verdict {
                 Some(Verdict::Suspended)
-                    if !answer.held && !may_be_locked(&locks, &unlocks, is_current, (op.call, done)) =>
+                    if !answer.held && !may_be_locked(&locks, &unlocks, is_current, op.call, done) =>
                 {
                     let text = format!("session {session} is suspended, but account {account} is not locked");
                     found.push(Violation::new(NAME, session, text, [op.id]));
                 }
                 Some(Verdict::Valid) if is_current => {
-                    if let Some(lock) = locked_for_certain(&locks, &unlocks, (op.call, done)) {
+                    if let Some(lock) = locked_for_certain(&locks, &unlocks, op.call, done) {
                         let text = format!("session {session} is valid while account {account} is locked");
                         found.push(Violation::new(NAME, session, text, [lock.id, op.id]));
                     }
@@ -43,7 +43,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     found
 }
 
-fn may_be_locked(locks: &[&Op<'_>], unlocks: &[&Op<'_>], is_current: bool, (call, done): (Position, Position)) -> bool {
+fn may_be_locked(locks: &[&Op<'_>], unlocks: &[&Op<'_>], is_current: bool, call: Position, done: Position) -> bool {
     let lifted = |lock: &Op<'_>| {
         let before =
             |unlock: &&&Op<'_>| lock.answer().is_some() && lock.done < Some(unlock.call) && unlock.answer().is_some();
@@ -55,7 +55,8 @@ fn may_be_locked(locks: &[&Op<'_>], unlocks: &[&Op<'_>], is_current: bool, (call
 fn locked_for_certain<'t, 'a>(
     locks: &[&'t Op<'a>],
     unlocks: &[&Op<'_>],
-    (call, done): (Position, Position),
+    call: Position,
+    done: Position,
 ) -> Option<&'t Op<'a>> {
     let holds = |lock: &&&Op<'_>| {
         let is_before = lock.answer().is_some() && lock.done.is_some_and(|done| done < call);

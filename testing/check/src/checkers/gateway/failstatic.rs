@@ -42,7 +42,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             Some(verdict @ (Verdict::Undetermined | Verdict::Stale)) => verdict,
             _ => continue,
         };
-        if tokens.may_be_invalid(token, (op, began_us), answer.problem.as_deref()) {
+        if tokens.may_be_invalid(token, op, began_us, answer.problem.as_deref()) {
             continue;
         }
         let before = accepted.get(&(op.client, token.as_str()));
@@ -79,7 +79,7 @@ impl<'t, 'a> Tokens<'t, 'a> {
     }
 
     /// Whether the gateway may reject this token. True for a token that was never issued.
-    fn may_be_invalid(&self, token: &str, (presented, began_us): (&Op<'_>, u64), problem: Option<&str>) -> bool {
+    fn may_be_invalid(&self, token: &str, presented: &Op<'_>, began_us: u64, problem: Option<&str>) -> bool {
         let Some(renewal) = self.issued.get(token) else { return true };
         let key = renewal.answer().and_then(|answer| answer.key.as_deref()).unwrap_or_default();
         let is_retired = self.retired.get(key).is_some_and(|call| presented.done.is_some_and(|done| *call < done));

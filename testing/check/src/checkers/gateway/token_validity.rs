@@ -31,7 +31,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let problem = answer.problem.as_deref().unwrap_or("no reason");
         let is_wrong = match answer.verdict {
             Some(Verdict::Malformed) => true,
-            Some(Verdict::Stale) => !has_cause(timeline, problem, (renewal, op), session),
+            Some(Verdict::Stale) => !has_cause(timeline, problem, renewal, op, session),
             _ => false,
         };
         if is_wrong {
@@ -43,7 +43,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 }
 
 /// Whether an event that may have preceded the reply justifies rejecting the token with `problem`.
-fn has_cause(timeline: &Timeline<'_>, problem: &str, (renewal, presented): (&Op<'_>, &Op<'_>), session: &str) -> bool {
+fn has_cause(timeline: &Timeline<'_>, problem: &str, renewal: &Op<'_>, presented: &Op<'_>, session: &str) -> bool {
     if problem == "TOKEN_KEY" && matches!(presented.op, Operation::Check { .. }) {
         return true;
     }

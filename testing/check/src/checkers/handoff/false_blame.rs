@@ -25,9 +25,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         for (op, status) in blames {
             let Some(owner) = status.stalled_by else { continue };
             let Some(session) = session_of(status, owner) else { continue };
-            let lost_us = first_unanswered_heartbeat_us(timeline, (op, status), session);
-            let is_silent = |lost_us| was_silent(&handoff, (op, status), (session, lost_us), &outages);
-            if is_silent(None) || is_silent(lost_us) || has_clock_jump(timeline, (begin, op)) {
+            let lost_us = first_unanswered_heartbeat_us(timeline, op, status, session);
+            let is_silent = |lost_us| was_silent(&handoff, op, status, session, lost_us, &outages);
+            if is_silent(None) || is_silent(lost_us) || has_clock_jump(timeline, begin, op) {
                 continue;
             }
             let text = format!("the handoff to {companion} names its {owner:?} as stalled, which was not silent");
@@ -40,7 +40,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 
 fn first_unanswered_heartbeat_us(
     timeline: &Timeline<'_>,
-    (shown, status): (&Op<'_>, &HandoffStatus),
+    shown: &Op<'_>,
+    status: &HandoffStatus,
     by: &str,
 ) -> Option<u64> {
     let is_for_attempt = |op: &Op<'_>| match op.op {
@@ -59,8 +60,10 @@ fn first_unanswered_heartbeat_us(
 /// of an unanswered heartbeat that is taken to be its first.
 fn was_silent(
     handoff: &Handoff<'_>,
-    (shown, status): (&Op<'_>, &HandoffStatus),
-    (session, lost_us): (&str, Option<u64>),
+    shown: &Op<'_>,
+    status: &HandoffStatus,
+    session: &str,
+    lost_us: Option<u64>,
     outages: &[(u64, u64)],
 ) -> bool {
     let heartbeats = handoff.statuses.iter().filter(|(op, other)| {
@@ -87,7 +90,7 @@ fn was_silent(
     false
 }
 
-fn has_clock_jump(timeline: &Timeline<'_>, (begin, shown): (&Op<'_>, &Op<'_>)) -> bool {
+fn has_clock_jump(timeline: &Timeline<'_>, begin: &Op<'_>, shown: &Op<'_>) -> bool {
     timeline.notes.iter().any(|(at_us, _, note)| {
         let is_jump = matches!(note, Note::Fault { fault, .. } if fault == "clock_jump");
         // Shard time follows the jump with the leader's next entry.

@@ -25,7 +25,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             let is_flowing = status.state == HandoffState::Transferring && status.stalled_by.is_none();
             let sides = [(Party::Source, status.chunks_sent < status.chunks), (Party::Companion, true)];
             let mut busy = sides.into_iter().filter(|(_, has_work)| is_flowing && *has_work);
-            busy.find_map(|(side, _)| Some((op, side, overdue_silence_ms(&handoff, &of_account, (op, status), side)?)))
+            busy.find_map(|(side, _)| Some((op, side, overdue_silence_ms(&handoff, &of_account, op, status, side)?)))
         });
         if let Some((op, side, silent_ms)) = missed {
             let text = format!("the handoff to {companion} has no stall after {silent_ms} ms without its {side:?}");
@@ -39,7 +39,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 fn overdue_silence_ms(
     handoff: &Handoff<'_>,
     of_account: &[&Op<'_>],
-    (shown, status): (&Op<'_>, &HandoffStatus),
+    shown: &Op<'_>,
+    status: &HandoffStatus,
     side: Party,
 ) -> Option<u64> {
     let session = session_of(status, side)?;

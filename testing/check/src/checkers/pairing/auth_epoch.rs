@@ -97,7 +97,7 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.ok("phone", scan("t4"), Answer::default());
         history.end_others();
-        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
+        history.link("t4", "k4", "s4", 5, &["s1", "s4"]);
         assert_eq!(findings(check, &history), ["door_left_open s4"]);
     }
 
@@ -106,7 +106,7 @@ mod tests {
         let mut history = HistoryBuilder::base();
         history.end_others();
         history.ok("phone", scan("t4"), Answer::default());
-        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
+        history.link("t4", "k4", "s4", 5, &["s1", "s4"]);
         assert_passes(check, &history);
 
         let mut history = HistoryBuilder::base();
@@ -123,7 +123,7 @@ mod tests {
         history.ok("phone", scan("t4"), Answer::default());
         history.call("phone", scan("t4"));
         history.end_others();
-        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
+        history.link("t4", "k4", "s4", 5, &["s1", "s4"]);
         assert_passes(check, &history);
     }
 }

@@ -146,7 +146,7 @@ mod tests {
     fn key_may_relink_after_unlink() {
         let mut history = HistoryBuilder::base();
         history.end("s3", "r3", 4);
-        history.link(("t4", "k3"), "s4", 5, &["s1", "s2", "s4"]);
+        history.link("t4", "k3", "s4", 5, &["s1", "s2", "s4"]);
         assert_passes(check, &history);
     }
 

@@ -207,7 +207,7 @@ mod tests {
     #[test]
     fn versions_follow_real_time() {
         let mut history = HistoryBuilder::base();
-        history.link(("t5", "k5"), "s5", 5, &["s1", "s2", "s3", "s5"]);
+        history.link("t5", "k5", "s5", 5, &["s1", "s2", "s3", "s5"]);
         history.link_s4("k4");
         assert_eq!(findings(check, &history), ["not_linearizable a@4"]);
     }
@@ -225,9 +225,9 @@ mod tests {
     fn retry_is_the_same_mutation() {
         let mut history = HistoryBuilder::base();
         history.link_s4("k4");
-        history.link(("t3", "k3"), "s3", 3, &["s1", "s2", "s3"]);
+        history.link("t3", "k3", "s3", 3, &["s1", "s2", "s3"]);
         assert_passes(check, &history);
-        history.link(("t3", "k3"), "s3", 5, &["s1", "s2", "s3"]);
+        history.link("t3", "k3", "s3", 5, &["s1", "s2", "s3"]);
         assert_eq!(findings(check, &history), ["not_linearizable a@5"]);
     }
 

@@ -118,7 +118,7 @@ mod tests {
     #[test]
     fn sibling_missing_from_receipt_is_lost() {
         let mut history = HistoryBuilder::base();
-        history.link(("t4", "k4"), "s4", 4, &["s1", "s4"]);
+        history.link("t4", "k4", "s4", 4, &["s1", "s4"]);
         assert_eq!(findings(check, &history), ["siblings_lost s2", "siblings_lost s3"]);
     }
 
@@ -160,7 +160,7 @@ mod tests {
     fn unlink_others_does_not_cover_later_links() {
         let mut history = HistoryBuilder::base();
         history.end_others();
-        history.link(("t4", "k4"), "s4", 5, &["s1", "s4"]);
+        history.link("t4", "k4", "s4", 5, &["s1", "s4"]);
         history.list(6, &["s1"]);
         assert_eq!(findings(check, &history), ["siblings_lost s4"]);
     }

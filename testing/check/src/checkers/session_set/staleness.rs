@@ -33,7 +33,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         for (sequence, number) in numbers(op) {
             let highs = highs.entry(sequence).or_default();
             match highs.get(highs.partition_point(|(high, _)| *high <= number)) {
-                Some((newer, first)) => found.extend(check_age(timeline, (number, op), (*newer, *first), sequence)),
+                Some((newer, first)) => found.extend(check_age(timeline, number, op, *newer, first, sequence)),
                 None if highs.last().is_none_or(|(high, _)| *high < number) => highs.push((number, op)),
                 None => {}
             }
@@ -51,8 +51,10 @@ fn numbers<'a>(op: &Op<'a>) -> Vec<(Sequence<'a>, u64)> {
 /// Checks a read that showed state `number` against the first reply that showed a `newer` one.
 fn check_age(
     timeline: &Timeline<'_>,
-    (number, read): (u64, &Op<'_>),
-    (newer, first): (u64, &Op<'_>),
+    number: u64,
+    read: &Op<'_>,
+    newer: u64,
+    first: &Op<'_>,
     sequence: Sequence<'_>,
 ) -> Option<Violation> {
     let age_ms = read.answer()?.age_ms?;

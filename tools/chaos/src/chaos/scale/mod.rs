@@ -86,7 +86,7 @@ async fn run_phases(args: &Args, run: &Run<'_>, record: &mut RunRecord) -> anyho
     eprintln!("starting {INITIAL_NODES} nodes with {} shards in one region", args.shards);
     let layout = Layout::OneRegion { nodes: args.nodes.into(), started: INITIAL_NODES };
     let (mut cluster, _, harness) =
-        run.start_with_layout((layout, args.shards), Topology::Loopback, None, TIMING).await?;
+        run.start_with_layout(layout, args.shards, Topology::Loopback, None, TIMING).await?;
     let world = World::new(harness)?;
     register_idle_accounts(&world, args.idle_accounts).await?;
     let validators = Validators::new(&world);

@@ -157,12 +157,12 @@ fn signed(
     let proof = resigned(by, &CLUSTER, method, proof, &hash);
     // Authentication must ignore the claimed principal, so claim a wrong one.
     let invocation = invocation(request, Principal::Key(PublicKey::ed25519([0xAB; 32])), command);
-    Submission { invocation, proof: Some(proof), possession: None, reference, propose_within_ms: 5_000 }
+    Submission { envelope: invocation, proof: Some(proof), possession: None, reference, propose_within_ms: 5_000 }
 }
 
 /// Adds the proof of possession for the command's new key.
 fn with_possession(mut submission: Submission, by: u8) -> Submission {
-    let (method, hash) = request_hash::of_command(&submission.invocation.command, None).unwrap();
+    let (method, hash) = request_hash::of_command(&submission.envelope.command, None).unwrap();
     let proof = DeviceProof { session: None, auth_epoch: 0, ..submission.proof.clone().unwrap() };
     submission.possession = Some(resigned(by, &CLUSTER, method, proof, &hash));
     submission
@@ -373,7 +373,7 @@ fn cluster_commands_reject_other_principals() {
     for command in commands {
         let submission = |principal| {
             let invocation = invocation(request(60), principal, command.clone());
-            Submission { invocation, ..fixture.unlink() }
+            Submission { envelope: invocation, ..fixture.unlink() }
         };
         let session = Principal::Session { session: fixture.primary.id, key: public_key(1), auth_epoch: 1 };
         for principal in [Principal::Key(public_key(1)), session, operator()] {
@@ -387,7 +387,7 @@ fn cluster_commands_reject_other_principals() {
 fn cluster_principal_cannot_replace_a_proof() {
     for (name, fixture, mut submission) in valid_submissions() {
         submission.proof = None;
-        submission.invocation.principal = Principal::Cluster;
+        submission.envelope.principal = Principal::Cluster;
         assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}");
     }
 }
@@ -438,13 +438,13 @@ fn operator_is_authenticated_only_for_operator_actions() {
     let revoke = Command::Revoke { account: account(1), session: unknown_session(5) };
     let mut all = valid_submissions();
     all.push(("lock", Fixture::new(), signed(1, None, request(70), register(), None)));
-    all.last_mut().unwrap().2.invocation.command = lock;
+    all.last_mut().unwrap().2.envelope.command = lock;
     all.push(("revoke", Fixture::new(), signed(1, None, request(71), register(), None)));
-    all.last_mut().unwrap().2.invocation.command = revoke;
+    all.last_mut().unwrap().2.envelope.command = revoke;
     for (name, fixture, submission) in all {
-        let action = Action::of(&submission.invocation.command);
+        let action = Action::of(&submission.envelope.command);
         let mut by_operator = Submission { proof: None, ..submission.clone() };
-        by_operator.invocation.principal = operator();
+        by_operator.envelope.principal = operator();
         match permissions::is_for_operators(action) {
             true => assert!(fixture.authenticate(&by_operator).is_ok(), "{name}"),
             false => assert_eq!(fixture.rejection(&by_operator), Rejection::CallerNotAllowed, "{name}"),
@@ -482,11 +482,11 @@ fn authentication_follows_the_permission_table() {
         (Action::Bookkeeping, unsigned(Principal::Key(public_key(2)), Command::Tick)),
     ];
     for (action, original) in rows {
-        assert_eq!(Action::of(&original.invocation.command), action);
+        assert_eq!(Action::of(&original.envelope.command), action);
         for actor in [ActorKind::Primary, ActorKind::Key, ActorKind::Operator, ActorKind::Cluster] {
             let claims = |principal| Submission {
                 reference: original.reference.clone(),
-                ..unsigned(principal, original.invocation.command.clone())
+                ..unsigned(principal, original.envelope.command.clone())
             };
             let submission = match actor {
                 ActorKind::Operator => claims(operator()),
@@ -495,7 +495,7 @@ fn authentication_follows_the_permission_table() {
                 _ if original.proof.is_some() => {
                     let (key, session) =
                         if actor == ActorKind::Key { (2, None) } else { (1, Some((&fixture.id, fixture.primary.id))) };
-                    let Invocation { request, command, .. } = original.invocation.clone();
+                    let Invocation { request, command, .. } = original.envelope.clone();
                     signed(key, session, request, command, original.reference.clone())
                 }
                 _ => claims(Principal::Key(public_key(if actor == ActorKind::Key { 2 } else { 1 }))),
@@ -513,5 +513,5 @@ fn authentication_follows_the_permission_table() {
 
 fn unsigned(principal: Principal, command: Command) -> Submission {
     let invocation = invocation(request(80), principal, command);
-    Submission { invocation, proof: None, possession: None, reference: None, propose_within_ms: 5_000 }
+    Submission { envelope: invocation, proof: None, possession: None, reference: None, propose_within_ms: 5_000 }
 }

@@ -12,7 +12,7 @@ fn valid_proof_is_authenticated_as_its_signer() {
             _ => Principal::Session { session: fixture.primary.id, key: public_key(1), auth_epoch: 1 },
         };
         assert_eq!(authenticated.principal, expected, "{name}");
-        assert_eq!(authenticated.command, submission.invocation.command, "{name}");
+        assert_eq!(authenticated.command, submission.envelope.command, "{name}");
     }
 }
 
@@ -25,7 +25,7 @@ fn tampered_proof_is_rejected() {
         ("request", |s| proof(s).request = request(99)),
         ("request, everywhere", |s| {
             proof(s).request = request(99);
-            s.invocation.request = request(99);
+            s.envelope.request = request(99);
         }),
         ("epoch", |s| proof(s).auth_epoch += 1),
         ("nonce", |s| proof(s).nonce = vec![1]),
@@ -45,7 +45,7 @@ fn tampered_proof_is_rejected() {
 fn proof_for_other_key_cluster_or_method_is_rejected() {
     for (name, fixture, submission) in valid_submissions() {
         let (method, hash) =
-            request_hash::of_command(&submission.invocation.command, submission.reference.as_deref()).unwrap();
+            request_hash::of_command(&submission.envelope.command, submission.reference.as_deref()).unwrap();
         let proof = submission.proof.clone().unwrap();
         let own = signer(name);
         for (what, proof) in [
@@ -63,9 +63,9 @@ fn proof_for_other_key_cluster_or_method_is_rejected() {
 #[test]
 fn tampered_argument_is_rejected() {
     for (name, fixture, submission) in valid_submissions() {
-        for command in tampered_commands(&submission.invocation.command) {
+        for command in tampered_commands(&submission.envelope.command) {
             let mut submission = submission.clone();
-            submission.invocation.command = command.clone();
+            submission.envelope.command = command.clone();
             assert_eq!(fixture.rejection(&submission), Rejection::ProofInvalid, "{name}: {command:?}");
         }
     }
@@ -168,7 +168,7 @@ fn tampered_approval_is_rejected() {
 
 fn with_nonce(submission: &Submission, by: u8, nonce: &[u8]) -> Submission {
     let mut again = submission.clone();
-    let (method, hash) = request_hash::of_command(&again.invocation.command, again.reference.as_deref()).unwrap();
+    let (method, hash) = request_hash::of_command(&again.envelope.command, again.reference.as_deref()).unwrap();
     let renewed = |proof: &mut DeviceProof, by| {
         let bare = DeviceProof { nonce: nonce.to_vec(), ..proof.clone() };
         *proof = resigned(by, &CLUSTER, method, bare, &hash);
@@ -205,7 +205,7 @@ fn stale_nonce_returns_a_fresh_one_for_the_retry() {
         // Nothing was proposed or stored, so the same request id succeeds with the returned nonce.
         let again = with_nonce(&submission, signer(name), &nonce(&TICKET_KEY, SHARD, now_ms));
         let invocation = fixture.authenticate(&again).unwrap_or_else(|rejected| panic!("{name}: {rejected:?}"));
-        assert_eq!(invocation.request, submission.invocation.request);
+        assert_eq!(invocation.request, submission.envelope.request);
         let _ = fixture.shard.run(invocation);
         let answered = fixture.authenticate(&with_nonce(&submission, signer(name), b"")).unwrap_err();
         assert!(answered.log_index > 0, "{name}: a retry gets the stored reply regardless of its nonce");
@@ -245,7 +245,7 @@ fn replayed_request_never_runs_twice() {
 fn new_key_needs_proof_of_possession() {
     for (name, fixture, submission) in valid_manage_submissions().into_iter().filter(|(_, _, s)| s.possession.is_some())
     {
-        let (method, hash) = request_hash::of_command(&submission.invocation.command, None).unwrap();
+        let (method, hash) = request_hash::of_command(&submission.envelope.command, None).unwrap();
         let good = submission.possession.clone().unwrap();
         let other = |proof: DeviceProof| Some(resigned(4, &CLUSTER, method, proof, &hash));
         for possession in [
@@ -267,7 +267,7 @@ fn new_key_needs_proof_of_possession() {
         assert!(matches!(fixture.rejection(&stale), Rejection::NonceStale { .. }), "{name}");
         // An operator's certificate replaces the old primary's proof, never the new key's.
         let mut by_operator = Submission { proof: None, ..submission.clone() };
-        by_operator.invocation.principal = operator();
+        by_operator.envelope.principal = operator();
         if name == "replace primary" {
             assert_eq!(fixture.authenticate(&by_operator).unwrap().principal, operator());
             by_operator.possession = None;

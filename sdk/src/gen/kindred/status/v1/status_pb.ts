@@ -59,7 +59,7 @@ export const GetHealthReplySchema: GenMessage<GetHealthReply> = /*@__PURE__*/
   messageDesc(file_kindred_status_v1_status, 1);
 
 /**
- * Pairing health over one window. docs/reference/health.md defines the counts.
+ * Pairing health over one window.
  *
  * @generated from message kindred.status.v1.Snapshot
  */
