@@ -10,6 +10,8 @@ use crate::{assert_no_problems, files, root};
 const COLUMNS_MAX: usize = 120;
 const FOLDERS: [&str; 8] = ["crates", "deploy", "docs", "proto", "simulations", "testing", "tests", "tools"];
 const TOP_PAGES: [&str; 3] = ["README.md", "CHANGELOG.md", "CONTRIBUTING.md"];
+/// Holds what the test tools write.
+const OUTPUT_FOLDER: &str = "histories/";
 const INVARIANTS_PAGE: &str = "docs/design/invariants.md";
 
 /// Applies `check` to every line of the files with these extensions. Problems are prefixed with their location.
@@ -34,6 +36,7 @@ fn cited_pages_exist() {
     check_lines(&["md", "rs", "proto", "toml", "yaml", "js", "py"], |path, line| {
         let exists = |page: &str| root().join(page).exists() || root().join(path).with_file_name(page).exists();
         let pages = citation.captures_iter(line).map(|found| found[1].to_owned());
+        let pages = pages.filter(|page| !page.starts_with(OUTPUT_FOLDER));
         pages.filter(|page| !exists(page)).map(|page| format!("{page} does not exist")).collect()
     });
 }

@@ -40,11 +40,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("bench", "core wire store replica client cli"),
     ("chaos", "core wire health node client cli check recorder"),
     ("fuzz", "core wire store replica client backup"),
-    ("check", "core wire"),
+    ("check", ""),
     ("recorder", "core wire check client"),
     // `replica` and `node` only to restore backups into scratch stores. The nodes under test are real processes.
     ("tests", "core wire store rocks replica node client backup cli check telemetry test-support"),
-    ("simulations", "core wire store replica admission health frontend node client cli check recorder machine"),
+    ("simulations", "core wire store replica admission health frontend node client cli check recorder schemas machine"),
+    // Judges encoded entries by the released schemas alone.
+    ("schemas", ""),
     // Replaces a libc function, so no shipped crate may link it.
     ("machine", ""),
     ("test-support", ""),

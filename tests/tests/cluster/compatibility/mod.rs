@@ -77,7 +77,10 @@ async fn assert_export_is_imported(release: &str) {
         let (fixtures, dev) = (Fixtures::copy(release), DevCluster::start(&["--port", "0"]).await.unwrap());
         let summary = fixtures.json(&dev, "ctl import accounts.export");
         let accounts = fixtures.answers("show").len();
-        assert!(summary["accounts"] == accounts && summary["installed"] == accounts, "{summary}");
+        // The first release does not export the deleted account.
+        let deleted = usize::from(release != RELEASES[0]);
+        assert!(summary["installed"] == accounts && summary["deleted"] == deleted, "{summary}");
+        assert_eq!(summary["accounts"], accounts + deleted);
         for expected in fixtures.answers("show") {
             let actual = fixtures.json(&dev, &format!("ctl account {} show", expected["account"].as_str().unwrap()));
             for key in ["home_region", "sessions", "companions", "companion_limit", "set_version"] {
