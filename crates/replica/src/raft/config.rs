@@ -18,7 +18,7 @@ pub(crate) fn raft_config(timings: Timings) -> Result<Arc<openraft::Config>, Err
         enable_leader_restore: Some(false),
         // A leader that can send but not receive must not block elections indefinitely.
         quorum_loss_probe_interval: Some(2 * timings.election_max_ms),
-        // openraft counts only entries, so `purge::run` starts all snapshots and purges.
+        // openraft counts only entries, so `Purger::run` starts all snapshots and purges.
         snapshot_policy: openraft::SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,
         // An entry is a whole batch of commands, so this keeps an append within the size limit of a message.
