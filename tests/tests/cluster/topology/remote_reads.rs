@@ -225,10 +225,15 @@ async fn node_without_the_shard_answers_every_call() {
             operator.set_node_state(&holder, NodeState::Active).await.unwrap();
         }
 
-        let (mut export, mut exported) = (operator.export_accounts(None), Vec::new());
-        while let Some(page) = export.next().await.unwrap() {
-            exported.extend(page.accounts.into_iter().map(|bundle| bundle.account));
-        }
+        // Five nodes split the account directory by themselves, and an export is refused during a split.
+        let exported = wait_for("an export", async || {
+            let (mut export, mut exported) = (operator.export_accounts(None), Vec::new());
+            while let Some(page) = export.next().await.map_err(|error| error.to_string())? {
+                exported.extend(page.accounts.into_iter().map(|bundle| bundle.account));
+            }
+            Ok(exported)
+        })
+        .await;
         assert_eq!(exported, [account]);
     })
     .await;
