@@ -3,6 +3,7 @@
 
 mod docs;
 mod layers;
+mod model;
 mod protos;
 mod types;
 
@@ -41,6 +42,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("chaos", "core wire health node client cli check recorder"),
     ("fuzz", "core wire store replica client backup"),
     ("check", ""),
+    ("model", "core"),
     ("recorder", "core wire check client"),
     // `replica` and `node` only to restore backups into scratch stores. The nodes under test are real processes.
     ("tests", "core wire store rocks replica node client backup cli check telemetry test-support"),

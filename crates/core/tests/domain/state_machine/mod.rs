@@ -1,7 +1,6 @@
-//! Tests of authentication, queries and invariants, and the comparison with a reference model.
+//! Tests of authentication, queries and invariants.
 
 mod authentication;
 mod invariants;
 mod queries;
 mod records;
-mod reference;

@@ -1,10 +1,8 @@
-//! Shared test support: an in-memory shard that checks the invariants at every step, constructors for ids, and
-//! the domain types that most tests use.
+//! Shared test support: an in-memory shard that checks the invariants and the reference model at every step,
+//! constructors for ids, and the domain types that most tests use.
 
-pub mod bridge;
 mod invariants;
-pub mod model;
-mod model_manage;
+mod model_check;
 pub mod samples;
 pub mod signing;
 
@@ -46,12 +44,20 @@ pub struct Shard {
     counter: u64,
     skip_checks: bool,
     checker: invariants::InvariantChecker,
+    model_check: model_check::ModelCheck,
 }
 
 impl Default for Shard {
     fn default() -> Self {
-        let (memory, checker) = Default::default();
-        Self { memory, index: 0, is_compact: crate::is_compact(), counter: 0, skip_checks: false, checker }
+        Self {
+            memory: Memory::default(),
+            index: 0,
+            is_compact: crate::is_compact(),
+            counter: 0,
+            skip_checks: false,
+            checker: Default::default(),
+            model_check: Default::default(),
+        }
     }
 }
 
@@ -88,6 +94,7 @@ impl Shard {
             assert_eq!(applied, apply(&before, &entry, self.index, REGION).unwrap(), "I14");
             assert!(applied.changes.windows(2).all(|w| w[0].0 < w[1].0), "changes must be sorted and unique by key");
             self.checker.check(&before, &self.memory, limit);
+            self.model_check.check(&before, &entry, self.index);
         }
         assert_eq!(applied.time_ms, self.now());
         applied.replies

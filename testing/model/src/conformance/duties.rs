@@ -1,0 +1,78 @@
+//! What a shard must do besides following the rules: publish each sign-out, and meet its deadlines.
+
+use std::collections::BTreeSet;
+
+use kindred_core::id::{AccountId, SessionId, ShardId};
+use kindred_core::model::EndReason;
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::state::{Change, Key, Record};
+
+use super::abstraction::{self, Access, access};
+use super::{Conformance, Mismatch, require_equal};
+use crate::spec::{Ended, Subject, Timeout};
+
+impl Conformance {
+    /// Fails if a timeout that was due at this shard time has not fired (I13). Removals are left out, because a
+    /// migration restarts their periods.
+    pub fn check_deadlines(&self, shard: ShardId, due_by_ms: u64) -> Result<(), Mismatch> {
+        let Some(real) = self.shards.get(&shard) else { return Ok(()) };
+        for (subject, _) in self.owners.iter().filter(|(_, owner)| **owner == shard) {
+            let due = match subject {
+                Subject::Account(id) => self.model.accounts.get(id).map(|account| account.due(due_by_ms)),
+                Subject::Ticket(id) => self.model.pairings.get(id).map(|pairing| pairing.due(due_by_ms)),
+                Subject::Directory(_) => None,
+            };
+            let is_deadline = |timeout: &Timeout| {
+                !matches!(
+                    timeout,
+                    Timeout::TicketIsRemoved | Timeout::DecisionIsRemoved(_) | Timeout::ReplyIsRemoved(_)
+                )
+            };
+            if let Some(timeout) = due.into_iter().flatten().find(is_deadline)
+                && access(&real.memory, subject) == Access::Write
+            {
+                let text = format!("shard {shard} has missed {timeout:?}, which was due by {due_by_ms} ms of its time");
+                return Err(Mismatch { subject: Some(subject.clone()), text });
+            }
+        }
+        Ok(())
+    }
+
+    /// The live sessions of the accounts that the command names.
+    pub(super) fn live_sessions(&self, command: &Command) -> Vec<(AccountId, SessionId)> {
+        let accounts =
+            BTreeSet::from_iter(abstraction::named_by(command)).into_iter().filter_map(|subject| match subject {
+                Subject::Account(id) => self.model.accounts.get(&id),
+                Subject::Ticket(_) | Subject::Directory(_) => None,
+            });
+        accounts.flat_map(|account| account.sessions.iter().map(|session| (account.id.clone(), session.id))).collect()
+    }
+
+    /// Those of the sessions that have ended.
+    pub(super) fn sign_outs(&self, sessions: &[(AccountId, SessionId)]) -> Vec<SignOut> {
+        let ended =
+            sessions.iter().filter_map(|(account, id)| match self.model.accounts.get(account)?.ended.get(id)? {
+                Ended::Tombstone(tombstone) => Some((*id, tombstone.reason)),
+                Ended::Stub(stub) => Some((*id, stub.reason)),
+            });
+        ended.collect()
+    }
+}
+
+pub(super) type SignOut = (SessionId, EndReason);
+
+/// The revocation feed gets exactly the sessions that an entry has ended, and those whose lost sign-out it has
+/// published (P4).
+pub(super) fn check_feed(mut expected: Vec<SignOut>, log_index: u64, changes: &[Change]) -> Result<(), String> {
+    let mut found = Vec::new();
+    for (key, record) in changes {
+        match (key, record) {
+            (Key::Replayed(id), Some(Record::Stub(it))) if it.log_index == log_index => expected.push((*id, it.reason)),
+            (_, Some(Record::Revoked(batch))) => found.extend(batch.sessions.iter().map(|it| (it.session, it.reason))),
+            _ => {}
+        }
+    }
+    expected.sort();
+    found.sort();
+    require_equal("revocation feed", &expected, &found)
+}

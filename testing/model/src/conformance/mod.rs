@@ -1,0 +1,298 @@
+//! Checks that the state machine refines the specification.
+//!
+//! [`Conformance`] keeps one real copy of every shard, in memory, and one [`Model`] of the whole cluster. It gives both
+//! each committed entry. Every reply must be equal, and so must every account, ticket and directory entry that the
+//! entry names or writes.
+//!
+//! The model does not move records, so a migration, split or merge is correct only if the next shard serves exactly
+//! what the model has. Three things may differ:
+//!
+//! - A shard may redirect any command, which then has no effect.
+//! - A timeout may fire at any time once it is due.
+//! - A migration converts timestamps to the destination's clock.
+
+mod abstraction;
+mod difference;
+mod duties;
+mod owners;
+mod times;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use kindred_core::id::{Digest, RegionIndex, RequestId, ShardId};
+use kindred_core::migration::account::MoveStep;
+use kindred_core::migration::slots::SlotMigrationStep;
+use kindred_core::model::Rejection;
+use kindred_core::state_machine::apply::apply;
+use kindred_core::state_machine::command::{Command, Entry, Invocation};
+use kindred_core::state_machine::memory::Memory;
+use kindred_core::state_machine::outcome::Reply;
+use kindred_core::state_machine::state::{ApplyResult, Change, Key, Record};
+
+pub use self::abstraction::State;
+use self::abstraction::{Access, access};
+use self::difference::require_equal;
+use self::times::{Shift, Times as _};
+use crate::spec::{self, Model, Step, Subject};
+
+/// A difference between the real state machine and the specification.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Mismatch {
+    pub subject: Option<Subject>,
+    pub text: String,
+}
+
+impl fmt::Display for Mismatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.subject {
+            Some(subject) => write!(f, "{subject:?}: {}", self.text),
+            None => f.write_str(&self.text),
+        }
+    }
+}
+
+impl std::error::Error for Mismatch {}
+
+/// A real shard.
+#[derive(Clone, Debug)]
+pub struct RealShard {
+    /// Any value for a directory shard.
+    pub region: RegionIndex,
+    pub memory: Memory,
+}
+
+/// Where and when an entry was committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Position {
+    pub shard: ShardId,
+    pub log_index: u64,
+    /// On the caller's clock, which orders the entries of all shards.
+    pub at_us: u64,
+}
+
+/// A subject's state from one entry until the next that changes it.
+#[derive(Clone, Debug)]
+pub struct Version {
+    pub since: Position,
+    pub state: State,
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Conformance {
+    model: Model,
+    shards: BTreeMap<ShardId, RealShard>,
+    /// The shard that has each subject, or had it last.
+    owners: BTreeMap<Subject, ShardId>,
+    /// The ways in which a copy that waits in a shard may have had its timestamps converted.
+    shifts: BTreeMap<(Subject, ShardId), Vec<Vec<Shift>>>,
+    /// Requests for a migration. Their replies are stored, but are not part of the model.
+    move_requests: BTreeSet<RequestId>,
+    history: BTreeMap<Subject, Vec<Version>>,
+}
+
+impl Conformance {
+    /// Applies a committed entry and checks it. Call it once per entry, in an order in which every entry follows those
+    /// that caused it. After a mismatch, later results mean nothing.
+    pub fn commit(&mut self, at: Position, region: RegionIndex, entry: &Entry) -> Result<ApplyResult, Mismatch> {
+        let real = self.shards.entry(at.shard).or_insert_with(|| RealShard { region, memory: Memory::default() });
+        let mut shard = abstraction::shard(real);
+        shard.clock.advance(entry.elapsed_ms);
+
+        // The state is also compared after each command whose effects the model can learn only by looking.
+        let inner_ends = (1..entry.commands.len()).filter(|end| is_opaque(&entry.commands[end - 1].command));
+        let apply_prefix = |end: usize| {
+            let prefix = Entry { commands: entry.commands[..end].to_vec(), ..*entry };
+            let mut result = apply(&real.memory, &prefix, at.log_index, region)?;
+            // Only the whole entry knows how its timers are batched.
+            result.changes.retain(|(key, _)| !matches!(key, Key::Timer(..)));
+            Ok(result)
+        };
+        let mut results = inner_ends.map(apply_prefix).collect::<Vec<_>>();
+        results.push(apply(&real.memory, entry, at.log_index, region));
+
+        let (mut start, mut last, mut sign_outs) = (0, None, Vec::new());
+        for result in results {
+            let result: ApplyResult = result.map_err(|error| Mismatch { subject: None, text: error.to_string() })?;
+            let (part, mut subjects) = (start..result.replies.len(), BTreeSet::new());
+            for position in part.clone() {
+                subjects.extend(abstraction::named_by(&entry.commands[position].command));
+                let live = self.live_sessions(&entry.commands[position].command);
+                self.check_command(at, &mut shard, entry, position, &result.replies[position])
+                    .map_err(|mismatch| mismatch.after(at, &entry.commands[position..=position]))?;
+                sign_outs.extend(self.sign_outs(&live));
+            }
+            let commands = &entry.commands[part.clone()];
+            shard = (self.check_writes(at, shard, commands, &result.changes, subjects))
+                .map_err(|mismatch| mismatch.after(at, commands))?;
+            (start, last) = (part.end, Some(result));
+        }
+        let result = last.ok_or_else(|| Mismatch { subject: None, text: "the entry was not applied".into() })?;
+        let feed = duties::check_feed(sign_outs, at.log_index, &result.changes);
+        feed.map_err(|text| Mismatch { subject: None, text }.after(at, &entry.commands))?;
+        Ok(result)
+    }
+
+    /// The real shard after the entries so far.
+    pub fn shard(&self, shard: ShardId) -> Option<&RealShard> {
+        self.shards.get(&shard)
+    }
+
+    /// Every state that the subject has had, oldest first.
+    pub fn history(&self, subject: &Subject) -> &[Version] {
+        self.history.get(subject).map_or(&[], Vec::as_slice)
+    }
+
+    fn check_command(
+        &mut self,
+        at: Position,
+        shard: &mut spec::Shard,
+        entry: &Entry,
+        position: usize,
+        (reply, log_index): &(Reply, u64),
+    ) -> Result<(), Mismatch> {
+        let invocation = &entry.commands[position];
+        if let Command::MoveHome { .. } = invocation.command {
+            self.move_requests.insert(invocation.request);
+        }
+        if matches!(reply, Err(Rejection::WrongShard | Rejection::AccountElsewhere(_))) {
+            return Ok(());
+        }
+        let foreign = self.foreign_subject(at.shard, &invocation.command);
+        let memory = &self.shards[&at.shard].memory;
+        let mut step = Step {
+            invocation,
+            shard,
+            log_index: at.log_index,
+            position: position as u64,
+            entropy: Digest(entry.entropy),
+            wall_ms: entry.wall_ms,
+            is_compact: entry.is_compact,
+            is_writable: &|subject| {
+                self.owners.get(subject) == Some(&at.shard) && access(memory, subject) == Access::Write
+            },
+        };
+        let invalid_field = match reply {
+            Err(Rejection::InvalidRequest(field)) => Some(*field),
+            _ => None,
+        };
+        let mut expected = self.model.apply(&mut step, invalid_field);
+        let mismatch = |text| Mismatch { subject: abstraction::named_by(&invocation.command).pop(), text };
+        if let Some((subject, before)) = foreign {
+            require_equal("state, which this shard may not change,", &before, &State::of(&self.model, &subject))
+                .map_err(mismatch)?;
+        }
+        if !has_specified_reply(&invocation.command) {
+            return Ok(());
+        }
+        let mut found = (abstraction::reply(reply), *log_index);
+        if *log_index != at.log_index {
+            // A former owner may answer a retry, with its own clock.
+            expected.0.erase_times();
+            found.0.erase_times();
+        }
+        require_equal("reply", &expected, &found).map_err(mismatch)
+    }
+
+    /// Writes the changes of `commands` and compares the result. Returns the shard's state for the next commands.
+    fn check_writes(
+        &mut self,
+        at: Position,
+        mut expected: spec::Shard,
+        commands: &[Invocation],
+        changes: &[Change],
+        mut subjects: BTreeSet<Subject>,
+    ) -> Result<spec::Shard, Mismatch> {
+        let Some(real) = self.shards.get_mut(&at.shard) else { return Ok(expected) };
+        let owned = abstraction::owned_slots(&real.memory);
+        real.memory.write(changes);
+        subjects.extend(changes.iter().filter_map(|(key, _)| abstraction::subject_of(key)));
+        if abstraction::owned_slots(&real.memory) != owned {
+            subjects.extend(real.memory.records.keys().filter_map(abstraction::subject_of));
+        }
+        let found = abstraction::shard(real);
+        match commands.last().map(|invocation| &invocation.command) {
+            Some(Command::Move(MoveStep::Stage(payload))) => {
+                let shift = Shift::between((payload.time_ms, payload.idle_ms), found.clock);
+                self.note_copy(Subject::Account(payload.account.clone()), at.shard, shift, false);
+            }
+            Some(Command::Transfer(SlotMigrationStep::Stage(batch))) => {
+                // A new shard takes over the source's time.
+                if owned.is_some_and(|slots| slots.is_empty())
+                    && found.clock.now_ms == batch.time_ms.max(expected.clock.now_ms)
+                {
+                    (expected.clock.now_ms, expected.clock.idle_ms) = (found.clock.now_ms, found.clock.idle_ms);
+                }
+                let shift = Shift::between((batch.time_ms, batch.idle_ms), found.clock);
+                for (key, record) in &batch.records {
+                    let is_staged = matches!(record, Record::StagedPayload(_));
+                    abstraction::subject_of(key)
+                        .into_iter()
+                        .for_each(|it| self.note_copy(it, at.shard, shift, is_staged));
+                }
+            }
+            Some(Command::Tick) if !found.clock.is_repairing() => {
+                expected.lost_sign_outs.retain(|session, _| found.lost_sign_outs.contains_key(session));
+            }
+            _ => {}
+        }
+        require_equal("shard", &expected, &found).map_err(|text| Mismatch { subject: None, text })?;
+        let is_after_move =
+            commands.last().is_some_and(|it| matches!(it.command, Command::Move(_) | Command::MoveHome { .. }));
+        for subject in subjects {
+            self.compare(at, &subject, is_after_move).map_err(|text| Mismatch { subject: Some(subject), text })?;
+        }
+        Ok(found)
+    }
+}
+
+impl Mismatch {
+    fn after(self, at: Position, commands: &[Invocation]) -> Self {
+        let names: Vec<_> = commands.iter().map(|invocation| command_name(&invocation.command)).collect();
+        let text = format!("at index {} of shard {} ({}), {}", at.log_index, at.shard, names.join(", "), self.text);
+        Self { text, ..self }
+    }
+}
+
+/// The name of the command, followed by that of its step if it has steps, as in `Move::Fence`.
+pub fn command_name(command: &Command) -> String {
+    fn variant(value: &dyn fmt::Debug) -> String {
+        /// Stops the formatter at the end of the first name.
+        struct Name(String);
+        impl fmt::Write for Name {
+            fn write_str(&mut self, text: &str) -> fmt::Result {
+                self.0.push_str(text);
+                Err(fmt::Error)
+            }
+        }
+        let mut name = Name(String::new());
+        let _ = fmt::write(&mut name, format_args!("{value:?}"));
+        name.0
+    }
+    let step: &dyn fmt::Debug = match command {
+        Command::AccountRecovery { step, .. } => step,
+        Command::Handoff { step, .. } => step,
+        Command::RegionKeys(step) => step,
+        Command::Registry(step) => step,
+        Command::Move(step) => step,
+        Command::Transfer(step) => step,
+        Command::Repair(step) => step,
+        _ => return variant(command),
+    };
+    format!("{}::{}", variant(command), variant(step))
+}
+
+/// Whether the command fires timeouts or moves records.
+fn is_opaque(command: &Command) -> bool {
+    matches!(command, Command::Tick | Command::MoveHome { .. } | Command::Move(_) | Command::Transfer(_))
+}
+
+fn has_specified_reply(command: &Command) -> bool {
+    use Command as C;
+    match command {
+        C::Move(step) => matches!(step, MoveStep::Commit { .. }),
+        C::AttachCode { .. } | C::DetachCode { .. } | C::Suspend { .. } => false,
+        C::RegionKeys(_) | C::Registry(_) | C::MoveHome { .. } | C::Transfer(_) => false,
+        _ => true,
+    }
+}

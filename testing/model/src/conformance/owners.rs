@@ -1,0 +1,177 @@
+//! Compares one subject's records with the model, and follows the subject from shard to shard.
+//!
+//! **Invariant:** one shard at a time serves a subject, and it keeps the records until the next one does (I16, I39).
+
+use kindred_core::handoff::State as HandoffState;
+use kindred_core::id::ShardId;
+use kindred_core::model::TicketState;
+use kindred_core::state_machine::command::Command;
+
+use super::abstraction::{self, Access, State, access};
+use super::difference::require_equal;
+use super::times::{self, Shift};
+use super::{Conformance, Position, RealShard, Version};
+use crate::spec::{Ended, Model, Replies, Subject, Timeout};
+
+impl Conformance {
+    /// Takes a shard's records as they are, because something other than its log has changed them.
+    pub fn load(&mut self, at: Position, real: RealShard) {
+        let mut subjects: Vec<_> = real.memory.records.keys().filter_map(abstraction::subject_of).collect();
+        subjects.extend(self.owners.iter().filter(|(_, owner)| **owner == at.shard).map(|(it, _)| it.clone()));
+        subjects.sort();
+        subjects.dedup();
+        self.shards.insert(at.shard, real);
+        for subject in subjects {
+            let here = access(&self.shards[&at.shard].memory, &subject);
+            let found = match here {
+                Access::None => State::of(&Model::default(), &subject),
+                _ => self.read(at.shard, &subject),
+            };
+            let is_elsewhere = self.owners.get(&subject).is_some_and(|owner| *owner != at.shard);
+            if is_elsewhere && (here == Access::Fenced || !found.exists()) {
+                continue;
+            }
+            // An equal state in the model also knows how long its records must be kept. While a subject is being
+            // copied, the model has what the copy has.
+            let known = State::of(&self.model, &subject);
+            self.owners.insert(subject.clone(), at.shard);
+            self.accept(
+                at,
+                &subject,
+                if known == found || (known.exists() && matches!(here, Access::Fenced | Access::Read)) {
+                    known
+                } else {
+                    found
+                },
+            );
+        }
+    }
+
+    /// The subject that decides the command, with its state, if `shard` may not change it.
+    pub(super) fn foreign_subject(&mut self, shard: ShardId, command: &Command) -> Option<(Subject, State)> {
+        let subject = abstraction::decided_by(command)?;
+        if self.owners.get(&subject) != Some(&shard) && !State::of(&self.model, &subject).exists() {
+            // Any shard may have refused requests about a subject that does not exist.
+            let found = Some(self.read(shard, &subject)).filter(|found| !found.exists());
+            found.into_iter().for_each(|found| found.store(&mut self.model, &subject));
+            self.owners.insert(subject.clone(), shard);
+        }
+        let is_own = self.owners[&subject] == shard && access(&self.shards[&shard].memory, &subject) == Access::Write;
+        (!is_own).then(|| (subject.clone(), State::of(&self.model, &subject)))
+    }
+
+    /// Notes that `shard` has received a copy of the subject. `is_staged` says that it copies an earlier copy.
+    pub(super) fn note_copy(&mut self, subject: Subject, shard: ShardId, shift: Shift, is_staged: bool) {
+        let copies = self.shifts.range((subject.clone(), ShardId(0))..=(subject.clone(), ShardId(u32::MAX)));
+        let earlier: Vec<Vec<Shift>> = match is_staged {
+            true => copies.flat_map(|(_, chains)| chains.clone()).collect(),
+            false => vec![Vec::new()],
+        };
+        let chains = self.shifts.entry((subject, shard)).or_default();
+        chains.extend(earlier.into_iter().map(|chain| [&chain[..], &[shift]].concat()));
+        chains.sort();
+        chains.dedup();
+    }
+
+    pub(super) fn compare(&mut self, at: Position, subject: &Subject, is_after_move: bool) -> Result<(), String> {
+        let (mut expected, found) = (State::of(&self.model, subject), self.read(at.shard, subject));
+        let RealShard { region, memory } = &self.shards[&at.shard];
+        let (region, here, now_ms) = (*region, access(memory, subject), self.now_ms(at.shard));
+        let owner = self.owners.get(subject).copied().filter(|owner| *owner == at.shard || expected.exists());
+        match (owner, here) {
+            (Some(owner), Access::None | Access::Fenced | Access::Read) if owner == at.shard => {
+                // Timeouts that fire now may not reach a copy that was made earlier.
+                let mut lasting = expected.clone();
+                fire_timeouts(&mut lasting, &found, now_ms);
+                if lasting.exists() && !found.exists() {
+                    return Err("the shard deleted it before any other served it".into());
+                }
+                self.accept(at, subject, expected);
+                return Ok(());
+            }
+            (_, Access::None) => return Ok(()),
+            (None, _) if !found.exists() => expected = found.clone(),
+            (Some(owner), _) if owner != at.shard => {
+                if !found.exists() {
+                    return Ok(());
+                }
+                match (access(&self.shards[&owner].memory, subject), here) {
+                    // Its slot has moved in the middle of its own migration, whose copy has the old timestamps.
+                    (Access::None, Access::Fenced) => {
+                        self.owners.insert(subject.clone(), at.shard);
+                        return Ok(());
+                    }
+                    (_, Access::Fenced) => return Ok(()),
+                    (Access::Read | Access::Write, _) => return Err(format!("shard {owner} still serves it too")),
+                    _ => {}
+                }
+                fire_timeouts(&mut expected, &found, self.now_ms(owner));
+                let chains = self.shifts.remove(&(subject.clone(), at.shard)).unwrap_or_default();
+                times::convert(&mut expected, &found, &chains, now_ms)?;
+                if let State::Account(account) = &mut expected
+                    && account.home_epoch > 0
+                {
+                    account.home = region;
+                }
+            }
+            _ => {
+                fire_timeouts(&mut expected, &found, now_ms);
+                if is_after_move {
+                    times::convert(&mut expected, &found, &[Vec::new()], now_ms)?;
+                }
+            }
+        }
+        if let (State::Account(expected), State::Account(found)) = (&mut expected, &found) {
+            expected.home_epoch = expected.home_epoch.max(found.home_epoch);
+        }
+        require_equal("state", &expected, &found)?;
+        self.owners.insert(subject.clone(), at.shard);
+        self.accept(at, subject, expected);
+        Ok(())
+    }
+
+    pub(super) fn read(&self, shard: ShardId, subject: &Subject) -> State {
+        State::read(&self.shards[&shard].memory, subject, &self.move_requests)
+    }
+
+    fn now_ms(&self, shard: ShardId) -> u64 {
+        abstraction::shard(&self.shards[&shard]).clock.now_ms
+    }
+
+    fn accept(&mut self, at: Position, subject: &Subject, state: State) {
+        let versions = self.history.entry(subject.clone()).or_default();
+        if versions.last().is_none_or(|last| last.since.shard != at.shard || last.state != state) {
+            versions.push(Version { since: at, state: state.clone() });
+        }
+        state.store(&mut self.model, subject);
+    }
+}
+
+/// Fires those timeouts that are due in `expected` and whose effect `found` shows.
+pub(super) fn fire_timeouts(expected: &mut State, found: &State, now_ms: u64) {
+    // A timeout can make another one due.
+    while let due = expected.due(now_ms).into_iter().filter(|it| has_fired(*it, found)).collect::<Vec<_>>()
+        && !due.is_empty()
+    {
+        due.into_iter().for_each(|timeout| expected.fire(timeout, now_ms));
+    }
+}
+
+fn has_fired(timeout: Timeout, found: &State) -> bool {
+    let lacks = |replies: &Replies| matches!(timeout, Timeout::ReplyIsRemoved(it) if !replies.contains_key(&it));
+    match (found, timeout) {
+        (State::Ticket(it), Timeout::TicketExpires) => {
+            it.ticket.as_ref().is_some_and(|it| it.state == TicketState::Expired)
+        }
+        (State::Ticket(it), Timeout::TicketIsRemoved) => it.ticket.is_none(),
+        (State::Ticket(it), _) => lacks(&it.replies),
+        (State::Account(it), Timeout::HandoffExpires(id)) => {
+            it.handoffs.get(&id).is_some_and(|handoff| matches!(handoff.state, HandoffState::Expired(_)))
+        }
+        (State::Account(it), Timeout::HandoffIsRemoved(id)) => !it.handoffs.contains_key(&id),
+        (State::Account(it), Timeout::TombstoneShrinks(id)) => matches!(it.ended.get(&id), Some(Ended::Stub(_))),
+        (State::Account(it), Timeout::DecisionIsRemoved(ticket)) => !it.decisions.contains_key(&ticket),
+        (State::Account(it), _) => lacks(&it.replies),
+        (State::Directory(_), _) => false,
+    }
+}

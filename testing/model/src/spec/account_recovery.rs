@@ -1,0 +1,111 @@
+//! A primary is replaced without its key only after the full waiting period, with no objection (I27).
+
+use kindred_core::account::account_recovery::{AccountRecovery, AccountRecoveryStep};
+use kindred_core::id::{AccountRecoveryId, PublicKey, SessionId};
+use kindred_core::model::{Actor, AuditKind, Device, Rejection, Role};
+use kindred_core::state_machine::command::Principal;
+use kindred_core::state_machine::outcome::{Outcome, Reply};
+
+use super::account::Cause;
+use super::time::DAY_MS;
+use super::{Account, Step, hashes, require};
+
+/// The time in which a recovery can be completed, after its waiting period.
+const READY_MS: u64 = 7 * DAY_MS;
+
+impl Account {
+    pub(super) fn recover(&mut self, step: &Step<'_>, what: &AccountRecoveryStep) -> Reply {
+        let require_key = |key| require(step.invocation.principal == Principal::Key(key), Rejection::ProofInvalid);
+        match what {
+            AccountRecoveryStep::Start { device_key, device, end_companions, wait_ms } => {
+                require_key(*device_key)?;
+                self.start_recovery(step, *device_key, device, *end_companions, *wait_ms)
+            }
+            AccountRecoveryStep::Complete { device_key, ends } => {
+                require_key(*device_key)?;
+                self.complete_recovery(step, *device_key, ends)
+            }
+            AccountRecoveryStep::Cancel { recovery } => self.object(step, *recovery),
+        }
+    }
+
+    /// A different key or choice replaces the pending recovery, and waits in full.
+    fn start_recovery(
+        &mut self,
+        step: &Step<'_>,
+        device_key: PublicKey,
+        device: &Device,
+        end_companions: bool,
+        wait_ms: u64,
+    ) -> Reply {
+        self.require_unlocked()?;
+        self.require_unused(device_key, None)?;
+        if self.pending(step).is_none_or(|it| (it.device_key, it.end_companions) != (device_key, end_companions)) {
+            self.recovery = Some(AccountRecovery {
+                id: hashes::recovery_id(step),
+                device_key,
+                device: device.clone(),
+                end_companions,
+                started_wall_ms: step.wall_ms,
+                ready_at_ms: step.now() + wait_ms,
+                expires_at_ms: step.now() + wait_ms + READY_MS,
+                has_objection: false,
+            });
+            self.audit(step, Actor::Operator("account recovery".into()), AuditKind::RecoveryStarted, None, wait_ms);
+        }
+        unfinished(self.recovery.clone())
+    }
+
+    fn complete_recovery(&mut self, step: &Step<'_>, key: PublicKey, ends: &[SessionId]) -> Reply {
+        if let [session] = self.ids(|session| session.role == Role::Primary && session.device_key == key)[..] {
+            let (set_version, auth_epoch) = (self.set_version, self.auth_epoch);
+            return Ok(Outcome::Replaced { session, tombstones: Vec::new(), set_version, auth_epoch });
+        }
+        let recovery = match self.recovery.clone().filter(|recovery| recovery.device_key == key) {
+            Some(objected) if objected.has_objection => return unfinished(Some(objected)),
+            Some(recovery) if step.now() < recovery.expires_at_ms => recovery,
+            _ => return unfinished(None),
+        };
+        self.require_unused(key, None)?;
+        if step.now() < recovery.ready_at_ms {
+            return unfinished(Some(recovery));
+        }
+        self.require_unlocked()?;
+        let primary = self.new_session(step, Role::Primary, key, &recovery.device);
+        let (id, cause) = (primary.id, Cause { actor: Actor::Session(primary.id), ..step.cause() });
+        let replaced = self.install_primary(step, &cause, primary, !recovery.end_companions, ends)?;
+        self.recovery = None;
+        self.audit(step, cause.actor, AuditKind::RecoveryCompleted, Some(id), 0);
+        Ok(replaced)
+    }
+
+    /// Any live session can object, even in quarantine or under an old epoch, until the recovery completes.
+    fn object(&mut self, step: &Step<'_>, id: AccountRecoveryId) -> Reply {
+        let mut principal = step.invocation.principal.clone();
+        if let Principal::Session { auth_epoch, .. } = &mut principal {
+            *auth_epoch = self.auth_epoch;
+        }
+        self.require_device(self.caller(&principal)?)?;
+        if let Some(pending) = self.pending(step).filter(|recovery| recovery.id == id) {
+            pending.has_objection = true;
+            self.audit(step, step.actor(), AuditKind::RecoveryObjected, None, 0);
+        }
+        unfinished(self.recovery.clone().filter(|recovery| recovery.id == id && recovery.has_objection))
+    }
+
+    /// A lock or a new primary cancels a recovery, because the devices that could object have changed.
+    pub(super) fn cancel_recovery(&mut self, step: &Step<'_>) {
+        if self.pending(step).is_some() {
+            self.recovery = None;
+            self.audit(step, step.actor(), AuditKind::RecoveryCancelled, None, 0);
+        }
+    }
+
+    fn pending(&mut self, step: &Step<'_>) -> Option<&mut AccountRecovery> {
+        self.recovery.as_mut().filter(|recovery| !recovery.has_objection && step.now() < recovery.expires_at_ms)
+    }
+}
+
+fn unfinished(recovery: Option<AccountRecovery>) -> Reply {
+    Ok(Outcome::AccountRecovery(recovery.map(Box::new)))
+}

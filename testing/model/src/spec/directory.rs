@@ -1,0 +1,50 @@
+//! The account directory gives each id one claim and one home region, and never frees an id (I16, I39).
+
+use kindred_core::id::{AccountId, ClaimId, RegionIndex};
+use kindred_core::model::{DirectoryEntry, DirectoryState as S, Rejection};
+use kindred_core::state_machine::outcome::{Outcome, Reply};
+
+use super::{Model, require};
+
+impl Model {
+    /// The first claim wins.
+    pub(super) fn claim(&mut self, id: &AccountId, claim: ClaimId, home: RegionIndex) -> Reply {
+        let first = DirectoryEntry { account: id.clone(), claim, home, state: S::Claimed };
+        let entry = self.directory.entry(id.clone()).or_insert(first);
+        require(entry.claim == claim && !matches!(entry.state, S::Deleted | S::Lost), Rejection::AccountExists)?;
+        Ok(Outcome::Claimed(entry.clone()))
+    }
+
+    pub(super) fn confirm_claim(&mut self, id: &AccountId, claim: ClaimId, home_epoch: u64) -> Reply {
+        let entry = self.claimed(id, claim)?;
+        if matches!(entry.state, S::Claimed | S::Lost) {
+            entry.state = S::Home { home_epoch };
+        }
+        Ok(Outcome::Done)
+    }
+
+    pub(super) fn mark_deleted(&mut self, id: &AccountId, claim: ClaimId) -> Reply {
+        self.claimed(id, claim)?.state = S::Deleted;
+        Ok(Outcome::Done)
+    }
+
+    /// The compare-and-set that commits a migration. The reply tells the caller whether it took effect.
+    pub(super) fn change_home(&mut self, id: &AccountId, from: RegionIndex, to: RegionIndex, home_epoch: u64) -> Reply {
+        let entry = self.directory.get_mut(id).ok_or(Rejection::AccountNotFound)?;
+        let is_later = match entry.state {
+            S::Claimed | S::Lost => true,
+            S::Home { home_epoch: current } => current < home_epoch,
+            S::Deleted => false,
+        };
+        if is_later && entry.home == from {
+            (entry.home, entry.state) = (to, S::Home { home_epoch });
+        }
+        Ok(Outcome::Claimed(entry.clone()))
+    }
+
+    fn claimed(&mut self, id: &AccountId, claim: ClaimId) -> Result<&mut DirectoryEntry, Rejection> {
+        let entry = self.directory.get_mut(id).ok_or(Rejection::AccountNotFound)?;
+        require(entry.claim == claim, Rejection::AccountExists)?;
+        Ok(entry)
+    }
+}
