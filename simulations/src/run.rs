@@ -133,13 +133,13 @@ fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> an
     start_cluster_and_clients(&mut world, &run_state, &spec).map_err(|error| anyhow::anyhow!("{error}"))?;
     let mut log_checker = LogObserver::new(&mut world);
     let result = Runner { world: &mut world, run_state: &run_state, observer: &mut log_checker }.run(&spec);
-    log_checker.finish(&mut world, &run_state);
+    let commands = log_checker.finish(&mut world, &run_state);
     run_state.recorder.finish()?;
     let plan = spec.plan.iter().map(summarize).collect();
     let summary = check_run(&world, &run_state, &spec);
     // A scripted scenario checks the result of each step, so it is not vacuous however many calls failed.
     let vacuous = summary.vacuous && spec.script.is_empty();
-    Ok(Summary { broken: result.err().map(|error| error.to_string()), plan, vacuous, ..summary })
+    Ok(Summary { broken: result.err().map(|error| error.to_string()), plan, vacuous, commands, ..summary })
 }
 
 fn start_cluster_and_clients(

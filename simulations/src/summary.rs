@@ -36,6 +36,8 @@ pub struct Summary {
     pub violations: Vec<Violation>,
     pub simulated_ms: u64,
     pub operations: BTreeMap<String, OutcomeCounts>,
+    /// How often each log command succeeded.
+    pub commands: BTreeMap<String, u64>,
     /// How often each kind of fault fired.
     pub faults: BTreeMap<String, u64>,
     /// Crashes per failpoint.

@@ -12,12 +12,13 @@ use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
-use super::operations::{account_migration, pins, registration};
+use super::operations::{account_migration, life_cycle, pins, registration};
 use super::run_state::Phase;
 use super::spec::WorkloadSpec;
 use crate::clock;
 
 const RNG_STREAM: u64 = 1_200;
+const LIFE_CYCLE_RNG_STREAM: u64 = 1_290;
 /// The delay between attempts. The regular clients already flood a cluster that is down with retries.
 const BACKOFF: Duration = Duration::from_secs(1);
 /// The reserve works while fewer calls than this have succeeded, in percent. A run is vacuous below 50.
@@ -45,7 +46,13 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let driver = clients.with_retries(Timing::DEFAULT.deadline, BACKOFF);
     let accounts = (0..RESERVE_ACCOUNTS).map(|index| reserve.run(index));
     let migrations = spec.plan.iter().map(|planned| account_migration::reach_failpoint(clients, &driver, planned));
-    tokio::join!(run_short_lived(clients, &driver, spec.rng(RNG_STREAM)), join_all(accounts), join_all(migrations));
+    let lives = life_cycle::run(clients, &driver, spec.rng(LIFE_CYCLE_RNG_STREAM));
+    tokio::join!(
+        run_short_lived(clients, &driver, spec.rng(RNG_STREAM)),
+        lives,
+        join_all(accounts),
+        join_all(migrations)
+    );
 }
 
 /// Alternates between a registration race and an attack on a pin, each on a new account.

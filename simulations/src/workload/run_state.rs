@@ -12,6 +12,7 @@ use tokio::sync::{oneshot, watch};
 use super::plan::ClientFault;
 use crate::faults::{Fault, FaultCounts, Injection};
 use crate::summary::Violation;
+use crate::workload::checks::backups::RestoredBackup;
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +49,7 @@ pub struct RunState {
     faults: Mutex<FaultCounts>,
     client_faults: Mutex<Vec<(usize, ClientFault)>>,
     commands: Mutex<CommandQueue>,
+    restored_backups: Mutex<Vec<RestoredBackup>>,
     members: watch::Sender<Vec<usize>>,
     node_names: Vec<String>,
     /// What the drill is waiting for.
@@ -97,6 +99,7 @@ impl RunState {
             faults: Mutex::default(),
             client_faults: Mutex::default(),
             commands: Mutex::default(),
+            restored_backups: Mutex::default(),
             members: watch::Sender::default(),
             node_names: node_names.to_vec(),
             drill_goal: Mutex::new("its clients".to_owned()),
@@ -218,6 +221,20 @@ impl RunState {
 
     pub fn is_script_done(&self) -> bool {
         self.commands.lock().is_script_done
+    }
+
+    /// Queues a restored backup for the comparison with the reference model.
+    pub fn push_restored_backup(&self, backup: RestoredBackup) {
+        self.restored_backups.lock().push(backup);
+    }
+
+    pub fn take_restored_backups(&self) -> Vec<RestoredBackup> {
+        std::mem::take(&mut self.restored_backups.lock())
+    }
+
+    /// The history's clock.
+    pub fn now_us(&self) -> u64 {
+        self.now_us.load(Ordering::Relaxed)
     }
 
     /// Sets the history's clock, which is constant within a step of the world.

@@ -36,9 +36,6 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub trait StepObserver {
     fn after_step(&mut self, world: &mut World, run_state: &RunState);
-
-    /// Called before a disaster recovery, which may lose the most recently applied entries.
-    fn before_recovery(&mut self) {}
 }
 
 pub struct Runner<'a> {
@@ -112,11 +109,7 @@ impl Runner<'_> {
             _ if self.run_state.phase() != Phase::Faults => return Ok(false),
             WorldCommand::Inject(injection) => return Ok(self.inject(usize::MAX, &Event::World(injection))),
             WorldCommand::Heal => self.world.heal()?,
-            WorldCommand::Recover(node) => {
-                self.observer.after_step(self.world, self.run_state);
-                self.observer.before_recovery();
-                self.world.recover(node)?;
-            }
+            WorldCommand::Recover(node) => self.world.recover(node)?,
             WorldCommand::RecoverUpToDate => {
                 let Some(node) = self.world.up_to_date_node() else { return Ok(false) };
                 return self.execute(WorldCommand::Recover(node));

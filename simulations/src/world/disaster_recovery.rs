@@ -2,11 +2,15 @@
 //! expected data loss is computed from the logs beforehand, so that the checkers detect a recovery that loses more.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use kindred_check::RecoveredAccount;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::ShardId;
+use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::{Key, Record};
+use kindred_model::conformance::RealShard;
 use kindred_replica::disaster_recovery;
 use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::{LogEntry, LogId};
@@ -16,6 +20,7 @@ use kindred_store::keys;
 use kindred_store::simulated::SimEngine;
 use openraft::EntryPayload;
 
+use crate::world::applied::{self, Recovery};
 use crate::world::final_state::{position, state};
 use crate::world::node::SimNode;
 use crate::world::{EventKind, Milestone, World};
@@ -30,6 +35,11 @@ impl World {
     /// Recovers from the survivor's disk, and from another for each shard that it lacks, as `kindred recover` does.
     /// Then heals all faults, which starts every other node with an empty disk.
     pub fn recover(&mut self, survivor: usize) -> Result<(), SimError> {
+        self.record_recovery(|world| world.rebuild(survivor))?;
+        self.heal()
+    }
+
+    fn rebuild(&mut self, survivor: usize) -> Result<Recovery, SimError> {
         let (sim_node, sources) = (self.node(survivor)?, self.sources(survivor));
         sources.iter().try_for_each(|node| self.crash(*node))?;
         sim_node.disk().set_free_bytes(None);
@@ -38,6 +48,9 @@ impl World {
         let map = disaster_recovery::latest_map(&engines, &self.setup.map())?;
         let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
         let prefixes: Vec<_> = shards.iter().map(|shard| self.surviving_prefix(&sources, *shard)).collect();
+        let kept = shards.iter().zip(&prefixes).map(|(shard, (log_index, _))| (*shard, *log_index)).collect();
+        let survivors =
+            shards.iter().filter_map(|shard| Some((*shard, surviving_state(&disks, &map, *shard)?))).collect();
         for node in self.members().into_iter().filter(|node| *node != survivor) {
             match sources.contains(&node) {
                 true => self.replace_disk(node, SimEngine::new())?,
@@ -61,7 +74,9 @@ impl World {
         self.checks.versions.on_recovery();
         // The recovery uses the current release, and so do the nodes that replace the lost ones.
         self.members().into_iter().try_for_each(|node| self.set_first_release(node, false))?;
-        self.heal()
+        let read = |(shard, _)| Some((shard, applied::records(sim_node.disk().as_ref(), shard)?));
+        let recovered = self.map.shards().into_iter().filter_map(read).collect();
+        Ok(Recovery { kept, survivors, recovered, map: ShardMap::clone(&self.map) })
     }
 
     /// A ready node from which a recovery loses no entry that any replica has applied. `None` while any node is
@@ -115,6 +130,22 @@ fn log(disk: &dyn Read, shard: ShardId) -> Vec<LogEntry> {
     let entries =
         pairs.iter().filter_map(|(_, record)| LogEntry::decode(codec::unwrap_record(Kind::Entry, record).ok()?).ok());
     entries.collect()
+}
+
+/// The shard's state once the most up-to-date log on these disks is applied to its end.
+fn surviving_state(disks: &[Arc<SimEngine>], map: &ShardMap, shard: ShardId) -> Option<RealShard> {
+    let replicas =
+        disks.iter().filter_map(|disk| Some((log(disk.as_ref(), shard), applied::records(disk.as_ref(), shard)?)));
+    let (log, (applied, records)) =
+        replicas.max_by_key(|(log, (applied, _))| (log.last().map(|it| it.log_id), *applied))?;
+    let mut real = applied::decode(&records, map, shard);
+    for LogEntry { log_id, payload } in log.into_iter().filter(|entry| entry.log_id.index > applied) {
+        if let EntryPayload::Normal(data) = payload {
+            let result = apply(&real.memory, &codec::decode_entry(&data.0).ok()?, log_id.index, real.region).ok()?;
+            real.memory.write(&result.changes);
+        }
+    }
+    Some(real)
 }
 
 fn opened_tickets(entry: &LogEntry) -> Vec<String> {

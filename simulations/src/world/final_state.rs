@@ -1,19 +1,16 @@
 //! Reads the state on the disks at the end of a run, for the final checks.
 
-use std::collections::{BTreeMap, BTreeSet};
-
 use kindred_check::{Note, StoredTicket, TicketState};
 use kindred_core::crypto::canonical::sha256;
-use kindred_core::id::{AccountId, Digest, ShardId};
+use kindred_core::id::{Digest, ShardId};
 use kindred_core::model::{Ticket, TicketState as State};
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::codec::decode_record;
 use kindred_store::engine::{Column, Pair, Read};
 use kindred_store::keys::{self, MetaKey};
 
-use crate::world::World;
-use crate::world::applied_state::digest;
 use crate::world::node::SimNode;
+use crate::world::{World, applied};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaState {
@@ -34,25 +31,9 @@ impl World {
         all.filter_map(|(sim_node, shard)| replica_state(sim_node, shard)).collect()
     }
 
-    /// The digest of each account of a replica, as in [`kindred_check::log::AppliedState::digest`].
-    pub fn account_digests(&self, replica: &ReplicaState) -> BTreeMap<String, String> {
-        let Some((sim_node, ((generation, _), pairs))) =
-            self.nodes.get(replica.node).and_then(|sim_node| Some((sim_node, state(sim_node, replica.shard)?)))
-        else {
-            return BTreeMap::new();
-        };
-        let accounts: BTreeSet<AccountId> = pairs
-            .iter()
-            .filter_map(|(key, _)| match keys::parse_state(key).ok()? {
-                (_, _, Key::Account(id) | Key::Tombstone(id, _) | Key::Stub(id, _)) => Some(id),
-                _ => None,
-            })
-            .collect();
-        let disk = sim_node.disk();
-        let digests = accounts
-            .iter()
-            .filter_map(|id| Some((id.to_string(), digest(disk.as_ref(), replica.shard, generation, id)?.to_string())));
-        digests.collect()
+    /// A replica's last applied index and its records.
+    pub fn records(&self, replica: &ReplicaState) -> Option<(u64, applied::Records)> {
+        applied::records(self.nodes.get(replica.node)?.disk().as_ref(), replica.shard)
     }
 
     /// Each replica's tickets, as history notes.

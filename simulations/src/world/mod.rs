@@ -11,8 +11,7 @@
 //! The API is the same on both networks. Call [`World::new`], [`World::start_all`] and [`World::client`], then
 //! [`World::step`] until all clients are done, with [`World::inject`] between steps. Read [`setup`] first.
 
-mod applied_handoffs;
-mod applied_state;
+pub mod applied;
 mod checks;
 mod disaster_recovery;
 mod dns_faults;

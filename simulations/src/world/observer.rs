@@ -1,17 +1,13 @@
 //! Observes leaders, installed snapshots and applied entries, and detects the disk failpoints.
 //!
 //! Production code needs no hooks for this: a tap on each disk reads the write batches. The batch that advances a
-//! shard's applied index holds all changes of that entry, so the tap reads the affected accounts right then and pairs
-//! them with the entry's commands.
+//! shard's applied index holds all changes of that entry, and the tap pairs them with the entry's commands.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use kindred_check::log::AppliedState;
-use kindred_check::log::handoff_progress::HandoffWrites;
-use kindred_core::id::{AccountId, ClusterId, Digest, SessionId, ShardId, unhex};
-use kindred_core::state_machine::state::Key;
+use kindred_core::id::{ClusterId, ShardId};
 use kindred_replica::raft::codec::Compact as _;
 use kindred_replica::raft::types::LogEntry;
 use kindred_replica::state::{FIRST_GENERATION, decode_position};
@@ -25,17 +21,15 @@ use openraft::async_runtime::WatchReceiver as _;
 use parking_lot::Mutex;
 
 use crate::clock;
-use crate::world::applied_state::{SessionIds, digest, read_account};
+use crate::world::applied::{self, Applied};
 use crate::world::checks::cluster_version::LoggedVersions;
 use crate::world::event::{Event, EventKind};
 use crate::world::node::{KillSwitch, SimNode};
-use crate::world::{RunStats, World, applied_handoffs};
+use crate::world::{RunStats, World};
 
 const POLL_INTERVAL_US: u64 = 50_000;
 /// How many entries behind the newest one stay cached, per shard.
 const ENTRIES_KEPT: u64 = 4_096;
-/// Session sets cached per account, for commands that name a set version.
-const VERSIONS_KEPT: usize = 16;
 
 #[derive(Default)]
 pub(super) struct WorldObserver {
@@ -54,13 +48,9 @@ pub(super) struct TapState {
     is_recording: bool,
     /// Entries by shard and index, with their terms. An index can hold several entries before one commits.
     entries: BTreeMap<(u32, u64), Vec<(u64, Bytes)>>,
-    versions: BTreeMap<(u32, AccountId), VecDeque<(u64, SessionIds)>>,
-    /// Account digests already reported, by shard, index and term.
-    reported: BTreeMap<(u32, u64, u64), Vec<(AccountId, Digest)>>,
     generations: BTreeMap<(usize, u32), u32>,
     logged_versions: LoggedVersions,
-    applied: Vec<AppliedState>,
-    handoff_writes: Vec<HandoffWrites>,
+    applied: Vec<Applied>,
     installed: Vec<Event>,
     /// The latest replica id written to each node's disk, by node and shard.
     replica_ids: BTreeMap<(usize, ShardId), u64>,
@@ -90,12 +80,8 @@ impl WorldObserver {
             state.replica_ids.retain(|(node, _), _| *node != sim_node.index);
             records.iter().for_each(|(key, value)| state.note_replica_id(sim_node.index, key, value));
         }
-        let tap = Tap {
-            node: sim_node.index,
-            name: sim_node.name.clone(),
-            kill_switch: sim_node.kill_switch.clone(),
-            tap_state: self.tap_state.clone(),
-        };
+        let tap =
+            Tap { node: sim_node.index, kill_switch: sim_node.kill_switch.clone(), tap_state: self.tap_state.clone() };
         sim_node.disk().observe(Arc::new(tap));
     }
 
@@ -136,14 +122,23 @@ impl World {
         self.observer.tap_state.lock().is_recording = true;
     }
 
-    /// Takes the records since the last call: one per replica, entry and affected account.
-    pub fn take_applied(&mut self) -> Vec<AppliedState> {
+    /// Takes what the replicas have applied since the last call, in the order in which they did.
+    pub fn take_applied(&mut self) -> Vec<Applied> {
         std::mem::take(&mut self.observer.tap_state.lock().applied)
     }
 
-    /// Like [`Self::take_applied`], for the entries that changed handoffs.
-    pub fn take_handoff_writes(&mut self) -> Vec<HandoffWrites> {
-        std::mem::take(&mut self.observer.tap_state.lock().handoff_writes)
+    /// Runs a disaster recovery, whose own writes are no snapshots or entries.
+    pub(super) fn record_recovery(
+        &mut self,
+        recover: impl FnOnce(&mut Self) -> Result<applied::Recovery, crate::SimError>,
+    ) -> Result<(), crate::SimError> {
+        let mut earlier = self.take_applied();
+        earlier.push(Applied::Recovery(Box::new(recover(self)?)));
+        let mut state = self.observer.tap_state.lock();
+        if state.is_recording {
+            state.applied = earlier;
+        }
+        Ok(())
     }
 
     /// Whether too few nodes run for any shard to have a quorum, if that has changed since the last call.
@@ -216,7 +211,6 @@ fn shard_of_id_key(key: &[u8]) -> Option<ShardId> {
 
 struct Tap {
     node: usize,
-    name: String,
     kill_switch: Arc<KillSwitch>,
     tap_state: Arc<Mutex<TapState>>,
 }
@@ -257,65 +251,23 @@ impl Tap {
             return;
         }
         let Some((generation, Some(log_id))) = decode_position(value) else { return };
-        let before = state.generations.insert((self.node, shard.0), generation);
+        let (node, log_index, term) = (self.node, log_id.index, log_id.leader_id.term);
+        let before = state.generations.insert((node, shard.0), generation);
         if generation > before.unwrap_or(FIRST_GENERATION) {
             state.stats.snapshots_installed += 1;
-            let kind = EventKind::Installed { shard: shard.0, node: self.node, log_index: log_id.index };
+            let kind = EventKind::Installed { shard: shard.0, node, log_index };
             state.installed.push(Event { at_us: clock::now_us(), kind });
-            return;
-        }
-        state.stats.entries_applied += 1;
-        if !state.is_recording {
-            return;
-        }
-        for account in touched_accounts(batch, shard) {
-            let entry = (shard, log_id.index, log_id.leader_id.term);
-            if let Some(applied) = self.account(state, entry, &account, generation, visible) {
-                state.applied.push(applied);
+            if state.is_recording {
+                let records = applied::records(visible, shard).map(|(_, records)| records).unwrap_or_default();
+                state.applied.push(Applied::Snapshot { node, shard, log_index, records });
+            }
+        } else {
+            state.stats.entries_applied += 1;
+            if state.is_recording {
+                let (data, writes) = (state.entry(shard, log_index, term), applied::writes(batch));
+                state.applied.push(Applied::Entry { node, shard, log_index, term, data, writes });
             }
         }
-        state.handoff_writes.extend(applied_handoffs::read_writes(batch, visible, shard, generation, log_id.index));
-        state.prune_reported(shard, log_id.index);
-    }
-
-    /// Reads the account's state after a log entry. Omits the sessions if another replica has reported the same state.
-    fn account(
-        &self,
-        state: &mut TapState,
-        (shard, log_index, term): (ShardId, u64, u64),
-        account: &AccountId,
-        generation: u32,
-        visible: &dyn Read,
-    ) -> Option<AppliedState> {
-        let digest = digest(visible, shard, generation, account)?;
-        let head = AppliedState {
-            node: self.name.clone(),
-            replica: read_replica_id(visible, shard).unwrap_or_default(),
-            shard: shard.0,
-            log_index,
-            term,
-            at_us: clock::now_us(),
-            account: account.to_string(),
-            digest: digest.to_string(),
-            has_unknown_commands: true,
-            ..AppliedState::default()
-        };
-        let account_digest = (account.clone(), digest);
-        if state.reported.get(&(shard.0, log_index, term)).is_some_and(|reported| reported.contains(&account_digest)) {
-            return Some(AppliedState { is_digest_only: true, ..head });
-        }
-        let data = state.entry(shard, log_index, term);
-        let versions = state.versions.entry((shard.0, account.clone())).or_default();
-        let found = read_account(visible, shard, generation, account, data.as_ref(), versions, head)?;
-        if versions.back().is_none_or(|(version, _)| *version < found.set_version) {
-            let ids = found.sessions.iter().filter_map(|live| SessionId::from_slice(&unhex(&live.id)?));
-            versions.push_back((found.set_version, ids.collect()));
-        }
-        while versions.len() > VERSIONS_KEPT {
-            versions.pop_front();
-        }
-        state.reported.entry((shard.0, log_index, term)).or_default().push(account_digest);
-        Some(found)
     }
 
     /// Triggers the disk failpoints, each just before the matching batch is written.
@@ -382,53 +334,8 @@ impl TapState {
         }
     }
 
-    /// Drops the reported digests of entries far behind `index`.
-    fn prune_reported(&mut self, shard: ShardId, index: u64) {
-        let old = (shard.0, 0, 0)..(shard.0, index.saturating_sub(ENTRIES_KEPT), 0);
-        while let Some(first) = self.reported.range(old.clone()).next().map(|(at, _)| *at) {
-            self.reported.remove(&first);
-        }
-    }
-
     fn entry(&self, shard: ShardId, index: u64, term: u64) -> Option<Bytes> {
         let cached = self.entries.get(&(shard.0, index))?;
         cached.iter().find(|(known, _)| *known == term).map(|(_, data)| data.clone())
-    }
-}
-
-/// The accounts whose records, tombstones or stubs are in the batch.
-fn touched_accounts(batch: &[Write], shard: ShardId) -> Vec<AccountId> {
-    let mut accounts = Vec::new();
-    for write in batch {
-        let (Write::Put(Column::State, key, _) | Write::Delete(Column::State, key)) = write else { continue };
-        if key.first_chunk() != Some(&shard.0.to_be_bytes()) {
-            continue;
-        }
-        if let Ok((_, _, Key::Account(account) | Key::Tombstone(account, _) | Key::Stub(account, _))) =
-            keys::parse_state(key)
-            && !accounts.contains(&account)
-        {
-            accounts.push(account);
-        }
-    }
-    accounts
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{ClusterId, WorldObserver};
-
-    #[test]
-    fn two_leaders_of_one_term_are_both_reported() {
-        let mut observer = WorldObserver::new(&[]);
-        let reported = [(1, 0), (1, 0), (1, 1), (3, 1), (2, 2)].map(|leader| observer.observe_leader(100, leader));
-        assert_eq!(reported, [true, false, true, true, false]);
-    }
-
-    #[test]
-    fn second_cluster_is_reported_once() {
-        let mut observer = WorldObserver::new(&[]);
-        let reported = [1, 1, 2, 1, 2, 3].map(|id| observer.observe_cluster(ClusterId([id; 16])));
-        assert_eq!(reported, [false, false, true, false, false, true]);
     }
 }

@@ -113,6 +113,11 @@ impl World {
             && !self.lacks_voters()
     }
 
+    /// Whether [`Self::drop_state_record`] has deleted this record on some replica, whose snapshots then lack it too.
+    pub fn was_dropped(&self, shard: ShardId, key: &Key) -> bool {
+        self.checks.repairs.dropped.contains(&(shard, key.clone()))
+    }
+
     /// Deletes a timer that would remove expired records long after the end of the run. No client can notice that.
     pub(super) fn drop_state_record(&mut self, node: usize) -> Result<(), SimError> {
         let (disk, mut shared, mut single) = (self.node(node)?.disk(), Vec::new(), Vec::new());
@@ -134,6 +139,7 @@ impl World {
         let (stored, divergence) = timers.into_iter().choose(&mut self.rng).ok_or("no record to drop")?;
         disk.commit(vec![Write::Delete(Column::State, stored)], Durability::Buffered)?;
         self.expect_rebuild(node, divergence.shard);
+        self.checks.repairs.dropped.insert((divergence.shard, divergence.key.clone()));
         self.checks.repairs.divergences.push(divergence);
         self.impaired.insert(node);
         Ok(())

@@ -1,6 +1,7 @@
 //! Tests of the simulated world: each fault fires and heals, and a seed determines the run.
 
 use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kindred_client::revocations::Feed;
@@ -9,6 +10,7 @@ use kindred_core::id::ShardId;
 use kindred_replica::state::FIRST_GENERATION;
 use kindred_simulations::faults::{Fault, InjectError, Injection};
 use kindred_simulations::scenarios::owner::Owner;
+use kindred_simulations::world::applied::Applied;
 use kindred_simulations::world::{EventKind, ExitCause, Network, Setup, World};
 use kindred_simulations::{SimError, clock};
 use kindred_store::engine::{Column, Read as _};
@@ -83,16 +85,16 @@ fn replicas_agree_without_faults() {
     for network in NETWORKS {
         let mut world = world(network);
         finish(&mut world);
-        let applied = world.take_applied();
-        let latest = applied.iter().map(|one| one.set_version).max().unwrap();
-        let last = applied.iter().find(|one| one.set_version == latest).unwrap();
-        assert!(last.sessions.len() == 5 && last.tombstones.is_empty(), "{last:?}");
-        let same = applied.iter().filter(|one| (one.log_index, &one.digest) == (last.log_index, &last.digest));
-        assert_eq!(same.map(|one| &one.node).collect::<std::collections::BTreeSet<_>>().len(), 3);
-        assert!(
-            applied.iter().all(|one| !one.has_unknown_commands || one.is_digest_only),
-            "the commands of some entry were not captured"
-        );
+        let mut writers = BTreeMap::<_, BTreeSet<_>>::new();
+        for applied in world.take_applied() {
+            if let Applied::Entry { node, shard, log_index, data, writes, .. } = applied {
+                assert_eq!(data.is_none(), writes.is_empty(), "the commands of some entry were not captured");
+                writers.entry((shard, log_index, writes)).or_default().insert(node);
+            }
+        }
+        let positions: BTreeSet<_> = writers.keys().map(|(shard, log_index, _)| (shard, log_index)).collect();
+        assert_eq!(positions.len(), writers.len(), "replicas wrote different records for one entry");
+        assert!(writers.values().filter(|nodes| nodes.len() == 3).count() > 100);
         assert!(world.stats().leader_changes < 20);
         assert!(world.fault_counts().iter().count() == 0);
     }

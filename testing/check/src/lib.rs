@@ -6,8 +6,7 @@
 //! ```
 //!
 //! ```text
-//!   replica disks ──each applied entry──► log::LogCheck ──► violations
-//!                 ──all Raft logs───────► raft::check   ──► violations
+//!   replica disks ──all Raft logs──► raft::check ──► violations
 //! ```
 //!
 //! This crate owns the [`history`] format and one checker per property. It must not know how Kindred works: it depends
@@ -16,11 +15,10 @@
 //! A write without a reply is *unknown*, never absent: it may take effect at any time after its call, or never. The
 //! crate reads no clock; the recorder takes one as an argument.
 //!
-//! Start with [`history`], then [`timeline`] and [`checkers`]. [`mod@log`], [`raft`] and [`mod@search`] stand alone.
+//! Start with [`history`], then [`timeline`] and [`checkers`]. [`raft`] and [`mod@search`] stand alone.
 
 pub mod checkers;
 pub mod history;
-pub mod log;
 pub mod raft;
 pub mod report;
 pub mod search;

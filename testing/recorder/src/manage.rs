@@ -1,4 +1,5 @@
-//! Recorded calls that manage an account: replace the primary, rotate a device key, pin, lock, migrate and import.
+//! Recorded calls that manage an account: replace the primary, rotate a device key, pin, lock, migrate, import
+//! and delete.
 
 use kindred_check::{Answer, Operation};
 use kindred_client::{Device, Error, LinkedDevice, Operator};
@@ -83,6 +84,28 @@ impl RecordingClient<'_> {
             }
         };
         self.attempt(op, call, |_| Answer::default()).await
+    }
+
+    /// Deletes the account as its primary, or else as an operator.
+    pub async fn delete(
+        self,
+        account_id: &AccountId,
+        primary: Option<&LinkedDevice>,
+        request: RequestId,
+    ) -> Result<account::DeleteReply, Error> {
+        let op = Operation::Delete { account: account_id.to_string(), request: request.to_string() };
+        let call = async {
+            match primary {
+                Some(primary) => self.client.delete_account(primary, request).await,
+                None => Operator { client: self.client, account: account_id, request }.delete_account().await,
+            }
+        };
+        let answer = |reply: &account::DeleteReply| Answer {
+            set_version: Some(reply.set_version),
+            tombstones: reply.stubs.iter().map(record::tombstone).collect(),
+            ..committed_at(reply.log_index)
+        };
+        self.attempt(op, call, answer).await
     }
 
     pub async fn lock(self, account_id: &AccountId, request: RequestId) -> Result<account::LockReply, Error> {

@@ -46,7 +46,10 @@ const ALLOWED_DEPENDENCIES: &[(&str, &str)] = &[
     ("recorder", "core wire check client"),
     // `replica` and `node` only to restore backups into scratch stores. The nodes under test are real processes.
     ("tests", "core wire store rocks replica node client backup cli check telemetry test-support"),
-    ("simulations", "core wire store replica admission health frontend node client cli check recorder schemas machine"),
+    (
+        "simulations",
+        "core wire store replica admission health frontend node client cli check model recorder schemas machine",
+    ),
     // Judges encoded entries by the released schemas alone.
     ("schemas", ""),
     // Replaces a libc function, so no shipped crate may link it.

@@ -1,45 +1,42 @@
-//! Checks the session-set invariants on every applied entry, Raft's log invariants periodically, and the replicas'
-//! stored state at the end of a run.
+//! Runs the checks that follow the replicas' logs: the reference model after every step, Raft's log invariants
+//! periodically, and the replicas' stored state at the end of a run.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kindred_check::log::handoff_progress::ProgressCheck;
-use kindred_check::log::{LogCheck, ReplicaState};
 use kindred_check::raft;
-use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 
+use super::model::ModelCheck;
 use crate::summary::Violation;
 use crate::workload::run_state::RunState;
 use crate::workload::runner::StepObserver;
-use crate::world::{World, final_state};
+use crate::world::World;
 
 /// How often Raft logs are compared, in simulated time.
 const COMPARE_INTERVAL: Duration = Duration::from_secs(5);
+/// How many entries a replica may lag at the end. Some lag is normal, because a tick may be in flight.
+const LAG_MAX: u64 = 64;
 
 pub struct LogObserver {
-    check: LogCheck,
-    handoffs: ProgressCheck,
+    model: ModelCheck,
+    /// After a violation, the model and the cluster have different states, and every later comparison would fail.
+    has_diverged: bool,
+    /// The history's time during the current step.
+    step_us: u64,
     /// Time of the next log comparison. `None` after a mismatch, which would otherwise be reported repeatedly.
     next_comparison: Option<Duration>,
-    /// The most sessions that an account may have. No workload changes the limit. `None` after the first violation.
-    sessions_max: Option<usize>,
 }
 
 impl LogObserver {
     /// Makes `world` record the entries that it applies from now on.
     pub fn new(world: &mut World) -> Self {
         world.record_applied();
-        let sessions_max = Some(1 + COMPANION_LIMIT_DEFAULT as usize);
-        Self {
-            check: LogCheck::new(),
-            handoffs: ProgressCheck::default(),
-            next_comparison: Some(Duration::ZERO),
-            sessions_max,
-        }
+        Self { model: ModelCheck::default(), has_diverged: false, step_us: 0, next_comparison: Some(Duration::ZERO) }
     }
 
-    /// Compares the replicas' final state and records the stored tickets in the history.
-    pub fn finish(mut self, world: &mut World, run_state: &RunState) {
+    /// Compares the replicas' final state, and records the stored tickets in the history. Returns how often each
+    /// command succeeded.
+    pub fn finish(mut self, world: &mut World, run_state: &RunState) -> BTreeMap<String, u64> {
         self.after_step(world, run_state);
         if self.next_comparison.is_some() {
             self.compare(world, run_state);
@@ -50,13 +47,35 @@ impl LogObserver {
         for note in world.tickets() {
             run_state.recorder.note("world", note);
         }
-        let replicas: Vec<_> = {
-            let states = world.replica_states();
-            let intact = states.iter().filter(|state| !world.is_corrupt(state.node, state.shard));
-            intact.map(|state| to_replica_state(world, state)).collect()
-        };
-        for found in self.check.finish(&replicas) {
-            run_state.report_violation(to_violation(&found));
+        let mut replicas = world.replica_states();
+        replicas.retain(|replica| !world.is_corrupt(replica.node, replica.shard));
+        for replica in &replicas {
+            let (node, shard) = (replica.node, replica.shard);
+            let last = replicas.iter().filter(|other| other.shard == shard).map(|other| other.log_index).max();
+            if let Some(last) = last.filter(|last| replica.log_index + LAG_MAX < *last) {
+                let (name, index) = (world.setup().name(node), replica.log_index);
+                let text = format!("{name} is at index {index} of shard {shard}, but another replica is at {last}");
+                run_state.report_violation(Violation::new("not_converged", text));
+            }
+            if let Some((log_index, records)) = world.records(replica) {
+                self.check(run_state, |model| model.check_state(world, node, shard, log_index, &records));
+            }
+        }
+        if !self.has_diverged {
+            self.model
+                .check_replies(&run_state.recorder.events())
+                .into_iter()
+                .for_each(|it| run_state.report_violation(it));
+        }
+        self.model.commands
+    }
+
+    fn check(&mut self, run_state: &RunState, check: impl FnOnce(&mut ModelCheck) -> Result<(), Violation>) {
+        if !self.has_diverged
+            && let Err(violation) = check(&mut self.model)
+        {
+            self.has_diverged = true;
+            run_state.report_violation(violation);
         }
     }
 
@@ -65,49 +84,21 @@ impl LogObserver {
         let found: Vec<_> =
             logs.flat_map(|logs| raft::check(logs.shard, logs.voters.as_deref(), &logs.replicas)).collect();
         self.next_comparison = found.is_empty().then(|| world.elapsed() + COMPARE_INTERVAL);
-        found.iter().for_each(|found| run_state.report_violation(to_violation(found)));
+        found.into_iter().for_each(|found| run_state.report_violation(Violation::new(&found.checker, found.text)));
     }
 }
 
 impl StepObserver for LogObserver {
     fn after_step(&mut self, world: &mut World, run_state: &RunState) {
-        for entry in world.take_applied() {
-            // `LogCheck::finish` returns all violations at the end.
-            let _ = self.check.applied(&entry);
-            if self.sessions_max.take_if(|max| entry.sessions.len() > *max).is_some() {
-                let text = format!("account {} has {} sessions", entry.account, entry.sessions.len());
-                run_state.report_violation(Violation::new("companion_limit", text));
-            }
+        let at_us = std::mem::replace(&mut self.step_us, run_state.now_us());
+        for applied in world.take_applied() {
+            self.check(run_state, |model| model.observe(world, applied, at_us));
         }
-        for found in world.take_handoff_writes().into_iter().flat_map(|writes| self.handoffs.applied(writes)) {
-            run_state.report_violation(Violation {
-                session: Some(found.subject),
-                ..Violation::new(&found.checker, found.text)
-            });
+        for backup in run_state.take_restored_backups() {
+            self.check(run_state, |model| model.check_backup(&backup));
         }
         if self.next_comparison.is_some_and(|at| at <= world.elapsed()) {
             self.compare(world, run_state);
         }
     }
-
-    fn before_recovery(&mut self) {
-        self.check.recovered();
-        self.handoffs.recovered();
-    }
-}
-
-fn to_replica_state(world: &World, state: &final_state::ReplicaState) -> ReplicaState {
-    ReplicaState {
-        node: world.setup().name(state.node),
-        replica: state.replica,
-        shard: state.shard.0,
-        log_index: state.log_index,
-        digest: state.digest.to_string(),
-        accounts: world.account_digests(state),
-    }
-}
-
-fn to_violation(found: &kindred_check::Violation) -> Violation {
-    let subject = Some(found.subject.clone()).filter(|subject| !subject.is_empty());
-    Violation { account: subject, ..Violation::new(&found.checker, found.text.clone()) }
 }

@@ -3,6 +3,9 @@
 pub mod backups;
 pub mod final_checks;
 pub mod log_checks;
+pub mod model;
 pub mod outcomes;
+mod replicas;
+mod replies;
 pub mod retired_keys;
 pub mod routing;

@@ -2,6 +2,7 @@
 
 pub mod account_migration;
 pub mod codes;
+pub mod life_cycle;
 pub mod manage;
 pub mod pins;
 pub mod races;

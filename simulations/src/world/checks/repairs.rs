@@ -1,5 +1,6 @@
 //! A replica whose state has diverged (I14), or whose log has gone backwards (I26), is replaced in time.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
@@ -18,6 +19,8 @@ const RESTORE_TIMEOUT: Duration = Duration::from_secs(20);
 #[derive(Default)]
 pub struct Repairs {
     pub divergences: Vec<Divergence>,
+    /// Every record that a divergence has ever concerned.
+    pub dropped: BTreeSet<(ShardId, Key)>,
     pub restored: Vec<RestoredReplica>,
 }
 
@@ -56,10 +59,10 @@ impl Repairs {
 
 impl World {
     pub(super) fn check_repairs(&mut self) {
-        let Repairs { mut divergences, mut restored } = std::mem::take(&mut self.checks.repairs);
+        let Repairs { mut divergences, mut restored, dropped } = std::mem::take(&mut self.checks.repairs);
         divergences.iter_mut().for_each(|divergence| divergence.since = self.check_divergence(divergence));
         restored.retain(|restored| self.check_restored(restored));
-        self.checks.repairs = Repairs { divergences, restored };
+        self.checks.repairs = Repairs { divergences, restored, dropped };
     }
 
     /// Returns since when the replicas have disagreed about the record, if they do.

@@ -50,7 +50,7 @@
 //! | [`admission::owner_budget`] | a stranger cannot spend an account's budget (I17) | `owner_locked_out` |
 //! | [`admission::retry_hints`] | a refusal has a delay and a scope (I17) | `refusal_without_hint` |
 //!
-//! [`mod@crate::log`] and [`crate::raft`] check replica state instead of histories.
+//! [`crate::raft`] checks replica state instead of histories.
 
 pub mod account;
 pub mod admission;

@@ -15,6 +15,7 @@ mod abstraction;
 mod difference;
 mod duties;
 mod owners;
+mod rebuild;
 mod times;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -33,6 +34,7 @@ use kindred_core::state_machine::state::{ApplyResult, Change, Key, Record};
 pub use self::abstraction::State;
 use self::abstraction::{Access, access};
 use self::difference::require_equal;
+pub use self::rebuild::Source;
 use self::times::{Shift, Times as _};
 use crate::spec::{self, Model, Step, Subject};
 

@@ -1,0 +1,54 @@
+//! Every reply that a client got matches a state of the reference model.
+//!
+//! A linearizable read matches a state between its call and its return. Any other reply matches a state before its
+//! return, because a local read may be stale and a retry repeats an earlier reply. A refusal that is final means that
+//! the request never took effect.
+
+mod accounts;
+mod past;
+mod tickets;
+
+use kindred_check::timeline::{Op, Timeline};
+use kindred_check::{Event, Operation, Outcome};
+use kindred_model::conformance::Conformance;
+
+use self::past::Past;
+use crate::summary::Violation;
+
+pub const RULE: &str = "reply_differs_from_model";
+
+/// `incarnations` has the model of each incarnation and the time at which it began.
+pub fn check(events: &[Event], incarnations: &[(u64, &Conformance)]) -> Vec<Violation> {
+    // The history checkers report an inconsistent history.
+    let Ok(timeline) = Timeline::new(events) else { return Vec::new() };
+    let past = Past::new(incarnations);
+    let violation = |op: &Op<'_>| {
+        let result = match op.outcome {
+            Outcome::Ok(answer) => {
+                accounts::check_answer(&past, op, answer).and(tickets::check_answer(&past, op, answer))
+            }
+            Outcome::Refused(refusal) => {
+                accounts::check_refusal(&past, op, refusal).and(tickets::check_refusal(&past, op, refusal))
+            }
+            Outcome::Throttled(_) | Outcome::Unknown => Ok(()),
+        };
+        let detail = format!("{} got {:?} for {:?}, but {}", op.client, op.outcome, op.op, result.err()?);
+        let (account, at_us) = (op.account.map(str::to_owned), Some(op.done_us));
+        Some(Violation { account, at_us, events: vec![op.id], ..Violation::new(RULE, detail) })
+    };
+    // Gateways answer these from their own state, which has its own checkers.
+    let of_nodes = timeline.operations.iter().filter(|op| !Operation::GATEWAY_LOCAL.contains(&op.op.name()));
+    of_nodes.filter_map(violation).take(VIOLATIONS_MAX).collect()
+}
+
+const VIOLATIONS_MAX: usize = 20;
+
+fn require(holds: bool, otherwise: &str) -> Result<(), String> {
+    if holds { Ok(()) } else { Err(otherwise.to_owned()) }
+}
+
+/// Whether a variant such as `SelfLogout` has the public name `SELF_LOGOUT`.
+fn has_name(variant: &impl std::fmt::Debug, name: &str) -> bool {
+    let text = format!("{variant:?}");
+    text.split([' ', '(']).next().is_some_and(|own| own.eq_ignore_ascii_case(&name.replace('_', "")))
+}

@@ -1,0 +1,67 @@
+//! The model's states, with the times at which each was current.
+
+use kindred_check::timeline::Op;
+use kindred_core::id::{AccountId, TicketId, unhex};
+use kindred_model::conformance::{Conformance, State};
+use kindred_model::spec::{Account, Pairing, Subject};
+
+pub struct Past<'a> {
+    incarnations: &'a [(u64, &'a Conformance)],
+}
+
+/// Which states a reply may reflect.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum When {
+    /// Those that were current between the call and the return.
+    During,
+    /// Those that were current at any time before the return.
+    Before,
+    /// Those from the call until the next disaster recovery, or the end of the run.
+    After,
+}
+
+impl<'a> Past<'a> {
+    pub fn new(incarnations: &'a [(u64, &'a Conformance)]) -> Self {
+        Self { incarnations }
+    }
+
+    /// The states of the operation's account, latest first. `None` stands for one that does not exist.
+    pub fn accounts(&self, op: &Op<'_>, when: When) -> Vec<Option<&'a Account>> {
+        let Some(id) = op.account.and_then(AccountId::parse) else { return Vec::new() };
+        let account =
+            |state: Option<&'a State>| if let Some(State::Account(account)) = state { Some(&**account) } else { None };
+        self.states(&Subject::Account(id), op, when).into_iter().map(account).collect()
+    }
+
+    pub fn any_account(&self, op: &Op<'_>, when: When, is_match: impl Fn(&Account) -> bool) -> bool {
+        self.accounts(op, when).into_iter().flatten().any(is_match)
+    }
+
+    pub fn any_pairing(&self, ticket: &str, op: &Op<'_>, when: When, is_match: impl Fn(&Pairing) -> bool) -> bool {
+        let Some(id) = ticket_id(ticket) else { return false };
+        let mut states = self.states(&Subject::Ticket(id), op, when).into_iter();
+        states.any(|state| matches!(state, Some(State::Ticket(pairing)) if is_match(pairing)))
+    }
+
+    /// Times are those of simulation steps, so a state counts as current in the steps in which it begins and ends.
+    fn states(&self, subject: &Subject, op: &Op<'_>, when: When) -> Vec<Option<&'a State>> {
+        let (mut states, mut until_us) = (Vec::new(), u64::MAX);
+        for (began_us, model) in self.incarnations.iter().rev() {
+            let versions = model.history(subject).iter().rev().map(|it| (it.since.at_us, Some(&it.state)));
+            for (from_us, state) in versions.chain([(*began_us, None)]) {
+                let is_included = match when {
+                    When::During => from_us <= op.done_us && op.called_us <= until_us,
+                    When::Before => from_us <= op.done_us,
+                    When::After => *began_us <= op.called_us && op.called_us <= until_us,
+                };
+                states.extend(is_included.then_some(state));
+                until_us = from_us;
+            }
+        }
+        states
+    }
+}
+
+pub fn ticket_id(text: &str) -> Option<TicketId> {
+    TicketId::from_slice(&unhex(text)?)
+}
