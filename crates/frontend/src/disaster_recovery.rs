@@ -7,10 +7,11 @@
 
 use std::sync::Arc;
 
+use futures::future::try_join_all;
 use kindred_core::disaster_recovery::incarnation::of;
 use kindred_core::disaster_recovery::repair::{LostSession, Repair};
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, Digest, RegionIndex, ShardId};
+use kindred_core::id::{AccountId, Digest, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::{REMINDERS_MAX, REVOCATION_TTL_MS, SESSIONS_PER_QUERY_MAX};
 use kindred_core::model::{EndReason, Rejection, Stub};
 use kindred_core::state_machine::command::{Command, Principal};
@@ -80,10 +81,8 @@ impl Repairs {
         // have come from.
         let shards = self.router.shards().map().overlapping(shard);
         if after.is_none() {
-            let mut log_index = 0;
-            for shard in &shards {
-                log_index = self.repair_in_chunks(*shard, &ended, |chunk| Repair::Record(chunk.to_vec())).await?;
-            }
+            let record = |shard: &ShardId| self.repair_in_chunks(*shard, &ended, |it| Repair::Record(it.to_vec()));
+            let log_index = try_join_all(shards.iter().map(record)).await?.pop().unwrap_or(0);
             // The scan below finds any session that was readmitted before this point.
             if of(log_index) == 0 {
                 // The request is empty, or this shard has never lost writes.
@@ -91,22 +90,9 @@ impl Repairs {
             }
         }
         for _ in 0..PAGES_MAX {
-            let mut scanned_to: Option<AccountId> = None;
-            for shard in &shards {
-                let query = Query::FindSessions(after.clone(), sessions.clone());
-                let Answer::FindSessions { found, last } =
-                    self.router.query(*shard, query, Consistency::Linearizable).await?.answer
-                else {
-                    return Err(unexpected());
-                };
-                let end = |chunk: &[_]| Repair::Revoke { gateway: gateway.to_owned(), sessions: chunk.to_vec() };
-                self.repair_in_chunks(*shard, &found, end).await?;
-                // Advance only as far as the slowest shard. Scanning an account twice is harmless.
-                scanned_to = match (scanned_to, last) {
-                    (Some(scanned_to), Some(last)) => Some(scanned_to.min(last)),
-                    (scanned_to, last) => scanned_to.or(last),
-                };
-            }
+            let pages = shards.iter().map(|shard| self.revoke_in_page(*shard, gateway, after.as_ref(), &sessions));
+            // Advance only as far as the slowest shard. Scanning an account twice is harmless.
+            let scanned_to = try_join_all(pages).await?.into_iter().flatten().min();
             if scanned_to.is_none() {
                 self.repair_in_chunks(shard, &sessions, |chunk| Repair::Publish(chunk.to_vec())).await?;
                 return Ok(pb::RemindReply::default());
@@ -114,6 +100,26 @@ impl Repairs {
             after = scanned_to;
         }
         Ok(pb::RemindReply { next: after.map(|id| convert::raw(id.as_bytes())).unwrap_or_default() })
+    }
+
+    /// Ends those of `sessions` that are live in the shard's next page of accounts. Returns the page's last account,
+    /// unless the shard has no more.
+    async fn revoke_in_page(
+        &self,
+        shard: ShardId,
+        gateway: &str,
+        after: Option<&AccountId>,
+        sessions: &[SessionId],
+    ) -> Result<Option<AccountId>, Failure> {
+        let query = Query::FindSessions(after.cloned(), sessions.to_vec());
+        let Answer::FindSessions { found, last } =
+            self.router.query(shard, query, Consistency::Linearizable).await?.answer
+        else {
+            return Err(unexpected());
+        };
+        let end = |chunk: &[_]| Repair::Revoke { gateway: gateway.to_owned(), sessions: chunk.to_vec() };
+        self.repair_in_chunks(shard, &found, end).await?;
+        Ok(last)
     }
 
     /// Submits one repair command per chunk of `all`. Returns the log index of the last, or 0 if `all` is empty.

@@ -213,10 +213,10 @@ impl ShardMap {
     }
 
     /// The shards, in all regions, that may have held an account of this shard; empty for a directory shard.
+    ///
+    /// The first map is no exception: a disaster recovery may have lost a later one, in which other slots were here.
     pub fn overlapping(&self, shard: ShardId) -> Vec<ShardId> {
-        let own = self.slots(shard);
-        let overlaps = |slots: &Slots| self.home(shard).is_some() && (self.epoch > FIRST_EPOCH || *slots == own);
-        self.owners().filter(|(.., slots)| overlaps(slots)).map(|(id, ..)| id).collect()
+        self.owners().filter(|_| self.home(shard).is_some()).map(|(id, ..)| id).collect()
     }
 
     /// The migration, while its destination shard is being bootstrapped.

@@ -76,9 +76,9 @@ fn migration_records_its_start_epoch() {
 }
 
 #[test]
-fn all_shards_overlap_after_a_reshard() {
+fn all_shards_overlap_because_a_reshard_may_have_been_lost() {
     let first = map(2, 2);
-    assert_eq!(first.overlapping(ShardId(101)), [101, 201].map(ShardId));
+    assert_eq!(first.overlapping(ShardId(101)), [100, 101, 200, 201].map(ShardId));
     assert_eq!(first.home(ShardId(201)), Some(RegionIndex(1)));
     let later = first.merge(ShardId(201), ShardId(200)).unwrap();
     assert_eq!(later.overlapping(ShardId(101)), [100, 101, 200, 201].map(ShardId));
