@@ -175,10 +175,13 @@ impl Draft<'_> {
             }
             // If every member has a copy, any choice among them is free.
             let is_free = members.iter().all(|member| cluster.can_receive(&member.node));
-            let current = if is_free { Assignment::default() } else { from_members(members) };
             let counts = self.replica_counts();
-            let choice = Choice { cluster, shard, home, current: &current, counts: &counts, may_copy: is_split };
-            let chosen = choice.choose();
+            let choose = |current: &Assignment| {
+                Choice { cluster, shard, home, current, counts: &counts, may_copy: is_split }.choose()
+            };
+            // After a disaster recovery, the only member may be outside a confined region. It stays until the repair.
+            let free = is_free.then(|| choose(&Assignment::default())).filter(|free| !free.voters.is_empty());
+            let chosen = free.unwrap_or_else(|| choose(&from_members(members)));
             if !chosen.voters.is_empty() {
                 self.next.insert(shard, chosen);
             }

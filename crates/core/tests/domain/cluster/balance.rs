@@ -289,6 +289,19 @@ fn confined_region_keeps_its_shards_and_enough_nodes() {
 }
 
 #[test]
+fn shard_that_was_recovered_outside_its_confined_region_returns() {
+    let mut world = World::new(3, 1);
+    world.grow(3..9);
+    world.set_replicas(None, true).unwrap();
+    world.settle();
+    world.registry.assignments.remove(&FIRST);
+    let survivor = Member { is_voter: true, ..world.member(&name(1)) };
+    world.groups.insert(FIRST, Group { members: vec![survivor], leader: 1 });
+    world.settle();
+    assert_eq!((world.regions(true), world.regions(false)), (vec![0, 0, 0], vec![]));
+}
+
+#[test]
 fn operators_choices_are_kept() {
     let mut world = World::new(1, 6);
     world.grow(3..6);
