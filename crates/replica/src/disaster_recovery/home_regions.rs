@@ -191,7 +191,9 @@ impl Rebuild<'_> {
     }
 
     fn delete(&mut self, shard: ShardId, accounts: Vec<Account>) -> Result<(), Error> {
-        self.report.deleted_again += u64::try_from(accounts.len()).unwrap_or(u64::MAX);
+        let count = u64::try_from(accounts.len()).unwrap_or(u64::MAX);
+        self.report.deleted_again += count;
+        self.report.accounts = self.report.accounts.saturating_sub(count);
         let command = |account: Account| Command::Delete { account: account.id, set_version: account.set_version };
         self.apply_commands(shard, &Principal::Operator(OPERATOR.into()), accounts.into_iter().map(command).collect())
     }

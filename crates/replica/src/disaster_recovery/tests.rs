@@ -409,7 +409,8 @@ fn directory_entries_and_deletions_are_restored() {
     let deleted = invocation(Command::MarkDeleted { account: id("ann"), claim: claim("ann") }, Principal::Cluster);
     let survivor =
         Disk::new(0).log(METADATA, 1, vec![claim_command("ann"), deleted]).log(HOME, 1, vec![register_command("ann")]);
-    assert_eq!(survivor.recover(&[]).unwrap().deleted_again, 1);
+    let report = survivor.recover(&[]).unwrap();
+    assert_eq!((report.deleted_again, report.accounts), (1, 0));
     assert_eq!((survivor.account("ann"), survivor.directory("ann")), (None, Some(DirectoryState::Deleted)));
     assert!(survivor.get(HOME, &Key::Deleted(id("ann"))).is_some());
 
