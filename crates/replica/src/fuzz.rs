@@ -225,7 +225,7 @@ fn node_metadata() {
 fn frames() {
     let request = Frame::request(1, 2, Kind::Append, Bytes::from_static(b"payload"));
     let refused = request.response(Err(PeerError { failure: Failure::NotLeader, detail: Bytes::from_static(b"who") }));
-    let frames = Frames { frames: vec![request, refused] };
+    let frames = Frames { frames: vec![request, refused], clock_ms: Some(9) };
     fuzz::run(21, vec![frames.encode_to_vec()], ROUNDS, |bytes| {
         let shared = Bytes::copy_from_slice(bytes);
         if let Ok(read) = bounded(bytes, || Frames::decode(shared)) {

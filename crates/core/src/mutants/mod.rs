@@ -148,6 +148,8 @@ pub const ALL: &[&str] = &[
     "follower-age-halved",
     "leader-age-is-zero",
     "age-ignores-leader",
+    "age-omits-transit",
+    "age-of-later-commit",
     "backup-reads-stale-replica",
     "backup-drops-moving-account",
     // frontend

@@ -46,7 +46,7 @@ use crate::tokens::signing::TokenSigner;
 /// Heartbeat interval per shard.
 pub(super) const HEARTBEAT_MS: u64 = 1_000;
 const FULL_RETRY_MS: u64 = 1_000;
-/// Assumed maximum transit time of a Raft append. A replica's reported staleness does not include this time.
+/// Assumed maximum transit time of a Raft append. Under a leader before 0.3.0, a replica's age does not include it.
 const APPEND_TRANSIT_MS: u64 = 2_000;
 /// How long a refresh of the token keys may delay a poll that found no revocations.
 const KEY_REFRESH_TIMEOUT: Duration = Duration::from_millis(200);

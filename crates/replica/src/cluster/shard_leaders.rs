@@ -16,7 +16,7 @@ use crate::base::timings::ALIVE_WITHIN;
 use crate::error::RequestError;
 use crate::host::registry::RegistryCache;
 use crate::host::running::RunningReplicas;
-use crate::raft::network::leader_age_ms;
+use crate::raft::quorum_ack::leader_age_ms;
 use crate::replica::Replica;
 use crate::replica::internal::{STEP_TIMEOUT, internal_submission};
 use crate::routing::Router;

@@ -41,7 +41,8 @@ impl ReadLease {
     pub(crate) fn skips_read_index(&self, replica: &Replica) -> bool {
         let lease_ms = replica.raft.config().election_timeout_max;
         let is_recent = self.confirmed_at.lock().is_some_and(|at| at.elapsed() < Duration::from_secs(5));
-        let has_lease = || crate::raft::network::leader_age_ms(&replica.raft).is_some_and(|age_ms| age_ms < lease_ms);
+        let has_lease =
+            || crate::raft::quorum_ack::leader_age_ms(&replica.raft).is_some_and(|age_ms| age_ms < lease_ms);
         let trusts = mutants::is("read-from-role")
             || (mutants::is("read-index-reused") && is_recent)
             || (mutants::is("lease-read-in-transfer") && has_lease())
@@ -121,9 +122,17 @@ pub(crate) fn zero_leader_age(replica: &Replica, age_ms: u64) -> u64 {
     if replica.is_leader() && mutants::is("leader-age-is-zero") { 0 } else { age_ms }
 }
 
-/// Lets an isolated leader make its followers look fresh.
-pub(crate) fn ignore_leader_age(age_ms: Option<u64>) -> Option<u64> {
-    if mutants::is("age-ignores-leader") { Some(0) } else { age_ms }
+/// Omits the time that an append took to arrive, or also the time since a quorum acknowledged its leader.
+pub(crate) fn understate_append_age(age_ms: Option<u64>, current_at_ms: Option<u64>) -> (Option<u64>, Option<u64>) {
+    if mutants::is("age-ignores-leader") {
+        return (Some(0), None);
+    }
+    (age_ms, current_at_ms.filter(|_| !mutants::is("age-omits-transit")))
+}
+
+/// Takes a quorum's acknowledgement as proof for a commit index that was read before it.
+pub(crate) fn confirm_any_index(log_index: u64) -> u64 {
+    if mutants::is("age-of-later-commit") { u64::MAX } else { log_index }
 }
 
 /// Understates a follower's staleness.

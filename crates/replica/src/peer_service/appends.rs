@@ -15,16 +15,21 @@ pub(super) type Append = AppendEntriesRequest<Types>;
 /// Freshness information captured when an append arrives.
 #[derive(Clone, Copy)]
 pub(super) struct LeaderContact {
-    /// Local time at which a quorum last acknowledged the leader, if known.
+    /// Local time at which the commit index was current, if known.
     at_ms: Option<u64>,
     commit_index: u64,
 }
 
 impl LeaderContact {
-    pub(super) fn now(replica: &Replica, request: &Append, leader_age_ms: Option<u64>) -> Self {
+    /// `age_ms` omits the time since the leader sent the append. `current_at_ms` includes it, but leaders of earlier
+    /// releases do not send that.
+    pub(super) fn now(replica: &Replica, request: &Append, age_ms: Option<u64>, current_at_ms: Option<u64>) -> Self {
         let now_ms = replica.freshness.now_ms();
-        mutant!(let leader_age_ms = crate::mutants::ignore_leader_age(leader_age_ms));
-        let at_ms = leader_age_ms.and_then(|age_ms| now_ms.checked_sub(age_ms));
+        mutant!(let (age_ms, current_at_ms) = crate::mutants::understate_append_age(age_ms, current_at_ms));
+        let at_ms = age_ms.and_then(|age_ms| now_ms.checked_sub(age_ms));
+        let at_ms = at_ms.map(|at_ms| current_at_ms.map_or(at_ms, |bound_ms| bound_ms.min(at_ms)));
+        // The bound is 0 for any time before this process started.
+        let at_ms = at_ms.filter(|at_ms| *at_ms > 0);
         Self { at_ms, commit_index: request.leader_commit.map_or(0, |id| id.index) }
     }
 

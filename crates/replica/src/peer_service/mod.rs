@@ -17,6 +17,7 @@ use std::time::Duration;
 
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt as _, Stream, StreamExt as _};
+use kindred_core::env::Clock;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::shards::{BoxFuture, NodeInfo};
 use tokio::sync::{Semaphore, mpsc, watch};
@@ -52,6 +53,7 @@ type PendingAppends = FuturesUnordered<BoxFuture<'static, Frame>>;
 #[derive(Clone)]
 pub struct PeerService {
     pub(crate) identity: Arc<Identity>,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) running: Arc<RunningReplicas>,
     pub(crate) handshakes: Arc<Handshakes>,
     pub(crate) requests: Arc<Requests>,
@@ -78,7 +80,9 @@ impl peer_server::Peer for PeerService {
             decommissioned_at: None,
         };
         tokio::spawn(exchange.run(request.into_inner()));
-        Ok(Response::new(Box::pin(batch_frames(queue).map(Ok))))
+        let clock = self.clock.clone();
+        let stamp = move |frames| Ok(Frames { clock_ms: Some(clock.monotonic_ms()), ..frames });
+        Ok(Response::new(Box::pin(batch_frames(queue).map(stamp))))
     }
 }
 
@@ -217,7 +221,7 @@ impl PeerStream {
         let Ok(permit) = permits.try_acquire_owned() else {
             return Some(frame.response(Err(Failure::Overloaded.into())));
         };
-        let contact = LeaderContact::now(&replica, &request, leader_age_ms);
+        let contact = LeaderContact::now(&replica, &request, leader_age_ms, frame.current_at_ms);
         let mut response: BoxFuture<'static, Frame> = Box::pin(async move {
             let result = append(&replica, request, contact, is_heartbeat).await;
             drop(permit);

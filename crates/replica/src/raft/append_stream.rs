@@ -57,8 +57,7 @@ struct SentAppend {
 
 struct DeferredCommit {
     request: Append,
-    /// The leader's age at `since`. A later acknowledgement by a quorum says nothing about this commit index.
-    leader_age_ms: Option<u64>,
+    current_at: Option<Instant>,
     since: Instant,
     until: Instant,
 }
@@ -132,20 +131,20 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     }
 
     async fn on_request(&mut self, request: Append) -> Result<(), CallError> {
-        let (leader_age_ms, replaced) = (self.target.leader_age_ms(), self.deferred.take());
+        let (current_at, replaced) = (self.target.current_at(&request), self.deferred.take());
         if let Some(last) = request.entries.last() {
             self.follows_commands = matches!(last.payload, EntryPayload::Normal(_));
-            return self.send(request, leader_age_ms).await;
+            return self.send(request, current_at).await;
         }
         if let Some(latest) = self.in_flight.back_mut() {
             latest.is_repeated = true;
         }
         if !self.follows_commands || !self.target.may_defer_commits() {
-            return self.send(request, leader_age_ms).await;
+            return self.send(request, current_at).await;
         }
         let since = Instant::now();
         let until = replaced.map_or(since + COMMIT_DELAY, |deferred| deferred.until);
-        self.deferred = Some(DeferredCommit { request, leader_age_ms, since, until });
+        self.deferred = Some(DeferredCommit { request, current_at, since, until });
         Ok(())
     }
 
@@ -164,13 +163,12 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
     }
 
     async fn send_deferred(&mut self) -> Result<(), CallError> {
-        let Some(DeferredCommit { request, leader_age_ms, since, .. }) = self.deferred.take() else { return Ok(()) };
-        let delay_ms = u64::try_from(since.elapsed().as_micros().div_ceil(1_000)).unwrap_or(u64::MAX);
-        self.send(request, leader_age_ms.map(|age_ms| age_ms.saturating_add(delay_ms))).await
+        let Some(DeferredCommit { request, current_at, .. }) = self.deferred.take() else { return Ok(()) };
+        self.send(request, current_at).await
     }
 
-    async fn send(&mut self, request: Append, leader_age_ms: Option<u64>) -> Result<(), CallError> {
-        let call = self.target.send(&request, leader_age_ms).await?;
+    async fn send(&mut self, request: Append, current_at: Option<Instant>) -> Result<(), CallError> {
+        let call = self.target.send(&request, current_at).await?;
         let (prev_log_id, has_entries) = (request.prev_log_id, !request.entries.is_empty());
         let counter = if has_entries { &self.sent_with_entries } else { &self.sent_empty };
         counter.increment(1);

@@ -1,14 +1,17 @@
 //! Tracks a follower's staleness: the time since the latest append whose commit index it has applied. openraft does not
 //! expose this, so the peer service records each append.
 //!
-//! An append counts from the time at which a quorum last acknowledged its leader, not from its arrival. An isolated
-//! leader therefore cannot make its followers look fresh.
+//! An append counts from the time at which a quorum last acknowledged its leader, not from its arrival. Neither an
+//! isolated leader nor a delayed append can therefore make a follower look fresh.
 
 use std::collections::VecDeque;
+use std::time::Duration;
 
 use kindred_core::env::Env;
 use kindred_core::mutant;
 use parking_lot::Mutex;
+
+use crate::transport::peer_clock::at_most_ms;
 
 /// Limit on appends whose commit index is not applied yet. When full, a new one replaces the newest.
 const PENDING_MAX: usize = 256;
@@ -53,7 +56,9 @@ impl Freshness {
     pub fn age_ms(&self, applied_index: u64) -> Option<u64> {
         let mut appends = self.appends.lock();
         appends.advance(applied_index);
-        let age_ms = appends.fresh_at_ms.map(|at_ms| self.now_ms().saturating_sub(at_ms));
+        // The clock rounds down.
+        let elapsed = |at_ms| Duration::from_millis((self.now_ms() + 1).saturating_sub(at_ms));
+        let age_ms = appends.fresh_at_ms.map(|at_ms| at_most_ms(elapsed(at_ms)));
         mutant!(let age_ms = crate::mutants::halve_follower_age(age_ms));
         age_ms
     }
@@ -110,8 +115,8 @@ mod tests {
         set_time(&clock, 150);
         freshness.record_append(150, 9, 5);
         set_time(&clock, 200);
-        assert_eq!(freshness.age_ms(5), Some(100), "the append at 150 is not applied yet");
-        assert_eq!(freshness.age_ms(9), Some(50));
+        assert_eq!(freshness.age_ms(5), Some(102), "the append at 150 is not applied yet");
+        assert_eq!(freshness.age_ms(9), Some(52));
     }
 
     #[test]
@@ -124,6 +129,6 @@ mod tests {
         }
         assert!(freshness.appends.lock().pending.len() <= PENDING_MAX);
         set_time(&clock, 10_000);
-        assert_eq!(freshness.age_ms(9_999), Some(1), "the newest is never dropped");
+        assert_eq!(freshness.age_ms(9_999), Some(3), "the newest is never dropped");
     }
 }

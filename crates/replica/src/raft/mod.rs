@@ -12,6 +12,7 @@ pub mod log_store;
 pub(crate) mod network;
 pub(crate) mod proposer;
 pub mod purge;
+pub(crate) mod quorum_ack;
 pub mod read_index;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_throttle;

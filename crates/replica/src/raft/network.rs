@@ -15,8 +15,8 @@ use openraft::raft::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
     VoteRequest, VoteResponse,
 };
-use openraft::{Instant as _, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
-use tokio::time::sleep;
+use openraft::{OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use tokio::time::{Instant, sleep};
 
 use crate::base::codec::{
     AppendResult, Compact, Malformed, append_bytes, decode_append_result, decode_transfer_result,
@@ -24,6 +24,7 @@ use crate::base::codec::{
 use crate::base::types::{Member, Types, Vote};
 use crate::raft::append_stream::AppendStream;
 use crate::raft::candidates::Withdrawals;
+use crate::raft::quorum_ack::QuorumAck;
 use crate::raft::snapshot::send_snapshot;
 use crate::raft::snapshot_throttle::SnapshotThrottle;
 use crate::raft::state_machine::Raft;
@@ -42,7 +43,7 @@ pub struct Network {
     pub peers: Arc<PeerPool>,
     snapshots: Arc<SnapshotThrottle>,
     pub shard: u32,
-    /// The Raft handle, set once the replica runs. Used to send [`leader_age_ms`] with each append.
+    /// The Raft handle, set once the replica runs. Used to send its [`QuorumAck`] with each append.
     pub raft: Arc<OnceLock<Raft>>,
     /// Whether the replica's proposer has commands, so that another entry may follow at once.
     pub is_proposing: Arc<AtomicBool>,
@@ -62,32 +63,20 @@ impl Network {
     }
 }
 
-/// The value sent in place of [`leader_age_ms`] when no quorum has acknowledged the leader.
+/// The age that is sent with a commit index that is not known to have been current.
 const NEVER_MS: u32 = u32::MAX;
 
-/// Time since a quorum last acknowledged this leader. `None` on a non-leader or before the first acknowledgement.
-/// Always 0 for a sole voter, because openraft counts only acknowledgements from others.
-pub fn leader_age_ms(raft: &Raft) -> Option<u64> {
-    let metrics = raft.metrics();
-    let metrics = metrics.borrow_watched();
-    let leads = metrics.current_leader == Some(metrics.id);
-    if leads && metrics.membership_config.voter_ids().eq([metrics.id]) {
-        return Some(0);
-    }
-    metrics.last_quorum_acked.map(|at| u64::try_from((*at).elapsed().as_millis()).unwrap_or(u64::MAX))
-}
-
-/// Encodes [`leader_age_ms`] in 4 bytes, then the request.
-fn encode_append(request: &AppendEntriesRequest<Types>, age_ms: Option<u64>) -> Bytes {
-    let age_ms = age_ms.map_or(NEVER_MS, |ms| u32::try_from(ms).unwrap_or(NEVER_MS));
+/// Encodes the time since the request's commit index was current in 4 bytes, then the request.
+fn encode_append(request: &AppendEntriesRequest<Types>, current_at: Option<Instant>) -> Bytes {
+    let age_ms = current_at.and_then(|at| u32::try_from(at.elapsed().as_millis()).ok()).unwrap_or(NEVER_MS);
     let mut out = BytesMut::with_capacity(size_of::<u32>() + append_bytes(request));
     age_ms.write_to(&mut out);
     request.write_to(&mut out);
     out.freeze()
 }
 
-/// Decodes an append and its [`leader_age_ms`]. The age is `None` if unknown, or if the leader has not committed an
-/// entry in its own term and so may not know all acknowledged writes.
+/// Decodes an append and the age of its commit index. The age is `None` if unknown, or if the leader has not committed
+/// an entry in its own term, which leaders of earlier releases do not check.
 pub fn decode_append(mut payload: Bytes) -> Result<(AppendEntriesRequest<Types>, Option<u64>), Malformed> {
     let age_ms = u32::read_from(&mut payload)?;
     let request = AppendEntriesRequest::decode(payload)?;
@@ -155,8 +144,9 @@ pub(super) async fn decode_or_delay(response: Result<Bytes, CallError>) -> Resul
 }
 
 impl RaftClient {
-    pub(super) fn leader_age_ms(&self) -> Option<u64> {
-        self.raft.get().and_then(leader_age_ms)
+    /// A time at which the shard had acknowledged no write beyond the request's commit index.
+    pub(super) fn current_at(&self, request: &AppendEntriesRequest<Types>) -> Option<Instant> {
+        QuorumAck::latest(self.raft.get()?)?.confirms(request.leader_commit?.index)
     }
 
     pub(super) fn may_defer_commits(&self) -> bool {
@@ -194,16 +184,16 @@ impl RaftClient {
     pub(super) async fn send(
         &self,
         request: &AppendEntriesRequest<Types>,
-        leader_age_ms: Option<u64>,
+        current_at: Option<Instant>,
     ) -> Result<PendingCall, CallError> {
         let connection = self.connection().ok_or(CallError::NotSent)?;
-        let payload = encode_append(request, leader_age_ms);
-        connection.send(Frame::request(self.shard, self.replica, self.append_kind, payload)).await
+        let payload = encode_append(request, current_at);
+        connection.send(Frame::request(self.shard, self.replica, self.append_kind, payload), current_at).await
     }
 
     /// Sends a heartbeat at once. It needs no timer, because openraft's heartbeat worker has its own.
     async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult, RpcError> {
-        let response = match self.send(&request, self.leader_age_ms()).await {
+        let response = match self.send(&request, self.current_at(&request)).await {
             Ok(call) => call.await,
             Err(error) => Err(error),
         };
@@ -230,7 +220,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<Types>, RpcError> {
         let time_limit = option.hard_ttl().max(APPEND_TIMEOUT_MIN);
-        let payload = encode_append(&request, self.leader_age_ms());
+        let payload = encode_append(&request, None);
         let bytes = self.call(self.append_kind, payload, time_limit).await.map_err(|e| to_rpc_error(&e))?;
         decode_append_result(bytes).map(AppendEntriesResponse::from).map_err(malformed)
     }

@@ -24,7 +24,7 @@ use crate::base::types::{Data, Types};
 use crate::error::{NO_LEADER, RequestError};
 use crate::failpoints::{ANSWERED, PROPOSED};
 use crate::identity::Identity;
-use crate::raft::network::leader_age_ms;
+use crate::raft::quorum_ack::leader_age_ms;
 use crate::raft::state_machine::Raft;
 use crate::state::State;
 

@@ -37,8 +37,9 @@ use crate::raft::candidates::Withdrawals;
 use crate::raft::election::ElectionTimer;
 use crate::raft::freshness::Freshness;
 use crate::raft::log_store::LogStore;
-use crate::raft::network::{Network, leader_age_ms};
+use crate::raft::network::Network;
 use crate::raft::proposer::{Proposal, Proposer};
+use crate::raft::quorum_ack::QuorumAck;
 use crate::raft::read_index::{ReadIndex, Unconfirmed};
 use crate::raft::snapshot::SnapshotReceiver;
 use crate::raft::state_machine::{Raft, StateMachine};
@@ -47,6 +48,7 @@ use crate::replica::disk_space::DiskSpace;
 use crate::replica::join_queue::JoinQueue;
 use crate::replica::keyring::Keyring;
 use crate::state::State;
+use crate::transport::peer_clock::at_most_ms;
 
 /// A proposal that has not committed this long after its deadline is reported as having an unknown outcome.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -382,17 +384,10 @@ impl Replica {
 
     /// Like [`Self::age_ms`], but a leader may have this many `unapplied` committed entries.
     fn age_ms_ignoring(&self, unapplied: u64) -> Option<u64> {
-        let metrics = self.raft.metrics();
-        let leads_and_applied = {
-            let metrics = metrics.borrow_watched();
-            // A new leader does not know all acknowledged writes until it commits an entry in its own term.
-            let committed = metrics.local_committed.filter(|id| id.leader_id.term == metrics.current_term);
-            metrics.current_leader == Some(self.id)
-                && committed.is_some_and(|committed| self.state.applied_index() + unapplied >= committed.index)
-        };
-        match leads_and_applied {
-            true => leader_age_ms(&self.raft),
-            false => self.freshness.age_ms(self.state.applied_index()),
+        let (ack, applied_index) = (QuorumAck::latest(&self.raft), self.state.applied_index());
+        match ack.and_then(|ack| ack.confirms(applied_index + unapplied)) {
+            Some(at) => Some(at_most_ms(at.elapsed())),
+            None => self.freshness.age_ms(applied_index),
         }
     }
 

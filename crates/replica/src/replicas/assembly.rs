@@ -288,6 +288,7 @@ fn peer_service(
     });
     PeerService {
         identity: base.identity.clone(),
+        clock: base.env.clock.clone(),
         running: host.running.clone(),
         handshakes,
         requests,

@@ -30,6 +30,7 @@ use crate::transport::frames::proto::peer_client::PeerClient;
 use crate::transport::frames::{
     FRAMES_QUEUED_MAX, Failure, Frame, Frames, Kind, MESSAGE_BYTES_MAX, PeerError, batch_frames,
 };
+use crate::transport::peer_clock::PeerClock;
 use crate::transport::reports::{LogPositions, PeerReport, Reports};
 use crate::transport::round_trip::RoundTrip;
 
@@ -88,6 +89,8 @@ struct State {
     peer: Option<Hello>,
     /// The peer's latest report, while connected.
     report: Option<PeerReport>,
+    /// The peer's clock, while connected.
+    clock: Option<PeerClock>,
     /// How far the peer's logs have reached. Kept across connections.
     positions: LogPositions,
     /// Why the latest connection failed or ended, until the next one succeeds.
@@ -165,13 +168,19 @@ impl PeerConnection {
         self.lock().is_down
     }
 
-    pub async fn send(self: &Arc<Self>, mut frame: Frame) -> Result<PendingCall, CallError> {
+    /// Queues a request. An append passes the time at which its commit index was current, if that is known.
+    pub async fn send(
+        self: &Arc<Self>,
+        mut frame: Frame,
+        current_at: Option<Instant>,
+    ) -> Result<PendingCall, CallError> {
         let correlation = self.correlation.fetch_add(1, Ordering::Relaxed) + 1;
         frame.correlation = correlation;
         let (tx, response) = oneshot::channel();
         let queue = {
             let mut state = self.lock();
             let queue = state.queue.clone().ok_or(CallError::NotSent)?;
+            frame.current_at_ms = current_at.zip(state.clock).map(|(at, clock)| clock.at_least_ms(at));
             state.pending.insert(correlation, tx);
             queue
         };
@@ -186,7 +195,7 @@ impl PeerConnection {
     /// Sends a request and waits for the response. Connection errors are delayed by [`ERROR_DELAY`].
     pub async fn call(self: &Arc<Self>, frame: Frame, time_limit: Duration) -> Result<Bytes, CallError> {
         let deadline = Instant::now() + time_limit;
-        let call = match timeout_at(deadline, self.send(frame)).await {
+        let call = match timeout_at(deadline, self.send(frame, None)).await {
             Ok(Ok(call)) => call,
             Ok(Err(_)) | Err(_) => {
                 sleep(ERROR_DELAY).await;
@@ -203,8 +212,9 @@ impl PeerConnection {
         }
     }
 
-    fn on_connected(&self, queue: mpsc::Sender<Frame>, peer: Hello, address: &str) {
+    fn on_connected(&self, queue: mpsc::Sender<Frame>, peer: Hello, clock_ms: Option<u64>, address: &str) {
         let mut state = self.lock();
+        state.clock = clock_ms.map(|reading_ms| PeerClock { reading_ms, arrived: Instant::now() });
         state.last_address = Some(address.to_owned());
         state.queue = Some(queue);
         state.last_received = Some(Instant::now());
@@ -227,8 +237,9 @@ impl PeerConnection {
     }
 
     fn dispatch(&self, frames: Frames) {
-        let mut state = self.lock();
-        state.last_received = Some(Instant::now());
+        let (arrived, mut state) = (Instant::now(), self.lock());
+        state.last_received = Some(arrived);
+        state.clock = frames.clock_ms.map(|reading_ms| PeerClock { reading_ms, arrived }.or_tighter(state.clock));
         for frame in frames.frames {
             mutant!(self.append_acks.record(&frame));
             if matches!(frame.kind(), Kind::Hello | Kind::Ping)
@@ -347,7 +358,7 @@ impl PeerConnection {
             let difference = difference.describe("on this node", &format!("on node {}", self.name));
             tracing::warn!(difference, "a setting that should be the same on all nodes differs");
         }
-        self.on_connected(queue.clone(), peer, address);
+        self.on_connected(queue.clone(), peer, first.clock_ms, address);
         self.dispatch(first);
         Ok(self.exchange(&queue, incoming).await)
     }

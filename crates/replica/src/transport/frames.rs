@@ -128,7 +128,7 @@ pub fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> 
             bytes += frame.payload.len();
             frames.push(frame);
         }
-        Some((Frames { frames }, queue))
+        Some((Frames { frames, clock_ms: None }, queue))
     })
 }
 

@@ -25,7 +25,9 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let submissions = samples::submissions().into_iter().map(|item| (Kind::Submit, codec::encode_submission(&item)));
     let queries = samples::queries().into_iter().map(|query| (Kind::Query, codec::encode_query(&query)));
     let votes = [(Kind::Vote, VoteRequest::<Types>::new(vote, Some(log_id(1, 2))).encode())];
-    let message = |(kind, payload)| Frames { frames: vec![Frame::request(100, 1, kind, payload)] }.encode_to_vec();
+    let message = |(kind, payload)| {
+        Frames { frames: vec![Frame::request(100, 1, kind, payload)], clock_ms: Some(1) }.encode_to_vec()
+    };
     appends.chain(submissions).chain(queries).chain(votes).map(message).collect()
 }
 

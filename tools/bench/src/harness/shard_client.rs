@@ -103,7 +103,7 @@ fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl futures::Stream<Item = Fra
     futures::stream::unfold(queue, |mut queue| async move {
         let mut frames = Vec::new();
         let count = queue.recv_many(&mut frames, BATCH_MAX).await;
-        (count > 0).then_some((Frames { frames }, queue))
+        (count > 0).then_some((Frames { frames, ..Frames::default() }, queue))
     })
 }
 
