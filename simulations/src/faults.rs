@@ -36,6 +36,10 @@ faults! {
     MessageDuplicate = "message_duplicate",
     /// A message between nodes overtakes earlier ones.
     MessageReorder = "message_reorder",
+    /// A device's write reaches the node after its connection has broken.
+    RequestDelay = "request_delay",
+    /// A device's write that has succeeded reaches the node again.
+    RequestReplay = "request_replay",
     FeedReplay = "feed_replay",
     /// A revocation feed message overtakes earlier ones.
     FeedReorder = "feed_reorder",
@@ -98,6 +102,12 @@ faults! {
     Rollback = "rollback",
     /// An operator tries to raise the cluster version.
     FinalizeUpgrade = "finalize_upgrade",
+    /// A node fails just after it has applied a command, preferably a rare one.
+    AimedAtCommand = "aimed_at_command",
+    /// A node fails just after it has won an election.
+    AimedAtElection = "aimed_at_election",
+    /// A node fails just after it has applied a step of a membership change.
+    AimedAtMembership = "aimed_at_membership",
     /// Nodes run with unusual Raft settings.
     Knobs = "knobs",
     /// Many devices pair at once.
@@ -147,6 +157,13 @@ impl Fault {
         self >= Self::Stampede
     }
 
+    /// Whether the fault can keep nodes from working together.
+    pub fn disturbs_nodes(self) -> bool {
+        let is_for_clients = (Self::RequestDelay..=Self::FeedReorder).contains(&self) || self == Self::ReplyLost;
+        let is_harmless = matches!(self, Self::ClockSkew | Self::ClockDrift | Self::DiskLow | Self::FinalizeUpgrade);
+        !is_for_clients && !is_harmless
+    }
+
     /// Whether this client fault disturbs a handoff, on an account of its own.
     pub fn is_handoff_fault(self) -> bool {
         (Self::SourceGone..=Self::HandoffMoved).contains(&self)
@@ -172,6 +189,10 @@ pub enum Injection {
     MessageDuplicate { per_mille: u32, for_ms: u64 },
     /// Reorders messages between nodes.
     MessageReorder { per_mille: u32, for_ms: u64 },
+    /// Delivers writes of devices seconds late.
+    RequestDelay { per_mille: u32, for_ms: u64 },
+    /// Delivers writes of devices again, seconds later.
+    RequestReplay { per_mille: u32, for_ms: u64 },
     /// Delivers revocation feed messages again, much later.
     FeedReplay { per_mille: u32, for_ms: u64 },
     /// Reorders revocation feed messages.
@@ -242,6 +263,22 @@ pub enum Injection {
     Rollback { node: usize, down_ms: u64 },
     /// Sends FinalizeUpgrade to the node.
     FinalizeUpgrade { node: usize },
+    /// Waits for a command. The effect then lasts for `down_ms`.
+    AimedAtCommand { effect: AimedEffect, down_ms: u64 },
+    /// Waits for an election.
+    AimedAtElection { effect: AimedEffect, down_ms: u64 },
+    /// Waits for a membership change.
+    AimedAtMembership { effect: AimedEffect, down_ms: u64 },
+}
+
+/// What an aimed fault does to its node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum AimedEffect {
+    Crash,
+    PowerLoss,
+    Partition,
+    Pause,
 }
 
 /// Matches every [`Injection`] whose only target is its `node` field, and binds that field.
@@ -283,6 +320,11 @@ impl Injection {
             Self::MessageDelay { .. } => Fault::MessageDelay,
             Self::MessageDuplicate { .. } => Fault::MessageDuplicate,
             Self::MessageReorder { .. } => Fault::MessageReorder,
+            Self::RequestDelay { .. } => Fault::RequestDelay,
+            Self::RequestReplay { .. } => Fault::RequestReplay,
+            Self::AimedAtCommand { .. } => Fault::AimedAtCommand,
+            Self::AimedAtElection { .. } => Fault::AimedAtElection,
+            Self::AimedAtMembership { .. } => Fault::AimedAtMembership,
             Self::FeedReplay { .. } => Fault::FeedReplay,
             Self::FeedReorder { .. } => Fault::FeedReorder,
             Self::Partition { .. } => Fault::Partition,
@@ -328,6 +370,8 @@ impl Injection {
             | Self::MessageDelay { for_ms, .. }
             | Self::MessageDuplicate { for_ms, .. }
             | Self::MessageReorder { for_ms, .. }
+            | Self::RequestDelay { for_ms, .. }
+            | Self::RequestReplay { for_ms, .. }
             | Self::FeedReplay { for_ms, .. }
             | Self::FeedReorder { for_ms, .. }
             | Self::Partition { for_ms, .. }

@@ -7,18 +7,21 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kindred_check::{Body, Event, Note, Outcome, STORM_CLIENT_PREFIX};
+use kindred_check::{Body, CheckerCounts, Event, Note, Outcome, STORM_CLIENT_PREFIX};
 use kindred_machine::SimulatedClock;
 
 use crate::faults::Fault;
 use crate::scenarios::file::Scenario;
 use crate::summary::{OutcomeCounts, PlannedFaultSummary, STORM_OPERATION, Summary, Violation, measures_availability};
 use crate::workload::checks::log_checks::LogObserver;
+use crate::workload::checks::model;
+use crate::workload::clients::{NodeClients, revocations};
+use crate::workload::operations::forgery;
 use crate::workload::plan::{self, ClientFault, Filter, PlannedFault};
 use crate::workload::run_state::RunState;
 use crate::workload::runner::Runner;
 use crate::workload::spec::WorkloadSpec;
-use crate::workload::{self, clients::NodeClients};
+use crate::workload::{self, drills};
 use crate::world::{Network, World};
 use crate::{SimError, scenarios};
 
@@ -125,7 +128,7 @@ fn run_rust_scenario(script: scenarios::Script, args: &Args, history: Option<&Pa
 }
 
 fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> anyhow::Result<Summary> {
-    let scenario = Scenario::find(&args.scenario)?;
+    let scenario = Scenario::find(&args.scenario)?.draw(args.seed, args.network)?;
     check_plan_indexes(args, scenario.workload_spec(args.seed, &Filter::default())?.plan.len())?;
     let spec = Rc::new(scenario.workload_spec(args.seed, filter)?);
     let mut world = scenario.build((args.seed, args.network), filter)?;
@@ -133,10 +136,17 @@ fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> an
     start_cluster_and_clients(&mut world, &run_state, &spec).map_err(|error| anyhow::anyhow!("{error}"))?;
     let mut log_checker = LogObserver::new(&mut world);
     let result = Runner { world: &mut world, run_state: &run_state, observer: &mut log_checker }.run(&spec);
-    let commands = log_checker.finish(&mut world, &run_state);
+    let model = log_checker.finish(&mut world, &run_state);
     run_state.recorder.finish()?;
     let plan = spec.plan.iter().map(summarize).collect();
-    let summary = check_run(&world, &run_state, &spec);
+    let mut summary = check_run(&world, &run_state, &spec);
+    summary.checkers.merge(&model.checker_counts());
+    if scenario.is_exhaustive() {
+        let mut seeds = (0..RANDOM_RUNS).map(|run| args.seed.wrapping_mul(RANDOM_RUNS).wrapping_add(run));
+        let mismatch = seeds.find_map(|seed| kindred_model::random::run(seed).err());
+        summary.violations.extend(mismatch.map(|text| Violation::new(model::RULE, text)));
+    }
+    let commands = model.commands.iter().map(|(name, times)| ((*name).to_owned(), *times)).collect();
     // A scripted scenario checks the result of each step, so it is not vacuous however many calls failed.
     let vacuous = summary.vacuous && spec.script.is_empty();
     Ok(Summary { broken: result.err().map(|error| error.to_string()), plan, vacuous, commands, ..summary })
@@ -157,6 +167,8 @@ fn start_cluster_and_clients(
     Ok(())
 }
 
+/// Runs of random commands without nodes, which reach the rules that take days of shard time.
+const RANDOM_RUNS: u64 = 8;
 const CLIENT_HOST: &str = "devices";
 /// The clients' random stream, distinct from every node's.
 const CLIENT_RNG_STREAM: u64 = 100;
@@ -176,11 +188,18 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
         events.iter().filter(|event| matches!(&event.body, Body::Note(Note::Step { name, .. }) if name == word)).count()
     };
     let topology_events = spec.topology_events.iter().map(|kind| (kind.name().to_owned(), steps(kind.name()) as u64));
-    let milestones = spec.drill.iter().flat_map(|drill| drill.milestones());
+    let milestones = spec.drills.iter().flat_map(|drill| drill.milestones());
     let milestones = milestones.map(|name| (name.to_owned(), steps(name) as u64));
     let reached = spec.milestones.iter().map(|milestone| (milestone.name().to_owned(), world.reached(*milestone)));
+    let mut checkers = CheckerCounts::of(drills::COUNTED.into_iter().chain([revocations::AWAIT_RULE, forgery::RULE]));
+    for more in [report.checkers, world.checker_counts(), run_state.checker_counts()] {
+        checkers.merge(&more);
+    }
     let stats = world.stats();
     Summary {
+        checkers,
+        rpcs: world.rpcs(),
+        features: spec.features.iter().map(|(name, is_drawn)| (name.clone(), u64::from(*is_drawn))).collect(),
         vacuous: answered * 2 < calls || run_state.is_vacuous(),
         violations,
         simulated_ms: u64::try_from(world.elapsed().as_millis()).unwrap_or(u64::MAX),

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use kindred_check::Operation;
+use kindred_check::{CheckerCounts, Operation};
 use serde::{Deserialize, Serialize};
 
 /// The name under which all calls of a retry storm are counted.
@@ -38,6 +38,12 @@ pub struct Summary {
     pub operations: BTreeMap<String, OutcomeCounts>,
     /// How often each log command succeeded.
     pub commands: BTreeMap<String, u64>,
+    /// How often each RPC returned a message. The tonic network does not count them.
+    pub rpcs: BTreeMap<String, u64>,
+    pub checkers: CheckerCounts,
+    /// For each feature of the scenario, 1 if the seed drew it.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub features: BTreeMap<String, u64>,
     /// How often each kind of fault fired.
     pub faults: BTreeMap<String, u64>,
     /// Crashes per failpoint.

@@ -20,6 +20,7 @@ use tonic::body::Body;
 use tower::ServiceExt as _;
 
 use crate::net::fabric::{End, Fabric, Item, Kind, Packet};
+use crate::net::request_faults::{RequestFault, is_idempotent_write, serve_later};
 use crate::net::rules::Host;
 
 /// Delay before a call to an unknown host fails. Without it, a retry loop would spin.
@@ -193,6 +194,15 @@ impl Fabric {
 
     fn serve_call(self: &Arc<Self>, service: DirectServer, packet: Packet) {
         let Packet { to, stream, kind: Kind::Open { head, body, ended, .. }, .. } = packet else { return };
+        let fault = (ended && is_idempotent_write(head.uri.path())).then(|| self.draw_request_fault()).flatten();
+        let replay = match fault {
+            Some(RequestFault::Late(delay)) => {
+                serve_later(self.clone(), service, (*head, body), delay);
+                return self.send(stream, false, Kind::Reset);
+            }
+            Some(RequestFault::Replayed(delay)) => Some((service.clone(), (*head.clone(), body.clone()), delay)),
+            None => None,
+        };
         let (sender, receiver) = unbounded_channel();
         body.into_iter().for_each(|data| drop(sender.send(Item::Data(data))));
         if ended {
@@ -206,6 +216,9 @@ impl Fabric {
             let (head, mut body) = response.into_parts();
             let (ready, end) = take_ready(&mut body);
             let is_streaming = end.is_none();
+            if let Some((service, request, delay)) = replay.filter(|_| !ready.is_empty()) {
+                serve_later(fabric.clone(), service, request, delay);
+            }
             fabric.send(stream, false, Kind::Head { head: Box::new(head), body: ready, end });
             if is_streaming {
                 pump(fabric.clone(), stream, false, body).await;
@@ -214,6 +227,12 @@ impl Fabric {
         });
         self.serve(to, stream, End { sender, task: Some(task.abort_handle()) });
     }
+}
+
+pub(super) fn complete_body(messages: Vec<Bytes>) -> Body {
+    let (sender, receiver) = unbounded_channel();
+    messages.into_iter().map(Item::Data).chain([Item::End(None)]).for_each(|item| drop(sender.send(item)));
+    Body::new(Incoming { receiver, guard: None })
 }
 
 /// Takes the messages of a body that are ready now, and its trailers if it has ended.

@@ -11,6 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::HeaderMap;
 use kindred_wire::calls::DirectServer;
+use kindred_wire::methods::{self, METHODS};
 use parking_lot::Mutex;
 use rand::{RngExt as _, rngs::StdRng};
 use tokio::sync::mpsc::UnboundedSender;
@@ -19,6 +20,7 @@ use tokio::task::AbortHandle;
 use crate::clock;
 use crate::faults::Fault;
 use crate::net::digest::TrafficDigest;
+use crate::net::request_faults::RequestFault;
 use crate::net::rules::{Host, LATENCY_US, NetworkFaults};
 
 /// Range of µs after which an endpoint notices a broken stream: soon through a reset, or late through a keepalive.
@@ -61,6 +63,8 @@ struct Stream {
     /// Whether this is a gateway's revocation feed.
     is_feed: bool,
     is_mutation: bool,
+    /// The index in [`METHODS`], until the server has sent a message.
+    unanswered: Option<usize>,
     /// Whether the stream is broken. A broken stream delivers only resets.
     dead: bool,
     /// Arrival time of the latest packet in each direction, µs.
@@ -95,6 +99,8 @@ struct Core {
     in_flight: BTreeMap<(u64, u64), Packet>,
     inboxes: Vec<VecDeque<Packet>>,
     last_id: u64,
+    /// By index in [`METHODS`], how many calls have returned a message.
+    answered: Vec<u64>,
     rules: NetworkFaults,
     rng: StdRng,
 }
@@ -115,6 +121,7 @@ impl Fabric {
             in_flight: BTreeMap::new(),
             inboxes: Vec::new(),
             last_id: 0,
+            answered: vec![0; METHODS.len()],
             rules: NetworkFaults { nodes, ..NetworkFaults::default() },
             rng,
         };
@@ -199,8 +206,23 @@ impl Fabric {
         self.core.lock().machines[host].replies_to_drop += count;
     }
 
+    /// Also drops the requests that are held back.
     pub fn stop_dropping_replies(&self) {
-        self.core.lock().machines.iter_mut().for_each(|machine| machine.replies_to_drop = 0);
+        let mut core = self.core.lock();
+        core.machines.iter_mut().for_each(|machine| machine.replies_to_drop = 0);
+        core.rules.healings += 1;
+    }
+
+    /// How often each RPC has returned a message.
+    pub fn rpcs(&self) -> BTreeMap<String, u64> {
+        let answered = self.core.lock().answered.clone();
+        let all = METHODS.iter().map(|method| method.name().to_owned()).zip(answered);
+        all.filter(|(_, calls)| *calls > 0).collect()
+    }
+
+    pub(super) fn draw_request_fault(&self) -> Option<RequestFault> {
+        let Core { rules, rng, .. } = &mut *self.core.lock();
+        rules.draw_request_fault(rng)
     }
 
     pub(super) fn listen(&self, host: Host, port: u16, service: DirectServer) {
@@ -226,6 +248,7 @@ impl Fabric {
             between_nodes: path.starts_with("/kindred.raft."),
             is_feed: path == "/kindred.edge.v1.Revocations/Watch",
             is_mutation: is_mutation(path),
+            unanswered: methods::position(path),
             dead: false,
             last_due_us: [0; 2],
         };
@@ -260,6 +283,14 @@ impl Fabric {
             return;
         }
         record(&self.traffic, at_us, from, to, &kind);
+        let has_message =
+            matches!(&kind, Kind::Data(_)) || matches!(&kind, Kind::Head { body, .. } if !body.is_empty());
+        if has_message
+            && !to_server
+            && let Some(method) = core.streams.get_mut(&stream).and_then(|stream| stream.unanswered.take())
+        {
+            core.answered[method] += 1;
+        }
         if core.rules.conditions.closing.contains(&(from, to)) {
             return core.close_stream(stream);
         }
@@ -413,7 +444,7 @@ impl Core {
 }
 
 /// Whether `path` is a client call that changes state.
-fn is_mutation(path: &str) -> bool {
+pub(super) fn is_mutation(path: &str) -> bool {
     let method = path.rsplit('/').next().unwrap_or_default();
     let reads = ["Get", "List", "Validate", "Why", "Watch", "Reconcile", "Export", "Check"];
     !path.starts_with("/kindred.raft.") && !reads.iter().any(|read| method.starts_with(read))
@@ -429,13 +460,18 @@ fn record(traffic: &TrafficDigest, at_us: u64, from: Host, to: Host, kind: &Kind
     match kind {
         Kind::Open { head, body, .. } => {
             let path = head.uri.path().as_bytes();
-            traffic.record(at_us, from, to, &[path, &body.concat()]);
+            traffic.record(at_us, from, to, [path].into_iter().chain(body.iter().map(|part| &part[..])));
         }
         Kind::Head { head, body, .. } => {
-            traffic.record(at_us, from, to, &[head.status.as_str().as_bytes(), &body.concat()]);
+            traffic.record(
+                at_us,
+                from,
+                to,
+                [head.status.as_str().as_bytes()].into_iter().chain(body.iter().map(|part| &part[..])),
+            );
         }
-        Kind::Data(data) => traffic.record(at_us, from, to, &[data]),
-        Kind::End(_) => traffic.record(at_us, from, to, &[b"end"]),
-        Kind::Reset => traffic.record(at_us, from, to, &[b"reset"]),
+        Kind::Data(data) => traffic.record(at_us, from, to, [&data[..]]),
+        Kind::End(_) => traffic.record(at_us, from, to, [&b"end"[..]]),
+        Kind::Reset => traffic.record(at_us, from, to, [&b"reset"[..]]),
     }
 }

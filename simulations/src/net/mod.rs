@@ -8,9 +8,10 @@
 //! For the message-level network read [`fabric`], [`calls`], [`rules`] and [`lockstep`]. [`tonic`] is independent.
 
 pub mod calls;
-pub mod client_address;
 pub mod digest;
 pub mod fabric;
 pub mod lockstep;
+mod request_faults;
 pub mod rules;
 pub mod tonic;
+pub mod via_gateway;

@@ -1,16 +1,21 @@
 //! Network conditions under faults, and their effect on each message of the message-level network.
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
 use rand::{RngExt as _, rngs::StdRng};
 
 use crate::faults::{Fault, FaultCounts, Injection};
+use crate::net::request_faults::RequestFault;
 
 /// Index of a host: nodes first, in order, then clients.
 pub type Host = usize;
 
 /// Minimum and maximum latency, µs. The minimum is one tick, so no message arrives in the tick in which it was sent.
 pub const LATENCY_US: (u64, u64) = (10_000, 25_000);
+
+/// The longest that a write is held back, or after which it is replayed.
+const REQUEST_DELAY_MS_MAX: u64 = 10_000;
 
 /// The combined effect of all active faults on the network. Rates are per 1,000 messages.
 #[derive(Default)]
@@ -22,6 +27,8 @@ pub struct NetworkConditions {
     pub duplicate: u32,
     /// Rate of reordered messages between nodes.
     pub reorder: u32,
+    /// Delay rate and replay rate of the writes of devices.
+    pub requests: (u32, u32),
     /// Replay rate and reorder rate on revocation feeds.
     pub feed: (u32, u32),
     /// Blocked (from, to) pairs of nodes.
@@ -46,6 +53,12 @@ impl NetworkConditions {
                     conditions.duplicate = conditions.duplicate.max(*per_mille);
                 }
                 Injection::MessageReorder { per_mille, .. } => conditions.reorder = conditions.reorder.max(*per_mille),
+                Injection::RequestDelay { per_mille, .. } => {
+                    conditions.requests.0 = conditions.requests.0.max(*per_mille)
+                }
+                Injection::RequestReplay { per_mille, .. } => {
+                    conditions.requests.1 = conditions.requests.1.max(*per_mille)
+                }
                 Injection::FeedReplay { per_mille, .. } => conditions.feed.0 = conditions.feed.0.max(*per_mille),
                 Injection::FeedReorder { per_mille, .. } => conditions.feed.1 = conditions.feed.1.max(*per_mille),
                 Injection::Partition { nodes: isolated, clients, .. } => {
@@ -82,6 +95,8 @@ pub struct NetworkFaults {
     pub nodes: usize,
     pub conditions: NetworkConditions,
     pub counts: FaultCounts,
+    /// How often all faults have been healed.
+    pub healings: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -123,6 +138,18 @@ impl NetworkFaults {
             delivery.after_us = delivery.after_us.map(|us| us + rng.random_range(0..100_000));
         }
         delivery
+    }
+
+    pub(super) fn draw_request_fault(&mut self, rng: &mut StdRng) -> Option<RequestFault> {
+        let delay = |rng: &mut StdRng| Duration::from_millis(rng.random_range(0..REQUEST_DELAY_MS_MAX));
+        if fires(rng, self.conditions.requests.0) {
+            self.counts.add(Fault::RequestDelay);
+            return Some(RequestFault::Late(delay(rng)));
+        }
+        fires(rng, self.conditions.requests.1).then(|| {
+            self.counts.add(Fault::RequestReplay);
+            RequestFault::Replayed(delay(rng))
+        })
     }
 
     /// Replays or reorders a revocation feed message. A connection never does that, but a proxy might.

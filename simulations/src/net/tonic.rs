@@ -271,9 +271,8 @@ impl AsyncWrite for FaultyStream {
         }
         let written = Pin::new(&mut self.stream).poll_write(cx, buf);
         if let Poll::Ready(Ok(n)) = &written {
-            let digest = sha256(&[&buf[..*n]]);
-            self.traffic.record(clock::now_us(), self.number, 0, &[digest.as_bytes()]);
-            tracing::trace!(ends = self.label, bytes = n, digest = hex(&digest.0[..4]), "wrote");
+            self.traffic.record(clock::now_us(), self.number, 0, [&buf[..*n]]);
+            tracing::trace!(ends = self.label, bytes = n, digest = hex(&sha256(&[&buf[..*n]]).0[..4]), "wrote");
         }
         written
     }

@@ -11,6 +11,7 @@ use toml::Table;
 use super::admission::RawAdmission;
 use super::choice::Choice;
 use super::fault_table::{node_index, parse_fault, parse_planned_fault};
+use super::features::Feature;
 use super::names::Names;
 use crate::faults::{Fault, Injection};
 use crate::workload::clients::mix::Mix;
@@ -65,6 +66,7 @@ built_in! {
     "lost-key-reply",
     "lost-majority",
     "lost-renewal",
+    "lost-writes",
     "low-disk",
     "mixed-versions",
     "moves-that-break-off",
@@ -121,6 +123,14 @@ pub struct Scenario {
     fault: Vec<Table>,
     #[serde(default)]
     step: Vec<RawStep>,
+    #[serde(default)]
+    feature: Vec<Feature>,
+    /// The file, into which features are merged.
+    #[serde(skip)]
+    source: Table,
+    /// The features that are merged already.
+    #[serde(skip)]
+    drawn: Vec<String>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -191,6 +201,10 @@ struct RawRun {
     drill: Option<Drill>,
     /// The drill runs in one of this many seeds.
     drill_every: NonZeroU64,
+    /// Further drills, which run in every seed.
+    drills: Vec<Drill>,
+    /// Whether each seed adds random commands, and a sweep must reach every RPC, command and checker.
+    exhaustive: bool,
 }
 
 impl Default for RawRun {
@@ -208,6 +222,8 @@ impl Default for RawRun {
             milestones: Vec::new(),
             drill: None,
             drill_every: NonZeroU64::MIN,
+            drills: Vec::new(),
+            exhaustive: false,
         }
     }
 }
@@ -270,7 +286,29 @@ impl Scenario {
     }
 
     pub fn parse(text: &str) -> anyhow::Result<Self> {
-        let scenario: Self = toml::from_str(text.trim_start_matches('\u{feff}'))?;
+        let text = text.trim_start_matches('\u{feff}');
+        let scenario = Self { source: text.parse()?, ..toml::from_str(text)? };
+        for feature in &scenario.feature {
+            anyhow::ensure!(feature.percent <= 100, "feature {}: percent must be between 0 and 100", feature.name);
+            scenario.with_features(&[feature]).with_context(|| format!("feature {}", feature.name))?;
+        }
+        scenario.validate()
+    }
+
+    /// The scenario with the features that this seed draws.
+    pub fn draw(&self, seed: u64, network: Network) -> anyhow::Result<Self> {
+        self.with_features(&self.feature.iter().filter(|it| it.is_drawn(seed, network)).collect::<Vec<_>>())
+    }
+
+    fn with_features(&self, features: &[&Feature]) -> anyhow::Result<Self> {
+        let mut source = self.source.clone();
+        features.iter().for_each(|feature| feature.merge_into(&mut source));
+        let drawn = features.iter().map(|feature| feature.name.clone()).collect();
+        Self { drawn, ..source.try_into()? }.validate()
+    }
+
+    fn validate(self) -> anyhow::Result<Self> {
+        let scenario = self;
         let RawWorld { nodes, ref regions, .. } = scenario.world;
         anyhow::ensure!((1..=27).contains(&nodes), "world.nodes must be between 1 and 27");
         anyhow::ensure!(
@@ -286,10 +324,11 @@ impl Scenario {
         let is_supported = founders.is_within(0..=0) || *networks == [Network::Messages];
         anyhow::ensure!(is_supported, "world.founders requires networks = [\"messages\"]");
         anyhow::ensure!(scenario.run.swarm || !scenario.run.sparse, "run.sparse requires swarm = true");
-        let is_storm = scenario.run.drill == Some(Drill::RetryStorm);
+        let mut drills = scenario.run.drill.iter().chain(&scenario.run.drills);
         anyhow::ensure!(
-            !is_storm || *networks == [Network::Messages],
-            "the drill retry_storm requires networks = [\"messages\"]"
+            !drills.any(|drill| matches!(drill, Drill::RetryStorm | Drill::Overload))
+                || *networks == [Network::Messages],
+            "the drills retry_storm and overload require networks = [\"messages\"]"
         );
         // Validates the rest of the file. Any seed will do.
         scenario.workload_spec(1, &Filter::default())?;
@@ -304,6 +343,10 @@ impl Scenario {
     /// Whether the scenario's workload and faults are generated from the seed.
     pub fn is_swarm(&self) -> bool {
         self.run.swarm
+    }
+
+    pub fn is_exhaustive(&self) -> bool {
+        self.run.exhaustive
     }
 
     pub fn networks(&self) -> &[Network] {
@@ -384,7 +427,13 @@ impl Scenario {
         spec.milestones.clone_from(&self.run.milestones);
         spec.topology_events.clone_from(&self.run.upheavals);
         // The last seed of each round, because even seeds already have unusual Raft settings.
-        spec.drill = self.run.drill.filter(|_| seed % self.run.drill_every == self.run.drill_every.get() - 1);
+        let drill = self.run.drill.filter(|_| seed % self.run.drill_every == self.run.drill_every.get() - 1);
+        spec.drills = drill.into_iter().chain(self.run.drills.iter().copied()).collect();
+        // One operator at a time can roll out, and `bad_policy` includes the other drill.
+        if spec.drills.contains(&Drill::BadPolicy) {
+            spec.drills.retain(|drill| *drill != Drill::PolicyChanges);
+        }
+        spec.features = self.feature.iter().map(|it| (it.name.clone(), self.drawn.contains(&it.name))).collect();
         spec.admission = setup.admission;
         let mut names = Names::new(setup.region_names());
         for (raw, number) in self.step.iter().zip(1_usize..) {
@@ -511,6 +560,23 @@ mod tests {
         let spec = Scenario::parse(text).unwrap().workload_spec(1, &Filter::default()).unwrap();
         let partition = Injection::Partition { nodes: vec![1], clients: false, for_ms: 4_000 };
         assert_eq!(spec.plan, [PlannedFault { index: 0, at_ms: 12_500, event: Event::World(partition) }]);
+    }
+
+    #[test]
+    fn seeds_draw_features_together() {
+        let text = "[run]\nswarm = true\nupheavals = ['split']\n\
+                    [[feature]]\nname = 'a'\npercent = 50\nrun.upheavals = ['merged']\n\
+                    [[feature]]\nname = 'b'\npercent = 50\nnetwork = 'messages'\nworld.nodes = 5\n";
+        let scenario = Scenario::parse(text).unwrap();
+        let shapes = |network| {
+            let spec = |seed| scenario.draw(seed, network).unwrap().workload_spec(seed, &Filter::default()).unwrap();
+            let shapes = (0..30).map(spec).map(|spec| (spec.topology_events.len(), spec.nodes.len()));
+            Vec::from_iter(std::collections::BTreeSet::from_iter(shapes))
+        };
+        assert_eq!(shapes(Network::Messages), [(1, 3), (1, 5), (2, 3), (2, 5)]);
+        assert_eq!(shapes(Network::Tonic), [(1, 3), (2, 3)]);
+        let error = Scenario::parse("[[feature]]\nname = 'a'\npercent = 5\nrun.upheavls = []").unwrap_err();
+        assert!(format!("{error:#}").starts_with("feature a: unknown field `upheavls`"), "{error:#}");
     }
 
     #[test]

@@ -33,6 +33,8 @@
 //! backups = "500ms"              # mean pause between backups through each node; each is restored and checked
 //! drill = "bad_policy"           # an outage on top of the load
 //! drill_every = 4                # in one of this many seeds
+//! drills = ["budgets"]           # further drills, in every seed
+//! exhaustive = true              # adds random commands without nodes, and the gates `reach` and `checkers`
 //!
 //! [admission]                    # default: the production limits
 //! every = 7                      # only for seeds that are multiples of this
@@ -41,6 +43,12 @@
 //! [mix]                          # operation weights; omitted operations do not run
 //! link = 300
 //! unlink = 130
+//!
+//! [[feature]]                    # each seed draws its own subset of the features
+//! name = "resharding"
+//! percent = 30                   # the share of seeds
+//! network = "messages"           # drawn only on this network
+//! run.upheavals = ["split"]      # keys of `world`, `run` and `admission`; a list in `run` is joined with the file's
 //! ```
 //!
 //! The operations are `link`, `link_replacing`, `link_by_companion`, `link_by_code`, `link_again`, `unlink`,
@@ -51,7 +59,8 @@
 //! `upheavals` lists [`TopologyEvent`](crate::workload::plan::TopologyEvent)s, and `milestones` lists
 //! [`Milestone`](crate::world::Milestone)s, both in snake case. Topology events repeat during the fault phase, and each
 //! must finish within 90 s of its end. `node_replaced`, `scaled` and `home_cut` need more `nodes` than `founders`.
-//! The [drills](crate::workload::drills) are `retry_storm` (needs `messages`), `policy_changes` and `bad_policy`.
+//! The [drills](crate::workload::drills) are `policy_changes`, `bad_policy`, `budgets` and `lost_writes`, and
+//! on `messages` also `retry_storm` and `overload`.
 //!
 //! # Faults
 //!
@@ -71,6 +80,7 @@
 //! | Fault | Fields |
 //! |---|---|
 //! | `message_loss`, `message_duplicate`, `message_reorder`, `feed_replay`, `feed_reorder` | `per_mille`, `for` |
+//! | `request_delay`, `request_replay` | `per_mille`, `for` |
 //! | `message_delay` | `per_mille`, `extra`, `for` |
 //! | `partition`, `one_way_partition` | `nodes`, `clients`, `for` |
 //! | `partial_partition`, `proxy_down` | `a`, `b`, `for` |
@@ -79,6 +89,7 @@
 //! | `crash`, `crash_and_close`, `torn_write`, `sync_error`, `wipe`, `upgrade`, `rollback` | `node`, `down` |
 //! | `older_copy` | `node`, `age`, `down` |
 //! | `crash_at_point` | `node`, `point`, `skip`, `down` |
+//! | `aimed_at_command`, `aimed_at_election`, `aimed_at_membership` | `effect`, `down` |
 //! | `power_loss` | `nodes`, `lose_per_mille`, `down` |
 //! | `read_error` | `node`, `reads` |
 //! | `disk_full` | `node`, `free_bytes`, `for` |
@@ -104,6 +115,9 @@
 //! - Storage: `apply.mid`, `snapshot.mid`, `purge.mid`.
 //! - Account migration: `move.begun`, `move.brought`, `move.fenced`, `move.committed`, `move.entered`. In an
 //!   unscripted run, arming one of these also migrates a new account out of every region.
+//!
+//! An aimed fault waits for its state, and hits the node that reaches it first. Its `effect` is `crash`, `power_loss`,
+//! `partition` or `pause`.
 //!
 //! A handoff fault registers an account of its own, but needs `accounts` of at least 1. A node starts at cluster
 //! version 1 if its first change of release is `upgrade`. `finalize_upgrade` is skipped within 15 s of a `rollback`.
@@ -169,8 +183,8 @@
 //!
 //! # Violations
 //!
-//! Besides the checkers of [`kindred_check`], every run of a scenario file checks these rules. Deadlines in real time
-//! count from the last other fault.
+//! Besides the checkers of [`kindred_check`] and the reference model (docs/testing.md), every run of a scenario file
+//! checks these rules. Deadlines in real time count from the last other fault.
 //!
 //! | Violation | Meaning |
 //! |---|---|
@@ -182,6 +196,11 @@
 //! | `low_disk_leader` | A node led for 8 s while it was low on disk and another voter had room |
 //! | `early_election` | A replica skipped the lease of a leader that had kept its majority for 40 s (I35) |
 //! | `handoff_overdue` | For 12 s of shard time, a handoff is past its deadline, or lacks its timer or account (I13) |
+//! | `timeout_overdue` | At the end, a timeout of an account or ticket has been due for 12 s of shard time (I13) |
+//! | `effect_not_delivered` | An outbox effect was acknowledged but not applied, or is still pending at the end |
+//! | `await_returned_early` | `Await` counted a gateway that did not have the revocation |
+//! | `forgery_accepted` | A signed call succeeded without the private key of its session |
+//! | `life_cycle` | An account recovery ignored an objection, or a deleted id was registered again (I16, I27) |
 //! | `directory_entry` | At the end, an account has no directory entry, or the wrong shard stores it (I39) |
 //! | `slot_leftovers` | A replica keeps an account of a slot that it does not own, without cause or for 60 s (I40) |
 //! | `cluster_version` | A member does not support a stored version, or the version fell (I25) |
@@ -190,12 +209,14 @@
 //! | `assigned_too_early` | A shard has an assignment before the upgrade is finalized |
 //! | `too_many_moves` | A shard began to copy while four others did, and no fault was active (I41) |
 //! | `misplaced` | 60 s after healing, replicas or leaders are not where the policies and an even spread put them |
+//! | `assignment_breaks_rule` | An assignment changed in a way that docs/design/sharding.md rules out |
 //! | `assignments_unstable` | An assignment changed after convergence, although nodes, policies and shards had not |
-//! | `drill` | The cluster did not react to a drill, or did not recover from it |
+//! | `drill` | The cluster did not react to a drill or recover from it, miscounted a budget, or shed out of order |
 
 mod admission;
 mod choice;
 mod fault_table;
+mod features;
 pub mod file;
 mod lost_phone;
 mod names;

@@ -120,8 +120,10 @@ fn text(summary: &Summary, job: &Job) -> String {
     let mut kinds: Vec<_> = summary.faults.iter().filter(|(_, times)| **times > 0).collect();
     kinds.sort_by_key(|(_, times)| std::cmp::Reverse(**times));
     let kinds: Vec<_> = kinds.into_iter().map(|(kind, times)| format!("{kind} {}", thousands(*times))).collect();
+    let features: Vec<_> = summary.features.iter().filter(|(_, drawn)| **drawn > 0).map(|(name, _)| &**name).collect();
     let mut text = fields(&[
         ("run", job.command().trim_start_matches("sim run ").to_owned()),
+        ("features", if features.is_empty() { "none".to_owned() } else { features.join(", ") }),
         ("simulated", duration(summary.simulated_ms)),
         ("operations", operations),
         (

@@ -4,7 +4,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{LocalBoxFuture, join_all};
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt as _, StreamExt as _};
 use kindred_recorder::driver::{Driver, LinkOptions, Route, TestAccount, Timing};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -12,13 +14,14 @@ use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
-use super::operations::{account_migration, life_cycle, pins, registration};
+use super::operations::{account_migration, forgery, inspection, life_cycle, pins, registration};
 use super::run_state::Phase;
 use super::spec::WorkloadSpec;
 use crate::clock;
 
 const RNG_STREAM: u64 = 1_200;
 const LIFE_CYCLE_RNG_STREAM: u64 = 1_290;
+const INSPECTION_RNG_STREAM: u64 = 1_291;
 /// The delay between attempts. The regular clients already flood a cluster that is down with retries.
 const BACKOFF: Duration = Duration::from_secs(1);
 /// The reserve works while fewer calls than this have succeeded, in percent. A run is vacuous below 50.
@@ -46,25 +49,28 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let driver = clients.with_retries(Timing::DEFAULT.deadline, BACKOFF);
     let accounts = (0..RESERVE_ACCOUNTS).map(|index| reserve.run(index));
     let migrations = spec.plan.iter().map(|planned| account_migration::reach_failpoint(clients, &driver, planned));
-    let lives = life_cycle::run(clients, &driver, spec.rng(LIFE_CYCLE_RNG_STREAM));
-    tokio::join!(
-        run_short_lived(clients, &driver, spec.rng(RNG_STREAM)),
-        lives,
-        join_all(accounts),
-        join_all(migrations)
-    );
+    // Unlike `join!`, the set polls only the tasks that were woken.
+    let tasks: [LocalBoxFuture<'_, ()>; 5] = [
+        Box::pin(run_short_lived(clients, &driver, spec.rng(RNG_STREAM))),
+        Box::pin(life_cycle::run(clients, &driver, spec.rng(LIFE_CYCLE_RNG_STREAM))),
+        Box::pin(inspection::run(clients, spec.rng(INSPECTION_RNG_STREAM))),
+        Box::pin(join_all(accounts).map(drop)),
+        Box::pin(join_all(migrations).map(drop)),
+    ];
+    FuturesUnordered::from_iter(tasks).count().await;
 }
 
-/// Alternates between a registration race and an attack on a pin, each on a new account.
+/// Takes turns with a registration race, an attack on a pin and forged calls, each on a new account.
 async fn run_short_lived(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRng) {
     for number in 0_u32.. {
-        let pause = Duration::from_millis(rng.random_range(2_000..15_000));
+        let pause = Duration::from_millis(rng.random_range(1_500..10_000));
         if timeout(pause, clients.run_state.wait(Phase::Heal)).await.is_ok() {
             return;
         }
-        match number % 2 {
+        match number % 3 {
             0 => registration::race((driver.as_ref(), clients.node_count()), &format!("raced{number}"), &mut rng).await,
-            _ => _ = pins::attack_pin(driver, clients.node_count(), &format!("old{number}"), &mut rng).await,
+            1 => _ = pins::attack_pin(driver, clients.node_count(), &format!("old{number}"), &mut rng).await,
+            _ => _ = Box::pin(forgery::forge(clients, driver, &format!("forged{number}"), &mut rng)).await,
         }
     }
 }

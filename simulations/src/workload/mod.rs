@@ -62,6 +62,8 @@ pub async fn main(
         () = Box::pin(run_phases(&run_state, &clients, &spec)) => {}
         () = run_observers(&clients, &spec) => {}
     }
+    run_state.advance_to(Phase::Checked);
+    drills::lose_writes(&clients, &spec).await;
     run_state.advance_to(Phase::Done);
     Ok(())
 }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use kindred_check::{Note, Recorder};
+use kindred_check::{CheckerCounts, Note, Recorder};
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -13,6 +13,8 @@ use super::plan::ClientFault;
 use crate::faults::{Fault, FaultCounts, Injection};
 use crate::summary::Violation;
 use crate::workload::checks::backups::RestoredBackup;
+use crate::workload::checks::replies::Expectation;
+use crate::world::EventKind;
 
 /// The phases of a run, in order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +28,9 @@ pub enum Phase {
     /// The replicas have converged, and clients run the final checks.
     Serve,
     /// Clients have finished the final checks.
+    Checked,
+    /// The drill `lost_writes` destroys nodes and recovers the cluster.
+    Disaster,
     Done,
 }
 
@@ -41,7 +46,7 @@ pub enum Rollout {
 }
 
 pub struct RunState {
-    phase: Mutex<Phase>,
+    phase: watch::Sender<Phase>,
     rollout: Mutex<Rollout>,
     now_us: Arc<AtomicU64>,
     pub recorder: Arc<Recorder>,
@@ -50,6 +55,10 @@ pub struct RunState {
     client_faults: Mutex<Vec<(usize, ClientFault)>>,
     commands: Mutex<CommandQueue>,
     restored_backups: Mutex<Vec<RestoredBackup>>,
+    expectations: Mutex<Vec<Expectation>>,
+    checker_counts: Mutex<CheckerCounts>,
+    recoveries: AtomicU64,
+    budget_resets: AtomicU64,
     members: watch::Sender<Vec<usize>>,
     node_names: Vec<String>,
     /// What the drill is waiting for.
@@ -91,7 +100,7 @@ impl RunState {
             None => Recorder::in_memory(read),
         };
         Ok(Arc::new(Self {
-            phase: Mutex::new(Phase::Faults),
+            phase: watch::Sender::new(Phase::Faults),
             rollout: Mutex::new(Rollout::Pending),
             now_us,
             recorder: Arc::new(recorder),
@@ -100,6 +109,10 @@ impl RunState {
             client_faults: Mutex::default(),
             commands: Mutex::default(),
             restored_backups: Mutex::default(),
+            expectations: Mutex::default(),
+            checker_counts: Mutex::default(),
+            recoveries: AtomicU64::new(0),
+            budget_resets: AtomicU64::new(0),
             members: watch::Sender::default(),
             node_names: node_names.to_vec(),
             drill_goal: Mutex::new("its clients".to_owned()),
@@ -108,19 +121,16 @@ impl RunState {
     }
 
     pub fn phase(&self) -> Phase {
-        *self.phase.lock()
+        *self.phase.borrow()
     }
 
     /// Advances to `phase`. The phase never goes back.
     pub fn advance_to(&self, phase: Phase) {
-        let mut current = self.phase.lock();
-        *current = phase.max(*current);
+        self.phase.send_modify(|current| *current = phase.max(*current));
     }
 
     pub async fn wait(&self, phase: Phase) {
-        while self.phase() < phase {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        _ = self.phase.subscribe().wait_for(|current| *current >= phase).await;
     }
 
     pub fn rollout(&self) -> Rollout {
@@ -230,6 +240,43 @@ impl RunState {
 
     pub fn take_restored_backups(&self) -> Vec<RestoredBackup> {
         std::mem::take(&mut self.restored_backups.lock())
+    }
+
+    /// Queues a reply for the comparison with the reference model.
+    pub fn push_expectation(&self, expectation: Expectation) {
+        self.expectations.lock().push(expectation);
+    }
+
+    pub fn take_expectations(&self) -> Vec<Expectation> {
+        std::mem::take(&mut self.expectations.lock())
+    }
+
+    /// Counts a case of a check that the workload makes. Returns whether it must be judged.
+    pub fn judges(&self, rule: &str, is_excused: bool) -> bool {
+        self.checker_counts.lock().judges(rule, is_excused)
+    }
+
+    pub fn checker_counts(&self) -> CheckerCounts {
+        self.checker_counts.lock().clone()
+    }
+
+    pub fn observe(&self, event: &EventKind) {
+        let counter = match event {
+            EventKind::Recovered { .. } => &self.recoveries,
+            EventKind::Started { .. } | EventKind::Injected(Injection::ClockJump { .. }) => &self.budget_resets,
+            _ => return,
+        };
+        counter.fetch_add(1, Ordering::Relaxed);
+    }
+
+    /// A number that rises with each disaster recovery.
+    pub fn recoveries(&self) -> u64 {
+        self.recoveries.load(Ordering::Relaxed)
+    }
+
+    /// A number that rises whenever a node may have refilled its budgets at once.
+    pub fn budget_resets(&self) -> u64 {
+        self.budget_resets.load(Ordering::Relaxed)
     }
 
     /// The history's clock.

@@ -5,14 +5,15 @@ use std::time::Duration;
 
 use kindred_check::checkers::handoff::outages::{QUORUM_LOST, QUORUM_POSSIBLE};
 use kindred_check::checkers::pairing::settlement::SETTLED_WITHIN_US;
-use kindred_check::checkers::session_set::staleness::TRANSIT;
+use kindred_check::checkers::session_set::staleness::AGES_ARE_BOUNDS;
 use kindred_check::{Note, TicketState};
 use kindred_core::id::ShardId;
 
+use super::drills::Drill;
 use super::plan::Event;
 use super::run_state::{Phase, Rollout, RunState, WorldCommand};
 use super::spec::WorkloadSpec;
-use crate::faults::Injection;
+use crate::faults::Fault;
 use crate::summary::Violation;
 use crate::world::{EventKind, World};
 use crate::{SimError, trace};
@@ -29,13 +30,13 @@ const ASSIGNMENTS_WATCHED_FOR: Duration = Duration::from_secs(10);
 const FINAL_CHECKS_TIMEOUT: Duration = Duration::from_secs(600);
 /// How often replicas are compared while they converge.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(100);
-/// Bound on a message's transit time without `message_delay`, even if it is duplicated or reordered.
-const TRANSIT_MAX: Duration = Duration::from_millis(500);
 /// How often stored tickets are read while some are approved.
 const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 
 pub trait StepObserver {
     fn after_step(&mut self, world: &mut World, run_state: &RunState);
+    /// Whether the shards still have work that the observer waits for.
+    fn is_waiting(&self) -> bool;
 }
 
 pub struct Runner<'a> {
@@ -47,7 +48,7 @@ pub struct Runner<'a> {
 impl Runner<'_> {
     /// Runs all phases. An error means that the simulation itself failed; violations are reported to the [`RunState`].
     pub fn run(&mut self, spec: &WorkloadSpec) -> Result<(), SimError> {
-        self.run_state.record_step("world", TRANSIT, TRANSIT_MAX);
+        self.run_state.record_step("world", AGES_ARE_BOUNDS, Duration::ZERO);
         self.run_state.recorder.note("world", Note::Limits { account_per_minute: spec.admission.account_per_minute });
         let mut plan = spec.plan.iter().peekable();
         let (fault_phase, is_scripted) = (Duration::from_millis(spec.fault_phase_ms), !spec.script.is_empty());
@@ -67,9 +68,16 @@ impl Runner<'_> {
         self.converge()?;
         let converged_at = self.world.elapsed();
         self.run_state.advance_to(Phase::Serve);
-        self.run_until(Phase::Done, FINAL_CHECKS_TIMEOUT)?;
+        self.run_until(Phase::Checked, FINAL_CHECKS_TIMEOUT)?;
         while self.world.assignments_age().is_some() && self.world.elapsed() < converged_at + ASSIGNMENTS_WATCHED_FOR {
             self.step()?;
+        }
+        if spec.drills.contains(&Drill::LostWrites) {
+            self.settle()?;
+            self.world.allow_assignment_changes();
+            self.run_state.advance_to(Phase::Disaster);
+            self.run_until(Phase::Done, FINAL_CHECKS_TIMEOUT)?;
+            self.converge()?;
         }
         self.settle()
     }
@@ -77,9 +85,6 @@ impl Runner<'_> {
     /// Injects one fault. Returns false if it is refused, for example because the node is already down or the network
     /// does not support it.
     fn inject(&mut self, index: usize, event: &Event) -> bool {
-        if let Event::World(Injection::MessageDelay { extra_ms, .. }) = event {
-            self.run_state.record_step("world", TRANSIT, TRANSIT_MAX + Duration::from_millis(*extra_ms));
-        }
         match event {
             // The handoff workload follows the plan itself.
             Event::Clients(client_fault) if client_fault.fault.is_handoff_fault() => {}
@@ -95,7 +100,7 @@ impl Runner<'_> {
         true
     }
 
-    /// Executes a command and returns whether it was possible. After the fault phase, nodes can only be added or
+    /// Executes a command and returns whether it was possible. In a phase without faults, nodes can only be added or
     /// removed.
     fn execute(&mut self, command: WorldCommand) -> Result<bool, SimError> {
         match command {
@@ -106,7 +111,7 @@ impl Runner<'_> {
                 problem.iter().for_each(|problem| trace::line(format_args!("waiting for placement: {problem}")));
                 return Ok(problem.is_none());
             }
-            _ if self.run_state.phase() != Phase::Faults => return Ok(false),
+            _ if !matches!(self.run_state.phase(), Phase::Faults | Phase::Disaster) => return Ok(false),
             WorldCommand::Inject(injection) => return Ok(self.inject(usize::MAX, &Event::World(injection))),
             WorldCommand::Heal => self.world.heal()?,
             WorldCommand::Recover(node) => self.world.recover(node)?,
@@ -128,6 +133,10 @@ impl Runner<'_> {
         self.run_state.set_now_us(u64::try_from(self.world.elapsed().as_micros()).unwrap_or(u64::MAX));
         self.run_state.set_rollout(self.rollout());
         for event in self.world.take_events() {
+            self.run_state.observe(&event.kind);
+            if let EventKind::Leader { node, .. } = event.kind {
+                self.world.fire_aimed_fault(Fault::AimedAtElection, node);
+            }
             let setup = self.world.setup();
             if let EventKind::SecondCluster { node, cluster } = &event.kind {
                 let text = format!("{} belongs to a second cluster, {cluster}", setup.name(*node));
@@ -192,14 +201,16 @@ impl Runner<'_> {
         Ok(())
     }
 
-    /// Waits until no replica stores an approved ticket, or for so long that the history shows it to be stuck.
+    /// Waits until no replica stores an approved ticket or an effect, or for so long that it counts as stuck.
     fn settle(&mut self) -> Result<(), SimError> {
         let deadline = self.world.elapsed() + Duration::from_micros(SETTLED_WITHIN_US);
         let has_approved = |note: &Note| match note {
             Note::Tickets { tickets, .. } => tickets.iter().any(|ticket| ticket.state == TicketState::Approved),
             _ => false,
         };
-        while self.world.elapsed() <= deadline && self.world.tickets().iter().any(has_approved) {
+        while self.world.elapsed() <= deadline
+            && (self.observer.is_waiting() || self.world.tickets().iter().any(has_approved))
+        {
             let next = self.world.elapsed() + SETTLE_INTERVAL;
             while self.world.elapsed() < next {
                 self.step()?;

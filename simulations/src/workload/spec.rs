@@ -54,7 +54,9 @@ pub struct WorkloadSpec {
     pub milestones: Vec<Milestone>,
     /// Mean pause between two backups through each node, in simulated ms. `None` takes no backups.
     pub backup_interval_ms: Option<u64>,
-    pub drill: Option<Drill>,
+    pub drills: Vec<Drill>,
+    /// Each feature of the scenario, and whether this seed has drawn it.
+    pub features: Vec<(String, bool)>,
     /// The limits of every node.
     pub admission: kindred_admission::Config,
     /// Scripted steps. The fault phase ends when they do.
@@ -83,7 +85,8 @@ impl WorkloadSpec {
             replace_after_ms: 0,
             milestones: Vec::new(),
             backup_interval_ms: None,
-            drill: None,
+            drills: Vec::new(),
+            features: Vec::new(),
             admission: kindred_admission::Config::default(),
             script: Vec::new(),
             topology_events: Vec::new(),

@@ -82,5 +82,5 @@ pub fn decode(records: &Records, map: &ShardMap, shard: ShardId) -> RealShard {
 }
 
 pub fn region_of(map: &ShardMap, shard: ShardId) -> RegionIndex {
-    map.home(shard).unwrap_or(RegionIndex(0))
+    map.hosted().into_iter().find(|(id, _)| *id == shard).and_then(|(_, home)| home).unwrap_or(RegionIndex(0))
 }

@@ -8,7 +8,6 @@ use kindred_check::RecoveredAccount;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::apply::apply;
-use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_model::conformance::RealShard;
 use kindred_replica::disaster_recovery;
@@ -48,7 +47,7 @@ impl World {
         let map = disaster_recovery::latest_map(&engines, &self.setup.map())?;
         let shards: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
         let prefixes: Vec<_> = shards.iter().map(|shard| self.surviving_prefix(&sources, *shard)).collect();
-        let kept = shards.iter().zip(&prefixes).map(|(shard, (log_index, _))| (*shard, *log_index)).collect();
+        let kept = shards.iter().zip(&prefixes).map(|(shard, log_index)| (*shard, *log_index)).collect();
         let survivors =
             shards.iter().filter_map(|shard| Some((*shard, surviving_state(&disks, &map, *shard)?))).collect();
         for node in self.members().into_iter().filter(|node| *node != survivor) {
@@ -61,9 +60,9 @@ impl World {
         let report = disaster_recovery::recover(&engines, &map, &env, &mut |_| {})?;
         self.map = disaster_recovery::latest_map(&engines[..1], &map)?.into();
         trace::line(format_args!("recovered {} accounts in incarnation {}", report.accounts, report.incarnation));
-        for (shard, (log_index, tickets)) in shards.into_iter().zip(prefixes) {
+        for (shard, log_index) in shards.into_iter().zip(prefixes) {
             let accounts = accounts(&sim_node, shard);
-            self.emit(EventKind::Recovered { shard: shard.0, node: survivor, log_index, accounts, tickets });
+            self.emit(EventKind::Recovered { shard: shard.0, node: survivor, log_index, accounts });
         }
         if sources.len() > 1 {
             self.reach(Milestone::RecoveredFromSeveralNodes);
@@ -86,7 +85,7 @@ impl World {
             let (sources, mut shards) = (self.sources(node), self.map.hosted().into_iter());
             shards.all(|(shard, _)| {
                 let applied = self.members.iter().filter_map(|node| self.applied_index(*node, shard)).max();
-                Some(self.surviving_prefix(&sources, shard).0) >= applied
+                Some(self.surviving_prefix(&sources, shard)) >= applied
             })
         };
         self.members().into_iter().find(|node| self.impaired.is_empty() && self.is_ready(*node) && has_all(*node))
@@ -110,8 +109,8 @@ impl World {
         position(self.nodes[node].disk().as_ref(), shard).map(|(_, log_index)| log_index)
     }
 
-    /// The index of the last committed entry that any of the sources has, and the tickets that later entries opened.
-    fn surviving_prefix(&self, sources: &[usize], shard: ShardId) -> (u64, Vec<String>) {
+    /// The index of the last committed entry that any of the sources has.
+    fn surviving_prefix(&self, sources: &[usize], shard: ShardId) -> u64 {
         let logs: BTreeMap<usize, Vec<LogEntry>> =
             self.member_nodes().map(|sim_node| (sim_node.index, log(sim_node.disk().as_ref(), shard))).collect();
         let own: BTreeSet<LogId> =
@@ -120,8 +119,7 @@ impl World {
         let latest = logs.into_values().max_by_key(|log| log.last().map(|entry| entry.log_id)).unwrap_or_default();
         let shared = latest.iter().rfind(|entry| own.contains(&entry.log_id)).map_or(0, |entry| entry.log_id.index);
         let applied = sources.iter().filter_map(|node| self.applied_index(*node, shard)).max().unwrap_or(0);
-        let log_index = shared.max(applied);
-        (log_index, latest.iter().filter(|entry| entry.log_id.index > log_index).flat_map(opened_tickets).collect())
+        shared.max(applied)
     }
 }
 
@@ -146,16 +144,6 @@ fn surviving_state(disks: &[Arc<SimEngine>], map: &ShardMap, shard: ShardId) -> 
         }
     }
     Some(real)
-}
-
-fn opened_tickets(entry: &LogEntry) -> Vec<String> {
-    let EntryPayload::Normal(data) = &entry.payload else { return Vec::new() };
-    let commands = codec::decode_entry(&data.0).map(|entry| entry.commands).unwrap_or_default();
-    let tickets = commands.iter().filter_map(|invocation| match &invocation.command {
-        Command::Open { ticket, .. } => Some(ticket.to_string()),
-        _ => None,
-    });
-    tickets.collect()
 }
 
 fn accounts(sim_node: &SimNode, shard: ShardId) -> Vec<RecoveredAccount> {

@@ -73,8 +73,6 @@ pub enum EventKind {
         log_index: u64,
         /// The shard's accounts after the recovery.
         accounts: Vec<RecoveredAccount>,
-        /// Tickets opened by entries after `log_index`, which are lost.
-        tickets: Vec<String>,
     },
 }
 
@@ -119,13 +117,9 @@ impl EventKind {
             Self::Linking { node, revision, state } => {
                 Note::Linking { node: name(*node), revision: *revision, state: state.clone() }
             }
-            Self::Recovered { shard, node, log_index, accounts, tickets } => Note::Recovered {
-                shard: *shard,
-                node: name(*node),
-                log_index: *log_index,
-                accounts: accounts.clone(),
-                tickets: tickets.clone(),
-            },
+            Self::Recovered { shard, node, log_index, accounts } => {
+                Note::Recovered { shard: *shard, node: name(*node), log_index: *log_index, accounts: accounts.clone() }
+            }
         })
     }
 }

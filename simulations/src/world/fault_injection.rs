@@ -31,6 +31,13 @@ impl World {
     pub fn inject(&mut self, injection: &Injection) -> Result<(), InjectError> {
         let fault = injection.fault();
         self.check_injectable(injection)?;
+        if let Injection::AimedAtCommand { effect, down_ms }
+        | Injection::AimedAtElection { effect, down_ms }
+        | Injection::AimedAtMembership { effect, down_ms } = injection
+        {
+            self.aimed_faults.push((fault, *effect, *down_ms));
+            return Ok(());
+        }
         let id = self.next_id();
         let is_counted_on_firing = matches!(
             fault,
@@ -56,7 +63,7 @@ impl World {
         if !is_counted_on_firing {
             self.fault_counts.add(fault);
         }
-        if !matches!(fault, Fault::DiskLow | Fault::OlderCopy | Fault::StateDivergence | Fault::FinalizeUpgrade) {
+        if fault.disturbs_nodes() && !matches!(fault, Fault::OlderCopy | Fault::StateDivergence) {
             self.end_calm();
         }
         if is_lasting(injection) {
@@ -79,6 +86,7 @@ impl World {
             self.heal_fault(id)?;
         }
         self.schedule.clear();
+        self.aimed_faults.clear();
         self.disk_copies.clear();
         self.network.stop_dropping_replies();
         for sim_node in self.nodes.clone() {

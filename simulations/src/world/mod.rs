@@ -11,6 +11,7 @@
 //! The API is the same on both networks. Call [`World::new`], [`World::start_all`] and [`World::client`], then
 //! [`World::step`] until all clients are done, with [`World::inject`] between steps. Read [`setup`] first.
 
+mod aimed_faults;
 pub mod applied;
 mod checks;
 mod disaster_recovery;
@@ -53,9 +54,9 @@ pub use network::UNSUPPORTED_OVER_TONIC;
 pub use node::{ACCOUNT_RECOVERY_WAIT, ExitCause};
 pub use setup::{Network, RaftSettings, Setup};
 
-use crate::faults::{Fault, FaultCounts, Injection};
-use crate::net::client_address::FromAddress;
+use crate::faults::{AimedEffect, Fault, FaultCounts, Injection};
 use crate::net::digest::TrafficDigest;
+use crate::net::via_gateway::ViaGateway;
 use crate::world::fault_injection::ScheduledAction;
 use crate::world::network::SimNetwork;
 use crate::world::node::SimNode;
@@ -79,6 +80,8 @@ pub struct World {
     rng: StdRng,
     /// Faults in effect, by injection id.
     active_faults: BTreeMap<u64, Injection>,
+    /// The faults that wait for a state, each with its effect and how many ms that lasts.
+    aimed_faults: Vec<(Fault, AimedEffect, u64)>,
     schedule: BTreeMap<(u64, u64), ScheduledAction>,
     last_id: u64,
     impaired: BTreeSet<usize>,
@@ -131,6 +134,7 @@ impl World {
             fault_counts: FaultCounts::default(),
             rng: clock::rng(setup.seed, setup::FAULT_RNG_STREAM),
             active_faults: BTreeMap::new(),
+            aimed_faults: Vec::new(),
             schedule: BTreeMap::new(),
             last_id: 0,
             impaired: BTreeSet::new(),
@@ -443,11 +447,16 @@ impl World {
         counts
     }
 
+    /// How often each RPC has returned a message.
+    pub fn rpcs(&self) -> BTreeMap<String, u64> {
+        self.network.rpcs()
+    }
+
     pub fn stats(&self) -> RunStats {
         RunStats { restarts: self.restarts, messages: self.traffic.messages(), ..self.observer.stats() }
     }
 
-    /// Hexadecimal SHA-256 of all network traffic and the current contents of all disks.
+    /// Hexadecimal hash of all network traffic and the current contents of all disks.
     pub fn digest(&self) -> String {
         let mut parts: Vec<Vec<u8>> = Vec::new();
         for sim_node in &self.nodes {
@@ -478,9 +487,9 @@ impl ClientConnector {
         Ok(Client::connect(self.net.clone(), &self.addresses)?.with_env(&self.env))
     }
 
-    /// Like [`Self::connect`], for calls that a gateway relays from `address`.
-    pub fn connect_from(&self, address: Ipv4Addr) -> Result<Client, kindred_client::Error> {
-        Self { net: Arc::new(FromAddress { net: self.net.clone(), address }), ..self.clone() }.connect()
+    /// Like [`Self::connect`], but with the role of a gateway, which relays calls from `address`.
+    pub fn connect_as_gateway(&self, address: Option<Ipv4Addr>) -> Result<Client, kindred_client::Error> {
+        Self { net: Arc::new(ViaGateway { net: self.net.clone(), address }), ..self.clone() }.connect()
     }
 
     /// Like [`Self::connect`], but uses only the addresses with these indexes, in this order.

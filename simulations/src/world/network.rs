@@ -18,8 +18,15 @@ use crate::world::setup::{GATEWAY_PORT, NETWORK_RNG_STREAM, Network, Setup};
 use crate::{SimError, clock};
 
 /// Faults that TCP or a turmoil host cannot reproduce.
-pub const UNSUPPORTED_OVER_TONIC: [Fault; 5] =
-    [Fault::MessageDuplicate, Fault::MessageReorder, Fault::FeedReplay, Fault::FeedReorder, Fault::Pause];
+pub const UNSUPPORTED_OVER_TONIC: [Fault; 7] = [
+    Fault::MessageDuplicate,
+    Fault::MessageReorder,
+    Fault::RequestDelay,
+    Fault::RequestReplay,
+    Fault::FeedReplay,
+    Fault::FeedReorder,
+    Fault::Pause,
+];
 
 pub(super) enum SimNetwork {
     Tonic(Box<Tonic>),
@@ -238,6 +245,14 @@ impl SimNetwork {
         match self {
             Self::Tonic(tonic) => tonic.streams.stop_dropping_replies(),
             Self::Messages(messages) => messages.fabric.stop_dropping_replies(),
+        }
+    }
+
+    /// How often each RPC has returned a message. The tonic network does not count them.
+    pub(super) fn rpcs(&self) -> BTreeMap<String, u64> {
+        match self {
+            Self::Tonic(_) => BTreeMap::new(),
+            Self::Messages(messages) => messages.fabric.rpcs(),
         }
     }
 

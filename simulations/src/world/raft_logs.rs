@@ -1,4 +1,4 @@
-//! Reads the durable part of each replica's Raft log, for the log checkers.
+//! Reads the durable part of each replica's Raft log, for [`kindred_check::raft`].
 
 use std::collections::BTreeSet;
 

@@ -102,6 +102,7 @@ const TIMINGS_RNG_STREAM: u64 = (1 << 40) + 3;
 pub(crate) const NETWORK_RNG_STREAM: u64 = (1 << 40) + 1;
 pub(crate) const FAULT_RNG_STREAM: u64 = (1 << 40) + 2;
 pub(crate) const SHAPE_RNG_STREAM: u64 = (1 << 40) + 4;
+pub(crate) const FEATURE_RNG_STREAM: u64 = (1 << 40) + 5;
 pub(crate) const DISK_RNG_STREAM: u64 = 1 << 41;
 
 #[derive(Clone, Debug, PartialEq)]

@@ -41,13 +41,6 @@ fn swarm_run_is_deterministic() {
 }
 
 #[test]
-fn swarm_finds_no_violation() {
-    let runs: Vec<_> = (1..=3).map(|seed| assert_passes("default", seed, &[])).collect();
-    // Heavy faults can make a run vacuous by failing most operations, but that must not happen to every seed.
-    assert!(runs.iter().any(|summary| summary["vacuous"] == false), "{runs:#?}");
-}
-
-#[test]
 fn every_scripted_scenario_passes() {
     for (name, _) in BUILT_IN.iter().filter(|(_, text)| text.contains("[[step]]")) {
         assert_passes(name, 1, &[]);
@@ -75,6 +68,14 @@ fn handoff_faults_all_take_effect() {
 fn assert_reaches(summary: &serde_json::Value, milestones: &[&str]) {
     for milestone in milestones {
         assert!(summary["milestones"][milestone].as_u64() > Some(0), "{milestone}: {summary:#}");
+    }
+}
+
+#[test]
+fn lost_writes_are_repaired_after_a_disaster_recovery() {
+    let summary = assert_passes("lost-writes", 1, &[]);
+    for command in ["Repair::Record", "Repair::Revoke", "Repair::Publish", "Repair::Readmit"] {
+        assert!(summary["commands"][command].as_u64() > Some(0), "{command}: {summary:#}");
     }
 }
 

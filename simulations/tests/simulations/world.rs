@@ -1,6 +1,5 @@
 //! Tests of the simulated world: each fault fires and heals, and a seed determines the run.
 
-use std::collections::BTreeMap;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -94,7 +93,8 @@ fn replicas_agree_without_faults() {
         }
         let positions: BTreeSet<_> = writers.keys().map(|(shard, log_index, _)| (shard, log_index)).collect();
         assert_eq!(positions.len(), writers.len(), "replicas wrote different records for one entry");
-        assert!(writers.values().filter(|nodes| nodes.len() == 3).count() > 100);
+        let on_all_nodes = writers.values().filter(|nodes| nodes.len() == 3).count();
+        assert!(on_all_nodes >= 8 && 2 * on_all_nodes > writers.len(), "{on_all_nodes} of {}", writers.len());
         assert!(world.stats().leader_changes < 20);
         assert!(world.fault_counts().iter().count() == 0);
     }

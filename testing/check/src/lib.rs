@@ -18,6 +18,7 @@
 //! Start with [`history`], then [`timeline`] and [`checkers`]. [`raft`] and [`mod@search`] stand alone.
 
 pub mod checkers;
+mod counts;
 pub mod history;
 pub mod raft;
 pub mod report;
@@ -27,6 +28,7 @@ mod tests;
 pub mod timeline;
 mod violation;
 
+pub use counts::{CaseCounts, CheckerCounts};
 pub use history::handoff::{HandoffLimits, HandoffState, HandoffStatus, Party};
 pub use history::linking::{IncidentStatus, LinkingState, RolloutAction, RolloutState, RolloutStatus};
 pub use history::note::{Note, RecoveredAccount, StoredTicket, TicketState};

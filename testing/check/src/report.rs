@@ -6,14 +6,11 @@ use std::path::Path;
 use serde::{Deserialize, Serialize};
 
 use crate::checkers::ALL;
-use crate::checkers::cluster::{elections, liveness};
-use crate::checkers::gateway::{failstatic, revocation_feed, revocation_finality, revocation_latency};
-use crate::checkers::pairing::ticket_states;
 use crate::checkers::session_set::{duplicates, durability, siblings, tombstones, versions};
 use crate::history::reader::read_file;
 use crate::history::{Event, Note, Operation, Verdict};
 use crate::timeline::{Op, Position, Timeline};
-use crate::{Error, Violation};
+use crate::{CheckerCounts, Error, Violation};
 
 /// The result of checking a history. Violation counters count distinct subjects, not occurrences.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,10 +39,11 @@ pub struct Report {
     /// Whether every acknowledged link and sign-out survived the last power loss, as shown by linearizable reads.
     /// `None` without a power loss.
     pub durable_after_power_loss: Option<bool>,
-    /// Checkers for which the history has no input: no `tickets` or `leader` note, `serve` step or gateway operation. A
-    /// clean report does not cover them.
+    /// Checkers that judged no case of this history. A clean report does not cover them.
     #[serde(default)]
     pub not_judged: Vec<String>,
+    #[serde(default)]
+    pub checkers: CheckerCounts,
     /// All violations found, in checker order.
     pub violations: Vec<Violation>,
 }
@@ -71,14 +69,17 @@ pub fn check_history(events: &[Event]) -> Report {
             return Report { violations: vec![violation], ..Report::default() };
         }
     };
-    let mut violations: Vec<Violation> = ALL.iter().flat_map(|check| check(&timeline)).collect();
+    let mut violations: Vec<Violation> = ALL.iter().flat_map(|(_, check)| check(&timeline)).collect();
+    let mut checkers = CheckerCounts::of(ALL.iter().map(|(name, _)| *name));
+    checkers.merge(&timeline.counts.borrow());
     let times: BTreeMap<u64, u64> = events.iter().map(|event| (event.id, event.at_us)).collect();
     for violation in &mut violations {
         violation.at_us = violation.events.iter().filter_map(|id| times.get(id)).copied().max();
     }
     let mut report = Report {
         violations,
-        not_judged: inapplicable_checkers(&timeline),
+        not_judged: checkers.never_judged().map(str::to_owned).collect(),
+        checkers,
         failover_ms: failover_ms(&timeline),
         ..Report::default()
     };
@@ -113,22 +114,6 @@ pub fn check_history(events: &[Event]) -> Report {
 
 pub fn check_history_file(path: &Path) -> Result<Report, Error> {
     Ok(check_history(&read_file(path)?))
-}
-
-fn inapplicable_checkers(timeline: &Timeline<'_>) -> Vec<String> {
-    let has = |is_match: fn(&Note) -> bool| timeline.notes.iter().any(|(_, _, note)| is_match(note));
-    let has_op = |is_match: fn(&Operation) -> bool| timeline.operations.iter().any(|op| is_match(op.op));
-    let is_checked = has_op(|op| matches!(op, Operation::Check { .. }));
-    let applicable = [
-        (ticket_states::NAME, has(|note| matches!(note, Note::Tickets { .. }))),
-        (elections::NAME, has(|note| matches!(note, Note::Leader { .. }))),
-        (liveness::NAME, liveness::is_applicable(timeline)),
-        (failstatic::NAME, is_checked),
-        (revocation_latency::NAME, is_checked),
-        (revocation_finality::NAME, is_checked),
-        (revocation_feed::NAME, has_op(|op| matches!(op, Operation::Revocations))),
-    ];
-    applicable.into_iter().filter(|(_, is_applicable)| !is_applicable).map(|(name, _)| name.to_owned()).collect()
 }
 
 /// Whether validations after the last power loss confirmed every earlier link and unlink. `None` without a power loss.
@@ -190,9 +175,17 @@ mod tests {
         assert_eq!((report.links_attempted, report.links_completed), (4, 3));
         assert_eq!(report.operations, report.answered + report.refused + report.unknown);
         assert_eq!((report.refused, report.unknown), (1, 2));
-        let of_nodes = ["tickets_lost", "two_leaders", "not_served"];
-        let of_gateways = ["turned_away", "still_let_in", "let_in_again", "revocations"];
-        assert_eq!(report.not_judged, [&of_nodes[..], &of_gateways].concat());
+        let is_judged = |name: &str| !report.not_judged.iter().any(|other| other == name);
+        assert_eq!(["siblings_lost", "two_leaders", "turned_away"].map(is_judged), [true, false, false]);
+    }
+
+    #[test]
+    fn calls_outside_a_fault_free_period_count_as_excused() {
+        let mut history = HistoryBuilder::base();
+        history.serve();
+        history.list(3, &["s1", "s2", "s3"]);
+        let counts = check_history(&history.events).checkers.0["not_served"];
+        assert_eq!((counts.judged, counts.excused), (1, 3));
     }
 
     #[test]

@@ -9,6 +9,8 @@
 //!   each, and knows no replica, slot, migration or storage format. It shares data types with `kindred-core` and calls
 //!   none of its logic, which `tests/tests/tidy/model.rs` enforces. Start reading there.
 //! - [`conformance`] gives the same entries to the specification and to real shards, and compares them.
+//! - [`random`] generates such entries without a cluster.
 
 pub mod conformance;
+pub mod random;
 pub mod spec;

@@ -108,6 +108,19 @@ impl RecordingClient<'_> {
         self.attempt(op, call, answer).await
     }
 
+    /// Ends a session as an operator, which may declare its key to be compromised.
+    pub async fn unlink_as_operator(
+        self,
+        (account_id, target): (&AccountId, &SessionId),
+        is_compromised: bool,
+        request: RequestId,
+    ) -> Result<session::UnlinkReply, Error> {
+        let (account, session) = (account_id.to_string(), target.to_string());
+        let op = Operation::Unlink { account, session, request: request.to_string() };
+        let operator = Operator { client: self.client, account: account_id, request };
+        self.attempt(op, operator.unlink(target, is_compromised), record::unlinked).await
+    }
+
     pub async fn lock(self, account_id: &AccountId, request: RequestId) -> Result<account::LockReply, Error> {
         let op = Operation::Lock { account: account_id.to_string(), request: request.to_string() };
         let operator = Operator { client: self.client, account: account_id, request };

@@ -6,8 +6,9 @@ use kindred_check::{Answer, Operation};
 use kindred_client::watch::TicketWatch;
 use kindred_client::{Approve, Device, Error, LinkedDevice, Qr};
 use kindred_core::code::Code;
-use kindred_core::id::{AccountId, PublicKey, RequestId, SessionId, TicketId, hex};
+use kindred_core::id::{AccountId, KeyType, PublicKey, RequestId, SessionId, TicketId, hex};
 use kindred_core::model::{Receipt, Requester};
+use kindred_wire::convert::raw;
 use kindred_wire::convert::{self, Invalid};
 use kindred_wire::pb::pairing::v1 as pairing;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
@@ -38,6 +39,30 @@ pub struct PreparedApproval {
     pub request: RequestId,
     pub replaces: Option<SessionId>,
     pub message: pairing::ApproveTicketRequest,
+}
+
+impl DisplayedTicket {
+    pub fn of(name: String, device: Device, reply: pairing::OpenTicketReply) -> Option<Self> {
+        let (ticket, qr) = (TicketId::from_slice(&reply.ticket)?, Qr::parse(&reply.qr_payload)?);
+        Some(Self { name, device, ticket, qr, payload: reply.qr_payload })
+    }
+}
+
+impl PreparedApproval {
+    /// The approval as a hardware keystore signs it for this attempt: with other bytes each time, and in either
+    /// encoding. (r, -s) is as valid as (r, s), so it stands for a new random signature. Ed25519 is left as it is.
+    pub fn signed_again(&self, approver: &LinkedDevice, attempt: u32) -> Self {
+        let mut again = self.clone();
+        let approval = again.message.approval.iter_mut().map(|approval| &mut approval.signature);
+        let signatures = approval.chain(again.message.proof.iter_mut().map(|proof| &mut proof.signature));
+        for bytes in signatures.filter(|_| approver.device.key().key_type() == KeyType::P256) {
+            let Ok(first) = p256::ecdsa::Signature::from_slice(bytes) else { continue };
+            let negated = p256::ecdsa::Signature::from_scalars(first.r(), -first.s()).unwrap_or(first);
+            let signature = if attempt % 2 == 1 { negated } else { first };
+            *bytes = if attempt % 4 < 2 { raw(&signature.to_bytes()) } else { raw(signature.to_der().as_bytes()) };
+        }
+        again
+    }
 }
 
 impl RecordingClient<'_> {

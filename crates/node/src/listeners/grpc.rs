@@ -110,10 +110,13 @@ impl GrpcServer {
         while connections.join_next().await.is_some() {}
     }
 
-    /// The service for a simulated network that carries whole calls instead of bytes.
-    fn calls(self: &Arc<Self>, role: Role) -> DirectServer {
-        let (server, peer) = (self.clone(), Arc::new(Connection { caller: Caller::anonymous(role), load: None }));
+    /// The service for a simulated network that carries whole calls instead of bytes. It has no certificates, so a call
+    /// can name its role in an extension, which only code in the same process can set.
+    fn calls(self: &Arc<Self>, default_role: Role) -> DirectServer {
+        let server = self.clone();
         DirectServer::new(tower::service_fn(move |request: Request<Body>| {
+            let role = request.extensions().get().copied().unwrap_or(default_role);
+            let peer = Connection { caller: Caller::anonymous(role), load: None };
             server.call(request, &peer).map_ok(|response| response.map(Body::new))
         }))
     }

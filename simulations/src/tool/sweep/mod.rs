@@ -1,8 +1,10 @@
 //! `sim sweep`: runs many seeds in parallel and aggregates the results.
 
+mod exemptions;
 pub mod minimise;
 pub mod totals;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -28,11 +30,14 @@ use crate::scenarios::file::Scenario;
 /// Maximum number of violations reported per failing seed.
 const VIOLATIONS_SHOWN_MAX: usize = 5;
 const INTERRUPTED: &str = "interrupted";
+/// Stands for every built-in scenario.
+const ALL_SCENARIOS: &str = "all";
 const REPORT_FILE: &str = "sweep.json";
 
 #[derive(clap::Args)]
 pub struct Args {
-    /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed.
+    /// Scenario name (see `sim scenarios`) or file; `default` is generated entirely from the seed, and `all` runs each
+    /// seed of every built-in scenario.
     #[arg(default_value = "default")]
     scenario: String,
     /// Inclusive range of seeds.
@@ -67,8 +72,9 @@ pub struct Args {
     minimise_runs: usize,
     /// Coverage that the sweep must reach: `faults` (every kind fired), `points` (a crash at every failpoint),
     /// `operations` (half succeeded), `leaders` (a leader changed), `snapshots` (one was installed),
-    /// `milestones` (a drill reached each), or `none`
-    /// [default: all if the seed generates the faults, none for a scripted or Rust scenario, otherwise operations].
+    /// `milestones` (a drill reached each), `reach` (every RPC and log command succeeded), `checkers` (each judged a
+    /// case), or `none` [default: all for `default`, the first six if the seed generates the faults, none for a
+    /// scripted or Rust scenario, otherwise operations].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     gates: Option<Vec<String>>,
     /// Activate a deliberate bug (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.
@@ -102,6 +108,9 @@ pub struct Report {
     pub simulated_s_per_s: f64,
     /// Each failed gate with its reason.
     pub gates_failed: Vec<String>,
+    /// The RPCs and log commands that the gate `reach` does not require, each with its reason.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub exempt: BTreeMap<&'static str, &'static str>,
     /// Runs that had a violation or did not complete, sorted by seed.
     pub failures: Vec<Failure>,
 }
@@ -137,11 +146,12 @@ impl Failure {
 }
 
 pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
-    let gates = gates(args.gates.as_deref(), &args.scenario)?;
+    let gates = gates(&args)?;
     let program = child::current_exe()?;
     let scratch = tempfile::tempdir()?;
     let mut report = sweep(&args, &program, scratch.path()).await?;
     report.gates_failed = report.totals.failed_gates(&gates);
+    report.exempt = exemptions::all().filter(|_| gates.contains(&Gate::Reach)).collect();
     let interrupted = report.stopped.as_deref() == Some(INTERRUPTED);
     report.passed = report.failures.is_empty() && report.gates_failed.is_empty() && !interrupted;
     let limit = Duration::from_secs(args.seed_limit);
@@ -169,12 +179,15 @@ pub async fn run(args: Args, output: Output) -> anyhow::Result<u8> {
     Ok(exit_code(&report))
 }
 
-fn gates(requested: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gate>> {
+fn gates(args: &Args) -> anyhow::Result<Vec<Gate>> {
     use clap::ValueEnum as _;
-    let Some(requested) = requested else {
+    let (scenario, all) = (args.scenario.as_str(), Gate::value_variants().iter().copied());
+    let Some(requested) = &args.gates else {
         return Ok(match Scenario::find(scenario) {
-            _ if list::is_rust_scenario(scenario) => Vec::new(),
-            Ok(file) if file.is_swarm() => Gate::value_variants().to_vec(),
+            _ if list::is_rust_scenario(scenario) || scenario == ALL_SCENARIOS => Vec::new(),
+            // The tonic network counts no RPCs, and some features need the other one.
+            Ok(file) if file.is_exhaustive() && args.network != Some(Network::Tonic) => all.collect(),
+            Ok(file) if file.is_swarm() => all.filter(|gate| *gate < Gate::Reach).collect(),
             // Each step has its own expected result.
             Ok(file) if file.is_scripted() => Vec::new(),
             _ => vec![Gate::Operations],
@@ -184,7 +197,8 @@ fn gates(requested: Option<&[String]>, scenario: &str) -> anyhow::Result<Vec<Gat
     let gate = |word: &String| {
         Gate::from_str(word, true).map_err(|_| {
             Exit::usage(format!(
-                "unknown gate `{word}`: expected faults, points, operations, leaders, snapshots, milestones or none"
+                "unknown gate `{word}`: expected faults, points, operations, leaders, snapshots, milestones, reach, \
+                 checkers or none"
             ))
         })
     };
@@ -198,18 +212,21 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
     let network = list::network(&args.scenario, args.network);
     let kinds = list::fault_kinds(network);
     let (mut totals, mut failures) = (Totals::new(&kinds), Vec::new());
-    let mut progress = Progress::new(args.seeds.count(), "seeds");
+    let scenarios = scenarios(args)?;
+    let planned = args.seeds.count() * scenarios.len() as u64;
+    let mut progress = Progress::new(planned, "seeds");
     let keep = args.keep_failures.clone().or_else(|| args.out.as_ref().map(|dir| dir.join("failures")));
-    let mut seeds = args.seeds.iter();
+    let mut runs = args.seeds.iter().flat_map(|seed| scenarios.iter().map(move |scenario| (seed, scenario)));
     let mut running = futures::stream::FuturesUnordered::new();
     let mut stopped = None;
     signals::install(signals::Hangup::Stops)?;
     let mut interrupt = std::pin::pin!(signals::interrupted());
     loop {
         while stopped.is_none() && running.len() < jobs {
-            let Some(seed) = seeds.next() else { break };
-            let job = Job { mutant: args.mutant.clone(), ..args.faults.job(&args.scenario, seed, network) };
-            running.push(child::run(program, job, scratch.join(seed.to_string()), limit));
+            let Some((seed, (scenario, network))) = runs.next() else { break };
+            let job = Job { mutant: args.mutant.clone(), ..args.faults.job(scenario, seed, *network) };
+            let dir = scratch.join(run_name(args, &job));
+            running.push(child::run(program, job, dir, limit));
         }
         let result = tokio::select! {
             biased;
@@ -227,7 +244,7 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
         }
         totals.add(&result);
         if !matches!(result.status, RunStatus::Ok) {
-            let failure = record_failure(&result, keep.as_deref())?;
+            let failure = record_failure(&result, keep.as_ref().map(|keep| keep.join(run_name(args, &result.job))))?;
             progress.println(&failure.text());
             failures.push(failure);
         }
@@ -248,14 +265,31 @@ async fn sweep(args: &Args, program: &Path, scratch: &Path) -> anyhow::Result<Re
         mutant: args.mutant.clone(),
         seeds: args.seeds.to_string(),
         passed: false,
-        stopped: stopped.filter(|_| totals.runs < args.seeds.count()),
+        stopped: stopped.filter(|_| totals.runs < planned),
         simulated_s_per_s: totals.simulated_ms as f64 / 1000.0 / wall_s.max(0.001),
         totals,
         jobs,
         wall_s,
         gates_failed: Vec::new(),
+        exempt: BTreeMap::new(),
         failures,
     })
+}
+
+/// The scenarios to run, each with its network.
+fn scenarios(args: &Args) -> anyhow::Result<Vec<(String, Network)>> {
+    let mut names = vec![args.scenario.clone()];
+    if args.scenario == ALL_SCENARIOS {
+        names = list::scenarios()?.into_iter().map(|scenario| scenario.name).collect();
+        names.retain(|name| args.network.is_none_or(|network| list::can_run(name, network)));
+    }
+    Ok(names.into_iter().map(|name| (name.clone(), list::network(&name, args.network))).collect())
+}
+
+/// The name of the directory for a run's output.
+fn run_name(args: &Args, job: &Job) -> String {
+    let scenario = if args.scenario == ALL_SCENARIOS { format!("{}-", job.scenario) } else { String::new() };
+    format!("{scenario}seed-{}", job.seed)
 }
 
 fn stop_reason(args: &Args, failures: u64, elapsed: Duration) -> Option<String> {
@@ -266,8 +300,7 @@ fn stop_reason(args: &Args, failures: u64, elapsed: Duration) -> Option<String> 
     Some(format!("reached the limit of {limit} s (--time-limit)"))
 }
 
-fn record_failure(result: &RunResult, keep: Option<&Path>) -> anyhow::Result<Failure> {
-    let kept = keep.map(|keep| keep.join(format!("seed-{}", result.job.seed)));
+fn record_failure(result: &RunResult, kept: Option<PathBuf>) -> anyhow::Result<Failure> {
     if let Some(to) = &kept {
         copy_dir(&result.dir, to)?;
     }
@@ -310,6 +343,9 @@ fn text(report: &Report) -> String {
         text.push_str(&format!(", with mutant {mutant}"));
     }
     text.push_str(&format!("\n\n{}\n", report.totals.text(report.simulated_s_per_s)));
+    for (name, reason) in &report.exempt {
+        text.push_str(&format!("exempt: {name}: {reason}\n"));
+    }
     for failure in &report.failures {
         text.push_str(&format!("{}\n", failure.text()));
         if let Some(found) = &failure.minimised {
@@ -352,7 +388,7 @@ mod tests {
         let scratch = tempfile::tempdir().unwrap();
         let args: Args = fake::parse(line);
         let mut report = block_on(sweep(&args, &fake::program(), scratch.path())).unwrap();
-        report.gates_failed = report.totals.failed_gates(&gates(args.gates.as_deref(), &args.scenario).unwrap());
+        report.gates_failed = report.totals.failed_gates(&gates(&args).unwrap());
         report
     }
 

@@ -3,8 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
+use kindred_check::CheckerCounts;
 use serde::Serialize;
 
+use super::exemptions;
 use crate::faults::FAILPOINTS;
 use crate::summary::measures_availability;
 use crate::tool::child::{RunResult, RunStatus};
@@ -30,7 +32,14 @@ pub struct Totals {
     /// How often each milestone was reached.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub milestones: BTreeMap<String, u64>,
+    /// How many runs drew each feature.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub features: BTreeMap<String, u64>,
     pub operations: BTreeMap<String, OutcomeCounts>,
+    /// How often each RPC and each log command succeeded.
+    pub rpcs: BTreeMap<String, u64>,
+    pub commands: BTreeMap<String, u64>,
+    pub checkers: CheckerCounts,
     pub leader_changes: u64,
     pub snapshots_installed: u64,
     pub restarts: u64,
@@ -52,6 +61,10 @@ pub enum Gate {
     Snapshots,
     /// Each milestone of the scenario and its drill was reached.
     Milestones,
+    /// Every RPC and every log command succeeded, unless it is exempt.
+    Reach,
+    /// Every checker judged a case.
+    Checkers,
 }
 
 impl Totals {
@@ -80,14 +93,16 @@ impl Totals {
         self.snapshots_installed += summary.snapshots_installed;
         self.restarts += summary.restarts;
         self.entries_applied += summary.entries_applied;
-        for (kind, times) in &summary.faults {
-            *self.faults.entry(kind.clone()).or_default() += times;
-        }
-        for (point, times) in &summary.points {
-            *self.points.entry(point.clone()).or_default() += times;
-        }
-        for (milestone, times) in &summary.milestones {
-            *self.milestones.entry(milestone.clone()).or_default() += times;
+        self.checkers.merge(&summary.checkers);
+        for (totals, counts) in [
+            (&mut self.faults, &summary.faults),
+            (&mut self.points, &summary.points),
+            (&mut self.milestones, &summary.milestones),
+            (&mut self.features, &summary.features),
+            (&mut self.rpcs, &summary.rpcs),
+            (&mut self.commands, &summary.commands),
+        ] {
+            counts.iter().for_each(|(name, times)| *totals.entry(name.clone()).or_default() += times);
         }
         for (op, counts) in &summary.operations {
             self.operations.entry(op.clone()).or_default().add(*counts);
@@ -121,6 +136,16 @@ impl Totals {
         let milestones = unfired(&self.milestones);
         if gates.contains(&Gate::Milestones) && !milestones.is_empty() {
             failures.push(format!("milestones: these were never reached: {milestones}"));
+        }
+        let rpcs = exemptions::required_rpcs().filter(|name| !self.rpcs.contains_key(*name));
+        let commands = exemptions::required_commands().filter(|name| !self.commands.contains_key(*name));
+        let unreached = rpcs.chain(commands).collect::<Vec<_>>().join(", ");
+        if gates.contains(&Gate::Reach) && !unreached.is_empty() {
+            failures.push(format!("reach: these RPCs and commands never succeeded: {unreached}"));
+        }
+        let idle = self.checkers.never_judged().collect::<Vec<_>>().join(", ");
+        if gates.contains(&Gate::Checkers) && !idle.is_empty() {
+            failures.push(format!("checkers: these never judged a case: {idle}"));
         }
         let total = self.operations_total();
         if gates.contains(&Gate::Operations) && total.ok * 2 < total.total().max(1) {
@@ -171,13 +196,16 @@ impl Totals {
             faults.add_row([format!("crash at {point}"), thousands(*times)]);
         }
         text.push_str(&format!("\n{}\n{}", lines(&operations), lines(&faults)));
-        if !self.milestones.is_empty() {
-            let mut milestones = table(&["milestone", ">times"]);
-            for (milestone, times) in &self.milestones {
-                milestones.add_row([milestone.clone(), thousands(*times)]);
-            }
-            text.push_str(&format!("\n{}", lines(&milestones)));
+        for (heading, counts) in [("milestone", &self.milestones), ("feature", &self.features)] {
+            let mut rows = table(&[heading, ">times"]);
+            counts.iter().for_each(|(name, times)| _ = rows.add_row([name.clone(), thousands(*times)]));
+            text.extend((!counts.is_empty()).then(|| format!("\n{}", lines(&rows))));
         }
+        let mut checkers = table(&["checker", ">judged", ">excused"]);
+        for (name, counts) in &self.checkers.0 {
+            checkers.add_row([name.clone(), thousands(counts.judged), thousands(counts.excused)]);
+        }
+        text.extend((!self.checkers.0.is_empty()).then(|| format!("\n{}", lines(&checkers))));
         text
     }
 }
@@ -190,15 +218,15 @@ mod tests {
     use crate::tool::child::Job;
     use crate::tool::summary::Summary;
 
-    const ALL: [Gate; 6] =
-        [Gate::Faults, Gate::Points, Gate::Operations, Gate::Leaders, Gate::Snapshots, Gate::Milestones];
-
     fn run_result(status: RunStatus, change: impl FnOnce(&mut Summary)) -> RunResult {
         let mut summary =
             Summary { simulated_ms: 1_000, leader_changes: 2, snapshots_installed: 1, ..Summary::default() };
         summary.faults = [("pause".to_owned(), 3)].into();
         summary.points = FAILPOINTS.iter().map(|point| ((*point).to_owned(), 1)).collect();
         summary.operations = [("list".to_owned(), OutcomeCounts { ok: 5, refused: 3, unknown: 1 })].into();
+        summary.rpcs = exemptions::required_rpcs().map(|name| (name.to_owned(), 1)).collect();
+        summary.commands = exemptions::required_commands().map(|name| (name.to_owned(), 1)).collect();
+        summary.checkers.judges("siblings_lost", false);
         change(&mut summary);
         RunResult { job: Job::default(), status, summary: Some(summary), wall: Duration::ZERO, dir: "".into() }
     }
@@ -206,7 +234,7 @@ mod tests {
     fn fails(kinds: &[&str], change: impl FnOnce(&mut Summary)) -> Vec<String> {
         let mut totals = Totals::new(kinds);
         totals.add(&run_result(RunStatus::Ok, change));
-        totals.failed_gates(&ALL)
+        totals.failed_gates(Gate::value_variants())
     }
 
     #[test]
@@ -223,6 +251,9 @@ mod tests {
         one(fails(&["pause", "wipe"], |_| ()), "wipe");
         one(fails(&["pause"], |s| _ = s.points.remove("purge.mid")), "purge.mid");
         one(fails(&["pause"], |s| s.milestones = [("guardrail_rollback".to_owned(), 0)].into()), "guardrail_rollback");
+        one(fails(&["pause"], |s| _ = s.commands.remove("Move::Fence")), "Move::Fence");
+        one(fails(&["pause"], |s| _ = s.rpcs.remove("kindred.session.v1.Session/Pin")), "Session/Pin");
+        one(fails(&["pause"], |s| _ = s.checkers.judges("not_served", true)), "not_served");
         one(fails(&["pause"], |s| s.leader_changes = 0), "leader");
         one(fails(&["pause"], |s| s.snapshots_installed = 0), "snapshots");
         one(
@@ -249,7 +280,12 @@ mod tests {
         totals.add(&run_result(RunStatus::Ok, |_| ()));
         for vacuous in 1..=2 {
             totals.add(&run_result(RunStatus::Ok, |summary| summary.vacuous = true));
-            assert_eq!(totals.failed_gates(&ALL).len(), usize::from(vacuous == 2), "{:?}", totals.failed_gates(&ALL));
+            assert_eq!(
+                totals.failed_gates(Gate::value_variants()).len(),
+                usize::from(vacuous == 2),
+                "{:?}",
+                totals.failed_gates(Gate::value_variants())
+            );
         }
     }
 

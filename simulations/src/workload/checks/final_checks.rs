@@ -66,13 +66,17 @@ pub async fn check_links(clients: &Clients) {
             return sim_account.report_liveness_violation(text);
         };
         // Unlink some at once: only for these is the end time known, and with it the revocation latency.
-        let (primary, route) = (sim_account.primary(), Route::write(sim_account.home));
+        let (primary, route, since) = (sim_account.primary(), Route::write(sim_account.home), Instant::now());
         if sim_account.index % 2 == 0
             && let Some(reply) = sim_account.unlink(&actor, &primary, receipt.session, route).await
             && reply.suspension.is_none()
         {
             let known = KnownSession { account: sim_account.account.clone(), session: receipt.session };
-            revocations::await_delivery(clients, &known, Instant::now()).await;
+            let unlinked_at = Instant::now();
+            if let Some(position) = reply.position {
+                revocations::check_await(clients, sim_account.home, receipt.session, position, since).await;
+            }
+            revocations::await_delivery(clients, &known, unlinked_at).await;
         }
     })
     .await;

@@ -1,7 +1,6 @@
 //! Runs the checks that follow the replicas' logs: the reference model after every step, Raft's log invariants
 //! periodically, and the replicas' stored state at the end of a run.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kindred_check::raft;
@@ -34,9 +33,8 @@ impl LogObserver {
         Self { model: ModelCheck::default(), has_diverged: false, step_us: 0, next_comparison: Some(Duration::ZERO) }
     }
 
-    /// Compares the replicas' final state, and records the stored tickets in the history. Returns how often each
-    /// command succeeded.
-    pub fn finish(mut self, world: &mut World, run_state: &RunState) -> BTreeMap<String, u64> {
+    /// Compares the replicas' final state, and records the stored tickets in the history.
+    pub fn finish(mut self, world: &mut World, run_state: &RunState) -> ModelCheck {
         self.after_step(world, run_state);
         if self.next_comparison.is_some() {
             self.compare(world, run_state);
@@ -62,12 +60,11 @@ impl LogObserver {
             }
         }
         if !self.has_diverged {
-            self.model
-                .check_replies(&run_state.recorder.events())
-                .into_iter()
-                .for_each(|it| run_state.report_violation(it));
+            let replies = self.model.check_replies(&run_state.recorder.events(), &run_state.take_expectations());
+            let duties = [self.model.check_timeouts().err(), self.model.outboxes.check_drained().err()];
+            replies.into_iter().chain(duties.into_iter().flatten()).for_each(|it| run_state.report_violation(it));
         }
-        self.model.commands
+        self.model
     }
 
     fn check(&mut self, run_state: &RunState, check: impl FnOnce(&mut ModelCheck) -> Result<(), Violation>) {
@@ -89,6 +86,10 @@ impl LogObserver {
 }
 
 impl StepObserver for LogObserver {
+    fn is_waiting(&self) -> bool {
+        !self.has_diverged && self.model.outboxes.check_drained().is_err()
+    }
+
     fn after_step(&mut self, world: &mut World, run_state: &RunState) {
         let at_us = std::mem::replace(&mut self.step_us, run_state.now_us());
         for applied in world.take_applied() {

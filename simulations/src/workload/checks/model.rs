@@ -4,25 +4,30 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kindred_check::Event;
+use kindred_check::{CheckerCounts, Event};
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::id::ShardId;
-use kindred_core::state_machine::state::Key;
-use kindred_model::conformance::{Conformance, Mismatch, Position, Source, command_name};
+use kindred_core::id::{AccountId, ShardId};
+use kindred_core::state_machine::state::{Key, Record, Shard};
+use kindred_model::conformance::{Conformance, Mismatch, Position, Source, State, command_name};
 use kindred_model::spec::Subject;
 use kindred_replica::state::FIRST_GENERATION;
 use kindred_store::codec::decode_entry;
 use kindred_store::keys;
 
 use super::backups::{self, RestoredBackup};
+use super::outbox::{self, AppliedEntry, Outboxes};
 use super::replicas::{self, ShardLog, ShardLogs};
-use super::replies;
+use super::replies::{self, Expectation};
+use crate::faults::Fault;
 use crate::summary::Violation;
 use crate::world::World;
 use crate::world::applied::{self, Applied, Records, Recovery, Shards, Writes};
 
 pub const RULE: &str = "model";
 const RECOVERY_RULE: &str = "recovery_changed_state";
+const OVERDUE_RULE: &str = "timeout_overdue";
+/// How late a timeout may fire, in shard time: a migration's deferral, the next tick, and one entry's largest step.
+const TIMEOUT_DELAY_MS: u64 = 12_000;
 
 #[derive(Default)]
 pub struct ModelCheck {
@@ -31,13 +36,15 @@ pub struct ModelCheck {
     earlier: Vec<(u64, Conformance)>,
     recovered_at_us: u64,
     logs: ShardLogs,
+    pub outboxes: Outboxes,
+    counts: CheckerCounts,
     /// How often each command has succeeded.
-    pub commands: BTreeMap<String, u64>,
+    pub commands: BTreeMap<&'static str, u64>,
 }
 
 impl ModelCheck {
     /// `at_us` is the time of the step in which it happened.
-    pub fn observe(&mut self, world: &World, applied: Applied, at_us: u64) -> Result<(), Violation> {
+    pub fn observe(&mut self, world: &mut World, applied: Applied, at_us: u64) -> Result<(), Violation> {
         match applied {
             Applied::Entry { shard, log_index, .. } | Applied::Snapshot { shard, log_index, .. }
                 if self.logs.get(&shard).is_some_and(|log| log.is_obsolete(log_index)) =>
@@ -46,10 +53,16 @@ impl ModelCheck {
             }
             Applied::Entry { node, shard, log_index, term, data, writes } => {
                 if self.logs.entry(shard).or_default().is_new(log_index) {
-                    let expected = data.map(|data| self.commit(world, Position { shard, log_index, at_us }, &data));
+                    // The first of Raft's own entries in a term is empty, and the others change the membership.
+                    if data.is_none() && self.logs[&shard].term() == Some(term) {
+                        world.fire_aimed_fault(Fault::AimedAtMembership, node);
+                    }
+                    let at = Position { shard, log_index, at_us };
+                    let expected = data.map(|data| self.commit(world, node, at, &data));
                     let expected = expected.transpose()?.unwrap_or_default();
                     self.logs.entry(shard).or_default().push(log_index, term, expected);
                 }
+                self.counts.judges(replicas::RULE, false);
                 let result = self.logs[&shard].check_entry(log_index, term, &writes);
                 result.map_err(|text| replica_violation(world, node, shard, log_index, &text))
             }
@@ -73,9 +86,9 @@ impl ModelCheck {
         result.map_err(|text| replica_violation(world, node, shard, log_index, &text))
     }
 
-    pub fn check_backup(&self, backup: &RestoredBackup) -> Result<(), Violation> {
+    pub fn check_backup(&mut self, backup: &RestoredBackup) -> Result<(), Violation> {
         // A backup that spans a disaster recovery may be of either incarnation.
-        if backup.began_us < self.recovered_at_us {
+        if !self.counts.judges(backups::RULE, backup.began_us < self.recovered_at_us) {
             return Ok(());
         }
         let includes = |position: Position| position.at_us < backup.began_us;
@@ -86,12 +99,30 @@ impl ModelCheck {
         })
     }
 
-    pub fn check_replies(&self, events: &[Event]) -> Vec<Violation> {
+    pub fn check_replies(&mut self, events: &[Event], expectations: &[Expectation]) -> Vec<Violation> {
         let earlier = self.earlier.iter().map(|(began_us, model)| (*began_us, model));
-        replies::check(events, &earlier.chain([(self.recovered_at_us, &self.conformance)]).collect::<Vec<_>>())
+        let incarnations: Vec<_> = earlier.chain([(self.recovered_at_us, &self.conformance)]).collect();
+        replies::check(events, expectations, &incarnations, &mut self.counts)
     }
 
-    fn commit(&mut self, world: &World, at: Position, data: &Bytes) -> Result<Writes, Violation> {
+    /// Checks that every shard has fired the timeouts that are due (I13).
+    pub fn check_timeouts(&mut self) -> Result<(), Violation> {
+        self.logs.keys().try_for_each(|shard| {
+            self.counts.judges(OVERDUE_RULE, false);
+            let due_by_ms = time_ms(&self.conformance, *shard).saturating_sub(TIMEOUT_DELAY_MS);
+            self.conformance.check_deadlines(*shard, due_by_ms).map_err(|it| violation(OVERDUE_RULE, "", &it))
+        })
+    }
+
+    pub fn checker_counts(&self) -> CheckerCounts {
+        let rules = [RULE, RECOVERY_RULE, OVERDUE_RULE, backups::RULE, outbox::RULE, replicas::RULE, replies::RULE];
+        let mut counts = CheckerCounts::of(rules);
+        counts.merge(&self.counts);
+        counts
+    }
+
+    /// `node` is the first that has applied the entry.
+    fn commit(&mut self, world: &mut World, node: usize, at: Position, data: &Bytes) -> Result<Writes, Violation> {
         let entry = decode_entry(data).map_err(|error| Violation::new(RULE, format!("{at:?}: {error}")))?;
         let region = match self.conformance.shard(at.shard) {
             Some(known) => known.region,
@@ -99,8 +130,19 @@ impl ModelCheck {
         };
         let result = self.conformance.commit(at, region, &entry).map_err(|mismatch| violation(RULE, "", &mismatch))?;
         for (invocation, _) in entry.commands.iter().zip(&result.replies).filter(|(_, (reply, _))| reply.is_ok()) {
-            *self.commands.entry(command_name(&invocation.command)).or_default() += 1;
+            let occurrences = self.commands.entry(command_name(&invocation.command)).or_default();
+            *occurrences += 1;
+            world.on_command(node, *occurrences);
         }
+        self.counts.judges(RULE, false);
+        let may_drop_codes = |id: &AccountId| {
+            let latest = self.conformance.history(&Subject::Directory(id.clone())).last();
+            // A notice that finds no entry is dropped, and its acknowledgement may come seconds later.
+            latest.is_none_or(|it| matches!(it.state, State::Directory(None)) || at.at_us < it.since.at_us + 30_000_000)
+        };
+        let now_ms = time_ms(&self.conformance, at.shard);
+        let applied = AppliedEntry { shard: at.shard, now_ms, entry: &entry, result: &result };
+        self.outboxes.observe(applied, may_drop_codes, &mut self.counts)?;
         Ok(applied::writes(&kindred_store::state::writes(at.shard, FIRST_GENERATION, &result.changes)))
     }
 
@@ -119,6 +161,12 @@ impl ModelCheck {
         let source = Source { incarnations: 1, includes: &includes, survivors: &survivors };
         let result = self.conformance.check_rebuilt(&shards, &source);
 
+        self.counts.judges(RECOVERY_RULE, false);
+        let records = shards.iter().flat_map(|(shard, real)| real.memory.records.values().map(|it| (*shard, it)));
+        self.outboxes.restart(records.filter_map(|(shard, record)| match record {
+            Record::Outbox(item) => Some((shard, item.clone())),
+            _ => None,
+        }));
         self.earlier.push((self.recovered_at_us, self.conformance.clone()));
         self.conformance.restart(shards, at_us);
         self.recovered_at_us = at_us;
@@ -127,6 +175,10 @@ impl ModelCheck {
         self.logs = logs.collect();
         result.map_err(|mismatch| violation(RECOVERY_RULE, "after a disaster recovery, ", &mismatch))
     }
+}
+
+fn time_ms(conformance: &Conformance, shard: ShardId) -> u64 {
+    conformance.shard(shard).and_then(|real| Shard::of(&real.memory).ok()).map_or(0, |header| header.time_ms)
 }
 
 fn violation(rule: &str, context: &str, mismatch: &Mismatch) -> Violation {

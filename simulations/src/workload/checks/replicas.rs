@@ -36,6 +36,11 @@ impl ShardLog {
         log_index > self.entries.last_key_value().map_or(self.base_index, |(last, _)| *last)
     }
 
+    /// The term of the latest entry.
+    pub fn term(&self) -> Option<u64> {
+        self.entries.last_key_value().map(|(_, (term, _))| *term)
+    }
+
     pub fn push(&mut self, log_index: u64, term: u64, writes: Writes) {
         self.entries.insert(log_index, (term, writes));
     }

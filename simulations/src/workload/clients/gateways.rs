@@ -34,7 +34,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 pub struct CurrentGateway(Mutex<Option<RecordingGateway>>);
 
 impl CurrentGateway {
-    fn get(&self) -> Option<RecordingGateway> {
+    pub fn get(&self) -> Option<RecordingGateway> {
         self.0.lock().clone()
     }
 

@@ -97,7 +97,12 @@ impl Clients {
     /// One client per node, whose calls a gateway relays from `address`. They do not retry.
     pub fn connect_from(&self, address: Ipv4Addr) -> Result<Vec<Client>, Error> {
         let once = RetryPolicy { attempts: 1, attempt: Timing::DEFAULT.attempt, ..RetryPolicy::default() };
-        self.connectors.iter().map(|node| Ok(node.connect_from(address)?.with_retry_policy(once))).collect()
+        self.connectors.iter().map(|node| Ok(node.connect_as_gateway(Some(address))?.with_retry_policy(once))).collect()
+    }
+
+    /// A client of one node with the role of a gateway. All other clients are operators.
+    pub fn connect_as_gateway(&self, node: usize) -> Result<Client, Error> {
+        self.connectors[node].connect_as_gateway(None)
     }
 
     /// A client of one node that does not retry.

@@ -9,36 +9,66 @@ use kindred_client::revocations::FeedEvent;
 use kindred_core::id::SessionId;
 use kindred_recorder::FeedFollower;
 use kindred_recorder::driver::KnownSession;
+use kindred_wire::pb::session::v1::ShardPosition;
 use parking_lot::Mutex;
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::Clients;
+use crate::summary::Violation;
 use crate::trace;
 use crate::workload::spec::WorkloadSpec;
 
 const RNG_STREAM: u64 = 700;
 /// How long to wait for a revocation to reach every subscriber. Slightly above the allowed bound.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(12);
+pub const AWAIT_RULE: &str = "await_returned_early";
+const AWAIT_MS: u64 = 1_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The revoked sessions that each subscriber has received.
 #[derive(Default)]
-pub struct ReceivedRevocations(Mutex<BTreeMap<usize, BTreeSet<SessionId>>>);
+pub struct ReceivedRevocations(Mutex<BTreeMap<usize, Subscriber>>);
+
+#[derive(Default)]
+struct Subscriber {
+    sessions: BTreeSet<SessionId>,
+    /// When it has resumed. The nodes take it for a new gateway each time.
+    resumed_at: Vec<Instant>,
+}
 
 impl ReceivedRevocations {
     /// Number of subscribers that have received the session's revocation.
     fn count(&self, session: &SessionId) -> usize {
         let all = self.0.lock();
-        all.values().filter(|received| received.contains(session)).count()
+        all.values().filter(|received| received.sessions.contains(session)).count()
     }
 
     fn record(&self, gateway: usize, event: &FeedEvent) {
         if let FeedEvent::Ended { sessions, .. } | FeedEvent::Snapshot { sessions, .. } = event {
-            let mut all = self.0.lock();
-            all.entry(gateway).or_default().extend(sessions.iter().map(|ended| ended.session));
+            self.0.lock().entry(gateway).or_default().sessions.extend(sessions.iter().map(|ended| ended.session));
         }
+    }
+
+    fn on_resume(&self, gateway: usize) {
+        self.0.lock().entry(gateway).or_default().resumed_at.push(Instant::now());
+    }
+}
+
+/// Waits with `Await` for the subscribers and the gateway that verifies tokens. It may count only those that have the
+/// revocation, which an unlink has caused that began at `since`.
+pub async fn check_await(clients: &Clients, node: usize, session: SessionId, position: ShardPosition, since: Instant) {
+    let wanted = u32::try_from(clients.gateway_count + 1).unwrap_or(u32::MAX);
+    let Ok(reply) = clients.client(node).await_applied(position, wanted, AWAIT_MS).await else { return };
+    let all = clients.revocations.0.lock();
+    let informed = all.values().filter(|subscriber| subscriber.sessions.contains(&session));
+    let ids: usize = informed.map(|it| 1 + it.resumed_at.iter().filter(|at| **at >= since).count()).sum();
+    let is_right = reply.applied as usize <= ids + 1 && reply.reached == (reply.applied >= wanted);
+    if clients.run_state.judges(AWAIT_RULE, false) && !is_right {
+        let text =
+            format!("Await for {wanted} returned {reply:?}, but {ids} subscribers know that {session} has ended");
+        clients.run_state.report_violation(Violation::new(AWAIT_RULE, text));
     }
 }
 
@@ -65,6 +95,7 @@ async fn run_subscriber(clients: &Clients, gateway: usize, mut rng: StdRng) {
             trace::line(format_args!("{actor}: {event:?}"));
             clients.revocations.record(gateway, &event);
         }
+        clients.revocations.on_resume(gateway);
         follower.resume(if rng.random_bool(0.5) { &clients.any_node } else { clients.client(gateway) });
     }
 }

@@ -4,13 +4,17 @@
 //! and a sweep passes its gate only if each was reached in some run.
 
 mod bad_policy;
+mod budgets;
+mod lost_writes;
 mod operator;
+mod overload;
 mod retry_storm;
 mod strangers;
 
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use serde::Deserialize;
 use tokio::time::sleep;
 
@@ -21,6 +25,8 @@ use crate::summary::Violation;
 
 /// The rule that a drill breaks if the cluster does not react or recover as it must.
 const RULE: &str = "drill";
+/// The checks of drills whose cases are counted.
+pub const COUNTED: [&str; 3] = [budgets::OVERCHARGED, budgets::UNDERCHARGED, overload::SHED_OUT_OF_ORDER];
 /// Simulated time after healing in which a drill must finish.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
 /// The same for a storm, whose tickets may have to expire first.
@@ -35,6 +41,12 @@ pub enum Drill {
     BadPolicy,
     /// Only the harmless rollouts and incidents.
     PolicyChanges,
+    /// A client spends its budgets, and counts what they allow.
+    Budgets,
+    /// A node gets more calls of every priority than it can serve.
+    Overload,
+    /// At the end of the run, a disaster recovery loses the latest writes.
+    LostWrites,
 }
 
 impl Drill {
@@ -44,18 +56,27 @@ impl Drill {
             Self::RetryStorm => [&retry_storm::MILESTONES[..], &strangers::MILESTONES[..]].concat(),
             Self::BadPolicy => [&bad_policy::MILESTONES[..], &operator::MILESTONES[..]].concat(),
             Self::PolicyChanges => operator::MILESTONES.to_vec(),
+            Self::Budgets => budgets::MILESTONES.to_vec(),
+            Self::Overload => overload::MILESTONES.to_vec(),
+            Self::LostWrites => Vec::new(),
         }
     }
 }
 
-/// Plays the run's drill, if it has one.
+/// Plays the run's drills at the same time.
 pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
-    let Some(drill) = spec.drill else { return };
+    join_all(spec.drills.iter().map(|drill| play(clients, spec, *drill))).await;
+}
+
+async fn play(clients: &Arc<Clients>, spec: &WorkloadSpec, drill: Drill) {
     let play = async {
         match drill {
             Drill::RetryStorm => Box::pin(retry_storm::run(clients, spec)).await,
             Drill::BadPolicy => Box::pin(bad_policy::run(clients, spec)).await,
             Drill::PolicyChanges => Box::pin(operator::run(clients, spec)).await,
+            Drill::Budgets => Box::pin(budgets::run(clients, spec)).await,
+            Drill::Overload => Box::pin(overload::run(clients, spec)).await,
+            Drill::LostWrites => Ok(()),
         }
     };
     let limit = if drill == Drill::RetryStorm { STORM_FINISH_TIMEOUT } else { FINISH_TIMEOUT };
@@ -75,12 +96,22 @@ pub async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) {
 
 /// Checks that the cluster has recovered from the drill. Runs after the replicas have converged.
 pub async fn check_recovery(clients: &Arc<Clients>, spec: &WorkloadSpec) {
-    let result = match spec.drill {
-        Some(Drill::RetryStorm) => Box::pin(retry_storm::check_recovery(clients)).await,
-        Some(Drill::BadPolicy) => Box::pin(bad_policy::check_recovery(clients)).await,
-        Some(Drill::PolicyChanges) | None => Ok(()),
-    };
-    result.unwrap_or_else(|problem| fail(clients, problem));
+    for drill in &spec.drills {
+        let result = match drill {
+            Drill::RetryStorm => Box::pin(retry_storm::check_recovery(clients)).await,
+            Drill::BadPolicy => Box::pin(bad_policy::check_recovery(clients)).await,
+            Drill::PolicyChanges | Drill::Budgets | Drill::Overload | Drill::LostWrites => Ok(()),
+        };
+        result.unwrap_or_else(|problem| fail(clients, problem));
+    }
+}
+
+/// Plays the drill that must come last, if the run has it.
+pub async fn lose_writes(clients: &Clients, spec: &WorkloadSpec) {
+    if spec.drills.contains(&Drill::LostWrites) {
+        clients.run_state.wait(Phase::Disaster).await;
+        Box::pin(lost_writes::run(clients, spec)).await.unwrap_or_else(|problem| fail(clients, problem));
+    }
 }
 
 /// The error describes what the cluster did wrong.

@@ -70,12 +70,25 @@ impl Operator<'_> {
         while let Some(kind) = kinds.choose(&mut self.rng).copied() {
             sleep(Duration::from_millis(self.rng.random_range(200..5_000))).await;
             if run_state.phase() != Phase::Faults {
-                return;
+                return self.finish(&kinds).await;
             }
             trace::line(format_args!("topology event: {}", kind.name()));
             let began = Instant::now();
             if self.execute(kind).await.is_some() {
                 run_state.record_step("operator", kind.name(), began.elapsed());
+            }
+        }
+    }
+
+    /// Makes one more change after healing. No fault then breaks the streams that must notice it, and the final checks
+    /// of placement meet every kind of policy.
+    async fn finish(&mut self, kinds: &[TopologyEvent]) {
+        if kinds.contains(&TopologyEvent::Split) && self.rng.random_bool(0.5) {
+            self.move_slots(true).await;
+        }
+        if kinds.contains(&TopologyEvent::PolicyChanged) {
+            for region in 0..self.clients.regions.len() {
+                self.change_policy(region).await;
             }
         }
     }
@@ -102,6 +115,8 @@ impl Operator<'_> {
             TopologyEvent::Upgraded => return self.upgrade().await,
             TopologyEvent::Died => return self.die(region).await,
             TopologyEvent::PolicyChanged => return self.change_policy(region).await,
+            TopologyEvent::LeaderChosen => return self.choose_leader().await,
+            TopologyEvent::VotersChosen => return self.choose_voters().await,
             TopologyEvent::Aborted => return self.abort_transfer().await,
             TopologyEvent::Recovered => return self.recover().await,
             TopologyEvent::Split | TopologyEvent::Merged => return self.move_slots(kind == TopologyEvent::Split).await,
@@ -208,6 +223,24 @@ impl Operator<'_> {
         let is_confined = self.rng.random_bool(0.4);
         self.call(async |client| client.set_region_policy(name, survives, VOTERS_DEFAULT.into()).await).await?;
         self.call(async |client| client.set_replica_policy(name, learners, is_confined).await).await.map(drop)
+    }
+
+    /// The cluster refuses a node outside the home region if a voter is there, so this takes one attempt.
+    async fn choose_leader(&mut self) -> Option<()> {
+        let topology = self.call(Client::topology).await?;
+        let shard = topology.shards.choose(&mut self.rng)?;
+        let voter = shard.members.iter().filter(|member| member.votes).choose(&mut self.rng)?;
+        self.clients.client(0).transfer_leader(shard.shard, &voter.node).await.ok()
+    }
+
+    async fn choose_voters(&mut self) -> Option<()> {
+        let shard = self.call(Client::topology).await?.shards.choose(&mut self.rng)?.shard;
+        let nodes = self.clients.run_state.members().into_iter().sample(&mut self.rng, VOTERS_DEFAULT.into());
+        let voters: Vec<_> = nodes.into_iter().map(|node| self.spec.nodes[node].clone()).collect();
+        let moved = self.call(async |client| client.move_shard(shard, &voters).await).await;
+        let for_ms = self.rng.random_range(500..10_000);
+        self.wait_under_faults(for_ms).await;
+        self.call(async |client| client.move_shard(shard, &[]).await).await.and(moved)
     }
 
     async fn wait_under_faults(&self, for_ms: u64) {

@@ -61,7 +61,16 @@ impl Life<'_> {
         }
         if let Some(first) = self.account.companions().first().filter(|_| self.rng.random_bool(0.5)) {
             let route = self.route();
-            self.account.unlink(&self.account.actor("phone"), &self.account.primary(), first.session, route).await;
+            if self.rng.random_bool(0.5) {
+                self.account.unlink(&self.account.actor("phone"), &self.account.primary(), first.session, route).await;
+            } else {
+                let (target, is_compromised) = ((&first.account, &first.session), self.rng.random_bool(0.5));
+                let request = request_id(&self.driver.env);
+                let call = async |caller: RecordingClient<'_>| {
+                    caller.unlink_as_operator(target, is_compromised, request).await
+                };
+                self.driver.retry(&self.account.actor("operator"), route, call).await;
+            }
         }
         if self.rng.random_bool(0.5) {
             self.recover().await;
@@ -109,6 +118,9 @@ impl Life<'_> {
             if poll == objects_at {
                 has_objection = self.object(recovery).await;
             }
+            if self.rng.random_bool(0.1) {
+                self.lock_briefly().await;
+            }
             let complete =
                 async |caller: RecordingClient<'_>| caller.client.complete_recovery(&device, &id, request).await;
             match driver.retry(&actor, self.route(), complete).await {
@@ -136,6 +148,25 @@ impl Life<'_> {
         let request = request_id(&self.driver.env);
         let call = async |caller: RecordingClient<'_>| caller.client.cancel_recovery(&device, &recovery, request).await;
         self.driver.retry(&self.account.actor("objector"), self.route(), call).await.ok() == Some(true)
+    }
+
+    /// Repeats each request until it has a reply, so that the account does not stay locked.
+    async fn lock_briefly(&mut self) {
+        let (id, operator, route) = (self.account.account.clone(), self.account.actor("operator"), self.route());
+        for is_lock in [true, false] {
+            let request = request_id(&self.driver.env);
+            let call = async |caller: RecordingClient<'_>| match is_lock {
+                true => caller.lock(&id, request).await.map(|reply| reply.auth_epoch),
+                false => caller.unlock(&id, request).await.map(|reply| reply.auth_epoch),
+            };
+            loop {
+                match self.driver.retry(&operator, route, &call).await {
+                    Reply::Ok(epoch) => break self.account.observe_epoch(epoch),
+                    Reply::Refused(_) => break,
+                    Reply::Unknown => {}
+                }
+            }
+        }
     }
 
     async fn maybe_migrate(&mut self) {

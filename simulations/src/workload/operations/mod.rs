@@ -2,6 +2,8 @@
 
 pub mod account_migration;
 pub mod codes;
+pub mod forgery;
+pub mod inspection;
 pub mod life_cycle;
 pub mod manage;
 pub mod pins;

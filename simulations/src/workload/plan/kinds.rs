@@ -7,7 +7,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 
 use super::{ClientFault, Event, PlanBounds};
-use crate::faults::{FAILPOINTS, Fault, Injection};
+use crate::faults::{AimedEffect, FAILPOINTS, Fault, Injection};
 
 pub struct FaultRate {
     pub fault: Fault,
@@ -80,6 +80,11 @@ pub const ALL: &[FaultRate] = &[
     rate(Fault::StrangerCodes, 1..4),
     rate(Fault::CrashAndClose, 1..5),
     rate(Fault::ProxyDown, 1..5),
+    rate(Fault::RequestDelay, 1..4),
+    rate(Fault::RequestReplay, 1..4),
+    rate(Fault::AimedAtCommand, 2..8),
+    rate(Fault::AimedAtElection, 1..4),
+    rate(Fault::AimedAtMembership, 1..4),
 ];
 
 /// Draws one event. Faults that destroy data hit only `victim`, so that a majority keeps the data.
@@ -121,6 +126,8 @@ fn network_fault(fault: Fault, bounds: PlanBounds, rng: &mut StdRng) -> Option<I
         Fault::MessageReorder => {
             Injection::MessageReorder { per_mille: rng.random_range(10..500), for_ms: rng.random_range(2_000..20_000) }
         }
+        Fault::RequestDelay => Injection::RequestDelay { per_mille: rng.random_range(20..200), for_ms },
+        Fault::RequestReplay => Injection::RequestReplay { per_mille: rng.random_range(100..800), for_ms },
         Fault::FeedReplay => {
             Injection::FeedReplay { per_mille: rng.random_range(50..600), for_ms: rng.random_range(2_000..20_000) }
         }
@@ -191,6 +198,15 @@ fn machine_fault(fault: Fault, victim: usize, bounds: PlanBounds, rng: &mut StdR
         Fault::Rollback => Injection::Rollback { node, down_ms: rng.random_range(100..1_500) },
         Fault::FinalizeUpgrade => Injection::FinalizeUpgrade { node },
         Fault::Pause => Injection::Pause { node, for_ms: rng.random_range(200..8_000) },
+        Fault::AimedAtCommand | Fault::AimedAtElection | Fault::AimedAtMembership => {
+            let effects = [AimedEffect::Crash, AimedEffect::PowerLoss, AimedEffect::Partition, AimedEffect::Pause];
+            let (effect, down_ms) = (*effects.choose(rng)?, down_ms.min(8_000));
+            match fault {
+                Fault::AimedAtCommand => Injection::AimedAtCommand { effect, down_ms },
+                Fault::AimedAtElection => Injection::AimedAtElection { effect, down_ms },
+                _ => Injection::AimedAtMembership { effect, down_ms },
+            }
+        }
         Fault::BadConfig => Injection::BadConfig { node, for_ms: rng.random_range(2_000..15_000) },
         _ => return None,
     })

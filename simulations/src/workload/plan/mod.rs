@@ -74,6 +74,10 @@ pub enum TopologyEvent {
     Upgraded,
     /// A region gets a random replica policy and survival goal.
     PolicyChanged,
+    /// An operator chooses the leader of a shard.
+    LeaderChosen,
+    /// An operator chooses the voters of a shard, and later leaves them to the balancer again.
+    VotersChosen,
     /// All nodes are destroyed, except for an up-to-date replica of each shard, from which the cluster is recovered.
     Recovered,
     Split,
@@ -100,6 +104,8 @@ impl TopologyEvent {
             Self::Upgraded => "upgraded",
             Self::Died => "died",
             Self::PolicyChanged => "policy_changed",
+            Self::LeaderChosen => "leader_chosen",
+            Self::VotersChosen => "voters_chosen",
             Self::Recovered => "recovered",
             Self::Split => "split",
             Self::Merged => "merged",

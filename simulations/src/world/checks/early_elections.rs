@@ -6,8 +6,9 @@ use std::time::Duration;
 use kindred_core::id::ShardId;
 use kindred_replica::EarlyElection;
 
-use crate::faults::Injection;
+use crate::faults::{Fault, Injection};
 use crate::world::World;
+use crate::world::fault_injection::VOTERS;
 
 /// How long after a fault a connection may still be found closed. A keepalive takes up to 30 s to notice.
 const FAULT_LINGERS: Duration = Duration::from_secs(40);
@@ -23,6 +24,10 @@ pub(in crate::world) struct EarlyElections {
 impl EarlyElections {
     /// Records that the fault may have closed connections: those of the nodes that it names, or all if it names none.
     pub(in crate::world) fn on_fault(&mut self, injection: &Injection, nodes: usize, now: Duration) {
+        if !injection.fault().disturbs_nodes() || matches!(injection.fault(), Fault::ClockJump | Fault::LeaderTransfer)
+        {
+            return;
+        }
         let targets = injection.targets();
         let is_pair = matches!(injection, Injection::ProxyDown { .. } | Injection::PartialPartition { .. });
         self.disturb(nodes, now, |a, b| match (targets.contains(&a), targets.contains(&b)) {
@@ -56,6 +61,9 @@ impl World {
                 self.checks.early_elections.on_exit(node, nodes, now);
             }
             let Some(replicas) = self.replicas(node) else { continue };
+            // A case is a node that may lead: an early election against it is excused if it may have lost its majority.
+            let lost = self.members.iter().filter(|peer| self.checks.early_elections.is_disturbed(node, **peer, now));
+            self.judges("early_election", lost.count() > VOTERS / 2);
             for (shard, election) in replicas.early_elections() {
                 if self.checks.early_elections.checked.insert((node, shard), election.term) != Some(election.term) {
                     self.check_early_election(node, shard, &election);

@@ -42,6 +42,7 @@ impl World {
         for (shard, _) in self.map.shards() {
             let Some((leader, _)) = self.leader(shard) else { continue };
             let Some((now_ms, problems)) = self.handoff_problems(leader, shard) else { continue };
+            self.judges("handoff_overdue", false);
             for problem in problems {
                 let since_ms = before.get(&(shard, problem.clone())).copied().unwrap_or(now_ms);
                 // A fault may have damaged one replica's records.

@@ -42,7 +42,7 @@ impl World {
             let key = (leftovers.shard, leftovers.start_epoch);
             let since = before.get(&key).copied().unwrap_or(self.elapsed());
             self.checks.leftovers.listed_since.insert(key, since);
-            if self.calm_for(since) > CLEANUP_TIMEOUT {
+            if self.is_overdue(RULE, since, CLEANUP_TIMEOUT) {
                 self.report(RULE, format!("{leftovers:?} are not deleted"));
             }
         }
@@ -58,6 +58,7 @@ impl World {
         if is_checked || is_moving || own.leftovers_of(shard).is_some() {
             return None;
         }
+        self.judges(RULE, false);
         let (owned, (_, pairs)) = (own.slots(shard), state(&self.nodes[node], shard)?);
         pairs.iter().find_map(|(key, _)| match keys::parse_state(key).ok()?.2 {
             Key::Account(id) | Key::Directory(id) if !owned.contains(id.slot()) => Some(id),

@@ -31,7 +31,7 @@ impl World {
                 let Some(successor) = self.members.iter().copied().find(has_room) else { continue };
                 let since = before.get(&status.shard).copied().unwrap_or(self.elapsed());
                 self.checks.low_disk.0.insert(status.shard, since);
-                if self.calm_for(since) > HANDOVER_TIMEOUT {
+                if self.is_overdue("low_disk_leader", since, HANDOVER_TIMEOUT) {
                     let (shard, successor) = (status.shard, self.setup.name(successor));
                     let text = format!("{name} is low on disk but still leads shard {shard}; {successor} has room");
                     self.report("low_disk_leader", text);
@@ -40,7 +40,7 @@ impl World {
         }
     }
 
-    fn is_low_on_disk(&self, node: usize) -> bool {
+    pub(super) fn is_low_on_disk(&self, node: usize) -> bool {
         matches!(self.nodes[node].disk().free_bytes(), Ok(Some(free)) if free < LOW_BYTES)
     }
 }

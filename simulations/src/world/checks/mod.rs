@@ -2,6 +2,7 @@
 //!
 //! Deadlines count only *calm* time, in which every member runs and no fault disturbs the cluster.
 
+mod assignment_changes;
 pub(super) mod cluster_version;
 mod deletions;
 mod directory;
@@ -16,16 +17,34 @@ mod unexplained;
 
 use std::time::Duration;
 
+use kindred_check::CheckerCounts;
+
 pub use self::placement::Milestone;
 pub(super) use self::repairs::{Divergence, RestoredReplica};
-use crate::faults::Fault;
 use crate::summary::Violation;
 use crate::world::World;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The rules that a fault can excuse, and whose cases are therefore counted.
+const COUNTED: [&str; 11] = [
+    assignment_changes::RULE,
+    "assignments_unstable",
+    "divergence_undetected",
+    "early_election",
+    "handoff_overdue",
+    "low_disk_leader",
+    "older_copy_serves",
+    "slot_leftovers",
+    "too_many_moves",
+    "unexplained_rebuild",
+    "unexplained_stop",
+];
+
 #[derive(Default)]
 pub(super) struct Checks {
+    assignment_changes: assignment_changes::AssignmentChanges,
+    counts: CheckerCounts,
     pub(super) repairs: repairs::Repairs,
     pub(super) failures: unexplained::Failures,
     pub(super) versions: cluster_version::Versions,
@@ -45,11 +64,15 @@ impl World {
         &self.checks.violations
     }
 
+    pub fn checker_counts(&self) -> CheckerCounts {
+        let mut counts = CheckerCounts::of(COUNTED);
+        counts.merge(&self.checks.counts);
+        counts
+    }
+
     /// Runs after each step.
     pub(super) fn run_checks(&mut self) {
-        let is_disturbed = self.active_faults.values().any(|injection| injection.fault() != Fault::DiskLow)
-            || self.member_nodes().any(|sim_node| !sim_node.is_up());
-        if is_disturbed {
+        if self.has_disturbing_fault() || self.member_nodes().any(|sim_node| !sim_node.is_up()) {
             self.end_calm();
         }
         self.check_deletions();
@@ -67,6 +90,7 @@ impl World {
         self.check_cluster_version();
         self.check_handoff_deadlines();
         self.check_leftovers();
+        self.track_placement_conditions();
         self.check_assignments();
     }
 
@@ -77,6 +101,20 @@ impl World {
     /// How long the cluster has been calm, counting from `since` at the earliest.
     pub(super) fn calm_for(&self, since: Duration) -> Duration {
         self.elapsed().saturating_sub(since.max(self.checks.calm_since))
+    }
+
+    fn has_disturbing_fault(&self) -> bool {
+        self.active_faults.values().any(|injection| injection.fault().disturbs_nodes())
+    }
+
+    /// Counts a case of the rule. Returns whether it must be judged.
+    fn judges(&mut self, rule: &str, is_excused: bool) -> bool {
+        self.checks.counts.judges(rule, is_excused)
+    }
+
+    /// Counts a case of a rule with a deadline, which only calm time brings closer. Returns whether it has passed.
+    fn is_overdue(&mut self, rule: &str, since: Duration, limit: Duration) -> bool {
+        self.judges(rule, self.calm_for(Duration::ZERO) < POLL_INTERVAL) && self.calm_for(since) > limit
     }
 
     fn report(&mut self, rule: &str, detail: String) {

@@ -2,10 +2,12 @@
 //! converged cluster alone. Also counts the [`Milestone`]s, which show that a run exercised placement.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::cluster::assignment::Assignment;
 use kindred_core::cluster::registry::{NodeState, Registry};
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::ShardId;
 use kindred_core::limits::MOVES_MAX;
@@ -59,6 +61,9 @@ pub(super) struct Placement {
     /// The registry and the map epoch with which the cluster converged.
     converged: Option<(Registry, u64)>,
     split_shards: BTreeSet<ShardId>,
+    /// The shard map at the last poll.
+    map: Option<Arc<ShardMap>>,
+    pub(super) has_aborted: bool,
     reached: BTreeMap<Milestone, u64>,
 }
 
@@ -82,8 +87,15 @@ impl World {
         self.checks.placement.converged = Some((self.registry().clone(), self.map.epoch));
     }
 
+    pub fn allow_assignment_changes(&mut self) {
+        self.checks.placement.converged = None;
+    }
+
     pub(super) fn check_assignments(&mut self) {
         self.track_shards();
+        if self.checks.placement.converged.is_some() && !self.checks.placement.assignments.is_empty() {
+            self.judges("assignments_unstable", false);
+        }
         if self.registry().assignments == self.checks.placement.assignments {
             return;
         }
@@ -97,13 +109,15 @@ impl World {
         self.check_copies(&before, &after.assignments);
         self.check_stability(&after);
         for (shard, next) in &after.assignments {
-            let reached = before.get(shard).map(|previous| self.milestones(*shard, previous, next));
-            reached.into_iter().flatten().for_each(|milestone| self.reach(milestone));
+            let Some(previous) = before.get(shard).filter(|previous| *previous != next) else { continue };
+            self.check_assignment_change(*shard, previous, next);
+            self.milestones(*shard, previous, next).into_iter().for_each(|milestone| self.reach(milestone));
         }
     }
 
     fn track_shards(&mut self) {
-        let now = self.elapsed();
+        let (now, before) = (self.elapsed(), self.checks.placement.map.replace(self.map.clone()));
+        self.checks.placement.has_aborted |= before.is_some_and(|before| self.map.has_aborted_since(&before));
         for (shard, home) in self.map.shards() {
             let term = self.leader(shard).map_or(0, |(_, term)| term);
             let known = self.checks.placement.terms.entry(shard).or_insert((term, now));
@@ -124,7 +138,8 @@ impl World {
         let copying = after.iter().filter(|(_, assignment)| !assignment.joining.is_empty()).map(|(shard, _)| shard);
         let copying: Vec<ShardId> = copying.filter(is_led).copied().collect();
         let is_new = |shard: &ShardId| before.get(shard).is_none_or(|assignment| assignment.joining.is_empty());
-        if copying.len() > MOVES_MAX && copying.iter().any(is_new) {
+        let has_started = after.iter().any(|(shard, assignment)| !assignment.joining.is_empty() && is_new(shard));
+        if has_started && self.judges("too_many_moves", !copying.iter().any(is_new)) && copying.len() > MOVES_MAX {
             self.report("too_many_moves", format!("{} shards are being copied at once: {copying:?}", copying.len()));
         }
     }

@@ -40,7 +40,9 @@ impl World {
                 None => {}
             }
             self.check_replicas(shard).map_err(in_shard)?;
+            self.check_voters_and_leader(shard, home).map_err(in_shard)?;
         }
+        self.check_directory_shards()?;
         by_home.into_iter().try_for_each(|(home, assignments)| check_balance(registry, home, &assignments))
     }
 
@@ -60,6 +62,40 @@ impl World {
         let leader = self.leader(shard).map(|(node, _)| self.setup.name(node));
         if leader != assignment.leader {
             return Err(format!("is led by {leader:?} instead of {:?}", assignment.leader));
+        }
+        Ok(())
+    }
+
+    /// The voters span regions unless a policy or an operator says otherwise. The leader is active, and in the home
+    /// region if an active voter is there. This holds with and without an assignment.
+    fn check_voters_and_leader(&self, shard: ShardId, home: Home) -> Verdict {
+        let (registry, stored) = (self.registry(), self.committed_membership(shard).unwrap_or_default());
+        let (nodes, membership) = (eligible(registry, home), stored.membership());
+        let voters = membership.voter_ids().filter_map(|id| Some(&membership.get_node(&id)?.name));
+        let voters: BTreeMap<_, _> = voters.filter_map(|name| Some((name, *nodes.get(name)?))).collect();
+        let (sites, all): (Vec<_>, Vec<_>) = (voters.values().copied().collect(), nodes.values().copied().collect());
+        let is_spread = regions(&sites).len() == regions(&all).len().min(sites.len());
+        if !is_spread && registry.policy(home).survives == Survival::Region && !registry.placed.contains_key(&shard) {
+            return Err(format!("has its voters in too few regions: {:?}", voters.keys()));
+        }
+        let leader = self.leader(shard).map(|(node, _)| self.setup.name(node)).unwrap_or_default();
+        let has_home_voter = sites.iter().any(|site| Some(site.region) == home);
+        match voters.get(&leader) {
+            None if !voters.is_empty() => Err(format!("is led by {leader}, which is not an active voter")),
+            Some(site) if has_home_voter && Some(site.region) != home => {
+                Err(format!("is led by {leader}, although it has a voter in its home region"))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// A cluster of more than three nodes has a directory shard for every three. A recovery or an abort pauses splits.
+    fn check_directory_shards(&self) -> Verdict {
+        let nodes = eligible(self.registry(), None).len();
+        let owners = self.map.directory_shards().filter(|(id, slots)| !slots.is_empty() && !self.map.is_metadata(*id));
+        let (shards, is_paused) = (owners.count(), self.survivor.is_some() || self.checks.placement.has_aborted);
+        if nodes > 3 && self.registry().is_partial() && !is_paused && shards < nodes.div_ceil(3) {
+            return Err(format!("{nodes} nodes have only {shards} directory shards"));
         }
         Ok(())
     }
@@ -92,7 +128,7 @@ fn eligible(registry: &Registry, home: Home) -> BTreeMap<&String, &Site> {
 }
 
 /// The assignment has the voters and learners that the region's policies ask for, in as many failure domains as it can.
-fn check_policy(registry: &Registry, shard: ShardId, home: Home, assignment: &Assignment) -> Verdict {
+pub(super) fn check_policy(registry: &Registry, shard: ShardId, home: Home, assignment: &Assignment) -> Verdict {
     let (nodes, policy) = (eligible(registry, home), registry.policy(home));
     if let Some(name) = assignment.nodes().find(|name| !nodes.contains_key(name)) {
         return Err(format!("is assigned to {name}, which is not active or is outside its confined region"));

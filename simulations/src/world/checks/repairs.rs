@@ -86,7 +86,7 @@ impl World {
         }
         self.impaired.extend(self.members.get(&node));
         let since = since.unwrap_or(self.elapsed());
-        if self.calm_for(since) > DIVERGENCE_TIMEOUT {
+        if self.is_overdue("divergence_undetected", since, DIVERGENCE_TIMEOUT) {
             let (name, seconds) = (self.setup.name(node), DIVERGENCE_TIMEOUT.as_secs());
             let text = format!("{name} lost a record of shard {shard}; the replicas still differ after {seconds} s");
             self.report("divergence_undetected", text);
@@ -98,10 +98,11 @@ impl World {
     fn check_restored(&mut self, restored: &RestoredReplica) -> bool {
         let RestoredReplica { node, shard, replica, log_index, since } = *restored;
         if !self.members.contains(&node) || self.replica_id(node, shard) != Some(replica) {
+            self.judges("older_copy_serves", false);
             return false;
         }
         let applied = position(self.nodes[node].disk().as_ref(), shard).map_or(0, |(_, applied)| applied);
-        if applied > log_index || self.calm_for(since) > RESTORE_TIMEOUT {
+        if applied > log_index || self.is_overdue("older_copy_serves", since, RESTORE_TIMEOUT) {
             let text = format!(
                 "the log of shard {shard} on {} went back to entry {log_index}, but the replica has kept its id and \
                  is at entry {applied}",

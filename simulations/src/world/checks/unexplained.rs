@@ -86,7 +86,11 @@ impl World {
     fn check_rebuilds(&mut self, node: usize) {
         let (disk, own_map) = (self.nodes[node].disk(), self.replicas(node).map(|replicas| replicas.map()));
         for (shard, _) in self.map.hosted() {
-            let (id, failures) = (disk.durable(|durable| read_replica_id(durable, shard)), &mut self.checks.failures);
+            let id = disk.durable(|durable| read_replica_id(durable, shard));
+            if let Some(id) = id {
+                self.judges("unexplained_rebuild", self.checks.failures.is_damaged(id));
+            }
+            let failures = &mut self.checks.failures;
             let before = match id {
                 Some(id) => failures.stored.insert((node, shard), id),
                 None => failures.stored.remove(&(node, shard)),
@@ -117,6 +121,9 @@ impl World {
                 instance: Arc::downgrade(&replica),
                 health: replica.state.health().clone(),
             });
+            if let Some(current) = &current {
+                self.judges("unexplained_stop", has_disk_errors || self.checks.failures.is_damaged(current.id));
+            }
             let failures = &mut self.checks.failures;
             let before = failures.running.remove(&(node, shard));
             let stopped = before.filter(|old| current.as_ref().is_none_or(|new| !new.instance.ptr_eq(&old.instance)));

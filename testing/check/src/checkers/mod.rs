@@ -1,5 +1,6 @@
 //! One checker per property. Each takes the whole timeline and returns its violations, independently of the others. A
-//! checker's `NAME` is the counter under which its violations are reported.
+//! checker's `NAME` is the counter under which its violations are reported. It also counts the cases that it judges and
+//! those that it excuses, with [`Timeline::judges`].
 //!
 //! | module | property | counter |
 //! |---|---|---|
@@ -11,15 +12,11 @@
 //! | [`session_set::linearizability`] | each account is linearizable (I19) | `not_linearizable` |
 //! | [`session_set::watches`] | a watch has no gaps (I5, L2) | `watch_gaps` |
 //! | [`session_set::staleness`] | a local read is no staler than it reports | `staler_than_reported` |
-//! | [`account::locks`] | a lock suspends all sessions until it is lifted | `suspended_without_lock` |
 //! | [`account::suspensions`] | held unlinks suspend, then end (I23) | `suspended_without_unlink`, `suspension_lost` |
+//! | [`account::quarantine`] | a new companion ends only itself (I20) | `quarantine_broken` |
 //! | [`account::refusals`] | a refusal has no effect (I6, I17) | `refused_with_effect` |
 //! | [`account::idempotency`] | retries get the same reply (I6, I17) | `answered_twice` |
-//! | [`account::registration`] | one of two racing phones gets the id (I16) | `registration_race` |
-//! | [`account::permissions`] | pins and quarantine hold (I20) | `pin_broken`, `quarantine_broken` |
-//! | [`pairing::ticket_states`] | no ticket is lost or removed early (I6, I33, L1) | `tickets_lost` |
-//! | [`pairing::auth_epoch`] | `UnlinkOthers` invalidates pending approvals (I22) | `door_left_open` |
-//! | [`pairing::key_binding`] | a link uses the approved key (I7) | `wrong_key_linked` |
+//! | [`pairing::auth_epoch`] | a sign-out of all others voids pending approvals (I22) | `door_left_open` |
 //! | [`pairing::deadlines`] | a ticket does not expire early (I13, I18) | `expired_early` |
 //! | [`pairing::ticket_availability`] | a displayed ticket can be scanned (P3) | `ticket_forgotten` |
 //! | [`pairing::settlement`] | an approved ticket settles (L1) | `ticket_stuck` |
@@ -38,7 +35,6 @@
 //! | [`handoff::false_blame`] | only a silent device owns a stall (I28) | `stall_misattributed` |
 //! | [`handoff::missed_stall`] | a silent device stalls its handoff (I28) | `stall_not_reported` |
 //! | [`handoff::outages`] | the server owns a stall in an outage (I28) | `outage_not_reported` |
-//! | [`linking::membership`] | no policy, rollback or incident ends a session (I15) | `policy_ended_session` |
 //! | [`linking::policy_versions`] | a ticket's policy was in force (I15) | `wrong_policy_version` |
 //! | [`linking::rollback`] | a node stops using a policy that was rolled back (I15) | `rollback_ignored` |
 //! | [`linking::incident_unlink`] | an incident blocks no unlink of one device (I30) | `unlink_frozen` |
@@ -50,7 +46,8 @@
 //! | [`admission::owner_budget`] | a stranger cannot spend an account's budget (I17) | `owner_locked_out` |
 //! | [`admission::retry_hints`] | a refusal has a delay and a scope (I17) | `refusal_without_hint` |
 //!
-//! [`crate::raft`] checks replica state instead of histories.
+//! [`crate::raft`] checks replica state instead of histories. A rule of accounts or tickets has a checker here only if
+//! the tests with real processes exercise it, because the simulator compares every reply with the reference model.
 
 pub mod account;
 pub mod admission;
@@ -66,54 +63,56 @@ use crate::timeline::Timeline;
 
 pub type Check = fn(&Timeline<'_>) -> Vec<Violation>;
 
-pub const ALL: [Check; 46] = [
-    session_set::siblings::check,
-    session_set::tombstones::check,
-    session_set::duplicates::check,
-    session_set::versions::check,
-    session_set::durability::check,
-    session_set::linearizability::check,
-    session_set::watches::check,
-    account::locks::check,
-    account::suspensions::check,
-    gateway::token_validity::check,
-    account::refusals::check,
-    pairing::ticket_states::check,
-    account::idempotency::check,
-    pairing::auth_epoch::check,
-    pairing::key_binding::check,
-    pairing::deadlines::check,
-    pairing::ticket_availability::check,
-    cluster::elections::check,
-    cluster::liveness::check,
-    gateway::failstatic::check,
-    gateway::revocation_latency::check,
-    gateway::revocation_finality::check,
-    gateway::revocation_feed::check,
-    gateway::forged_tokens::check,
-    session_set::staleness::check,
-    account::registration::check,
-    account::permissions::check,
-    pairing::settlement::check,
-    pairing::outcome_delivery::check,
-    pairing::code_limit::check,
-    pairing::code_displacement::check,
-    gateway::retired_keys::check,
-    handoff::false_blame::check,
-    handoff::missed_stall::check,
-    handoff::outages::check,
-    linking::membership::check,
-    linking::policy_versions::check,
-    linking::rollback::check,
-    linking::incident_unlink::check,
-    linking::rollout_order::check,
-    linking::rollout_durability::check,
-    admission::throttle_effects::check,
-    admission::exempt_calls::check,
-    admission::issued_tickets::check,
-    admission::owner_budget::check,
-    admission::retry_hints::check,
-];
+macro_rules! checkers {
+    ($($group:ident::$checker:ident,)*) => {
+        /// Each checker with its name.
+        pub const ALL: &[(&str, Check)] = &[$(($group::$checker::NAME, $group::$checker::check),)*];
+    };
+}
+
+checkers! {
+    account::idempotency,
+    account::quarantine,
+    account::refusals,
+    account::suspensions,
+    admission::exempt_calls,
+    admission::issued_tickets,
+    admission::owner_budget,
+    admission::retry_hints,
+    admission::throttle_effects,
+    cluster::elections,
+    cluster::liveness,
+    gateway::failstatic,
+    gateway::forged_tokens,
+    gateway::retired_keys,
+    gateway::revocation_feed,
+    gateway::revocation_finality,
+    gateway::revocation_latency,
+    gateway::token_validity,
+    handoff::false_blame,
+    handoff::missed_stall,
+    handoff::outages,
+    linking::incident_unlink,
+    linking::policy_versions,
+    linking::rollback,
+    linking::rollout_durability,
+    linking::rollout_order,
+    pairing::auth_epoch,
+    pairing::code_displacement,
+    pairing::code_limit,
+    pairing::deadlines,
+    pairing::outcome_delivery,
+    pairing::settlement,
+    pairing::ticket_availability,
+    session_set::duplicates,
+    session_set::durability,
+    session_set::linearizability,
+    session_set::siblings,
+    session_set::staleness,
+    session_set::tombstones,
+    session_set::versions,
+    session_set::watches,
+}
 
 #[cfg(test)]
 pub(crate) mod testing {

@@ -71,9 +71,6 @@ pub enum Note {
         log_index: u64,
         #[serde(default, skip_serializing_if = "Vec::is_empty")]
         accounts: Vec<RecoveredAccount>,
-        /// Tickets opened by lost entries.
-        #[serde(default, skip_serializing_if = "Vec::is_empty")]
-        tickets: Vec<String>,
     },
     /// A node's copy of the linking state changed. A new process starts with the default state.
     Linking {

@@ -181,11 +181,6 @@ impl HistoryBuilder {
         self.note(Note::Step { name: crate::timeline::healthy_periods::SERVE.into(), ms: 1 });
     }
 
-    pub(crate) fn recover(&mut self) {
-        let (accounts, tickets) = Default::default();
-        self.note(Note::Recovered { shard: 200, node: "n1".into(), log_index: 1, accounts, tickets });
-    }
-
     pub(crate) fn advance(&mut self, us: u64) {
         self.note(Note::Step { name: "later".into(), ms: us / 1_000 });
         self.events.iter_mut().next_back().into_iter().for_each(|event| event.at_us += us);

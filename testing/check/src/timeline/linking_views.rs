@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::history::{LinkingState, Note, Operation};
+use crate::history::{LinkingState, Note};
 use crate::timeline::{Op, Position, Timeline};
 
 /// A state that one process held, from its note to the node's next note or the end of the process.
@@ -60,10 +60,4 @@ pub(crate) fn first_opens<'t>(timeline: &'t Timeline<'t>, views: &[LinkingView<'
         Some(FirstOpen { op, ticket: answer.ticket.as_deref()?, policy_version: answer.policy_version?, view })
     };
     first.into_values().filter_map(issued).collect()
-}
-
-/// Position of the first call that may have changed the linking state.
-pub(crate) fn first_linking_change(timeline: &Timeline<'_>) -> Option<Position> {
-    let is_change = |op: &&Op<'_>| matches!(op.op, Operation::StartRollout { .. } | Operation::OpenIncident { .. });
-    timeline.operations.iter().filter(is_change).find(|op| !op.is_refused()).map(|op| op.call)
 }

@@ -9,15 +9,16 @@ pub(crate) mod linking_views;
 pub(crate) mod recovery;
 pub mod watch_views;
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::Error;
 use crate::history::{
     Answer, Body, Event, Note, Operation, Outcome, SetMember, Throttle, Tombstone, Verdict, WatchEvent,
 };
 use crate::timeline::commands::Commands;
 use crate::timeline::recovery::RecoveryLosses;
 use crate::timeline::watch_views::{Gap, View};
+use crate::{CheckerCounts, Error};
 
 pub type Position = usize;
 
@@ -38,6 +39,7 @@ pub struct Timeline<'a> {
     views: BTreeMap<&'a str, Vec<View>>,
     commands: Commands<'a>,
     pub(crate) losses: RecoveryLosses<'a>,
+    pub(crate) counts: RefCell<CheckerCounts>,
 }
 
 #[derive(Clone, Debug)]
@@ -159,12 +161,22 @@ impl<'a> Timeline<'a> {
         let commands = Commands::new(&operations);
         let (views, gaps) = watch_views::replay(&operations);
         let (origins, accounts) = (BTreeMap::new(), BTreeMap::new());
-        let (end_us, losses) = (last_us, RecoveryLosses::default());
-        let mut timeline = Self { operations, notes, origins, accounts, gaps, end_us, views, commands, losses };
+        let (end_us, losses, counts) = (last_us, RecoveryLosses::default(), RefCell::default());
+        let mut timeline = Self { operations, notes, origins, accounts, gaps, end_us, views, commands, losses, counts };
         timeline.find_accounts();
         timeline.find_origins();
         timeline.losses = RecoveryLosses::new(&timeline);
         Ok(timeline)
+    }
+
+    /// Counts a case of the checker. Returns whether the checker must judge it.
+    pub fn judges(&self, checker: &str, is_excused: bool) -> bool {
+        self.counts.borrow_mut().judges(checker, is_excused)
+    }
+
+    /// Counts a case for which the checker has no excuse.
+    pub(crate) fn judge(&self, checker: &str) {
+        self.judges(checker, false);
     }
 
     pub fn of_account<'t>(&'t self, account: &str) -> impl Iterator<Item = &'t Op<'a>> + use<'t, 'a> {
@@ -262,9 +274,10 @@ impl<'a> Timeline<'a> {
         })
     }
 
-    /// Whether a clock fault was injected on any node at any time.
-    pub fn has_clock_fault(&self) -> bool {
-        self.notes.iter().any(|(.., note)| matches!(note, Note::Fault { fault, .. } if fault.starts_with("clock_")))
+    /// Whether a node's wall clock had jumped before this position. A skew or drift moves it by seconds at most.
+    pub(crate) fn has_clock_jump_before(&self, position: Position) -> bool {
+        let mut earlier = self.notes.iter().take_while(|(_, at, _)| *at < position);
+        earlier.any(|(.., note)| matches!(note, Note::Fault { fault, .. } if fault == "clock_jump"))
     }
 
     /// Whether a disaster recovery, which may undo acknowledged writes, lies between two positions.

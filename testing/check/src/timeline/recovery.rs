@@ -55,10 +55,6 @@ impl<'a> RecoveryLosses<'a> {
         Self { recoveries, links }
     }
 
-    pub(crate) fn is_lost(&self, session: &str) -> bool {
-        self.links.contains_key(session)
-    }
-
     /// Whether the set at `version` may lack the session.
     pub(crate) fn may_be_missing(&self, session: &str, version: Option<u64>) -> bool {
         self.links.get(session).zip(version).is_some_and(|(lost, version)| lost.contains(&version))
@@ -107,7 +103,7 @@ mod tests {
             }
         }
         let accounts = vec![RecoveredAccount { account: account.into(), set_version: RESUMED }];
-        history.note(Note::Recovered { shard: 200, node: "n1".into(), log_index, accounts, tickets: Vec::new() });
+        history.note(Note::Recovered { shard: 200, node: "n1".into(), log_index, accounts });
         history
     }
 

@@ -12,6 +12,7 @@
 //! - A migration converts timestamps to the destination's clock.
 
 mod abstraction;
+mod command_names;
 mod difference;
 mod duties;
 mod owners;
@@ -33,6 +34,7 @@ use kindred_core::state_machine::state::{ApplyResult, Change, Key, Record};
 
 pub use self::abstraction::State;
 use self::abstraction::{Access, access};
+pub use self::command_names::{COMMAND_NAMES, command_name};
 use self::difference::require_equal;
 pub use self::rebuild::Source;
 use self::times::{Shift, Times as _};
@@ -145,6 +147,11 @@ impl Conformance {
         self.history.get(subject).map_or(&[], Vec::as_slice)
     }
 
+    /// Every subject with its [`Self::history`].
+    pub fn histories(&self) -> impl Iterator<Item = (&Subject, &[Version])> {
+        self.history.iter().map(|(subject, versions)| (subject, versions.as_slice()))
+    }
+
     fn check_command(
         &mut self,
         at: Position,
@@ -254,34 +261,6 @@ impl Mismatch {
         let text = format!("at index {} of shard {} ({}), {}", at.log_index, at.shard, names.join(", "), self.text);
         Self { text, ..self }
     }
-}
-
-/// The name of the command, followed by that of its step if it has steps, as in `Move::Fence`.
-pub fn command_name(command: &Command) -> String {
-    fn variant(value: &dyn fmt::Debug) -> String {
-        /// Stops the formatter at the end of the first name.
-        struct Name(String);
-        impl fmt::Write for Name {
-            fn write_str(&mut self, text: &str) -> fmt::Result {
-                self.0.push_str(text);
-                Err(fmt::Error)
-            }
-        }
-        let mut name = Name(String::new());
-        let _ = fmt::write(&mut name, format_args!("{value:?}"));
-        name.0
-    }
-    let step: &dyn fmt::Debug = match command {
-        Command::AccountRecovery { step, .. } => step,
-        Command::Handoff { step, .. } => step,
-        Command::RegionKeys(step) => step,
-        Command::Registry(step) => step,
-        Command::Move(step) => step,
-        Command::Transfer(step) => step,
-        Command::Repair(step) => step,
-        _ => return variant(command),
-    };
-    format!("{}::{}", variant(command), variant(step))
 }
 
 /// Whether the command fires timeouts or moves records.

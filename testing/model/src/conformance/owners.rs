@@ -2,16 +2,21 @@
 //!
 //! **Invariant:** one shard at a time serves a subject, and it keeps the records until the next one does (I16, I39).
 
+use kindred_core::code::{CodeIndex, Codes};
 use kindred_core::handoff::State as HandoffState;
 use kindred_core::id::ShardId;
 use kindred_core::model::TicketState;
 use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::state::{Key, Record};
 
 use super::abstraction::{self, Access, State, access};
 use super::difference::require_equal;
 use super::times::{self, Shift};
 use super::{Conformance, Position, RealShard, Version};
 use crate::spec::{Ended, Model, Replies, Subject, Timeout};
+
+/// A record with less time left may have expired in a destination whose clock ran while the source's stood still.
+const COPY_AGE_MAX_MS: u64 = 60_000;
 
 impl Conformance {
     /// Takes a shard's records as they are, because something other than its log has changed them.
@@ -108,6 +113,8 @@ impl Conformance {
                 fire_timeouts(&mut expected, &found, self.now_ms(owner));
                 let chains = self.shifts.remove(&(subject.clone(), at.shard)).unwrap_or_default();
                 times::convert(&mut expected, &found, &chains, now_ms)?;
+                self.keep_earlier_removal(at.shard, subject, &mut expected);
+                self.check_codes_moved(subject, owner, at.shard)?;
                 if let State::Account(account) = &mut expected
                     && account.home_epoch > 0
                 {
@@ -128,6 +135,32 @@ impl Conformance {
         self.owners.insert(subject.clone(), at.shard);
         self.accept(at, subject, expected);
         Ok(())
+    }
+
+    /// A ticket that returns to a shard may be removed by the timer that it left there.
+    fn keep_earlier_removal(&self, shard: ShardId, subject: &Subject, state: &mut State) {
+        let earlier = self.history(subject).iter().rfind(|version| version.since.shard == shard);
+        if let (State::Ticket(pairing), Some(State::Ticket(earlier))) = (state, earlier.map(|it| &it.state))
+            && earlier.ticket.as_ref().is_some_and(|ticket| ticket.state.is_terminal())
+        {
+            pairing.retention.0 = pairing.retention.0.min(earlier.retention.0);
+        }
+    }
+
+    /// The specification has no index of typed codes, but a split or merge must take it along (I32).
+    fn check_codes_moved(&self, subject: &Subject, from: ShardId, to: ShardId) -> Result<(), String> {
+        let (source, destination) = (&self.shards[&from], &self.shards[&to]);
+        let (Subject::Account(id), true) = (subject, source.region == destination.region) else { return Ok(()) };
+        let is_due = |(key, record): &(&Key, &Record)| match (key, record) {
+            (Key::Codes(of), Record::Codes(Codes { until_ms, .. }))
+            | (Key::CodeIndex(of, _), Record::CodeIndex(CodeIndex { until_ms, .. })) => {
+                of == id && *until_ms > self.now_ms(from) + COPY_AGE_MAX_MS
+            }
+            _ => false,
+        };
+        let mut keys = source.memory.records.iter().filter(is_due).map(|(key, _)| key);
+        let missing = keys.find(|key| !destination.memory.records.contains_key(key));
+        missing.map_or(Ok(()), |key| Err(format!("{key:?} has stayed behind in shard {from}")))
     }
 
     pub(super) fn read(&self, shard: ShardId, subject: &Subject) -> State {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kindred_client::{Approve, Device, LinkedDevice, Qr, request_id};
+use kindred_client::{Approve, Device, LinkedDevice, request_id};
 use kindred_core::id::{PublicKey, SessionId, TicketId};
 use kindred_core::model::{Device as DeviceInfo, Receipt, Requester};
 use tokio::sync::oneshot;
@@ -73,8 +73,7 @@ impl TestAccount {
             .driver
             .retry(&actor, Route::write(node), async |client| client.open(&device, &requester, request).await);
         let reply = reply.await.ok()?;
-        let (ticket, qr) = (TicketId::from_slice(&reply.ticket)?, Qr::parse(&reply.qr_payload)?);
-        let displayed = DisplayedTicket { name, device, ticket, qr, payload: reply.qr_payload };
+        let displayed = DisplayedTicket::of(name, device, reply)?;
         push_bounded(&mut self.state().tickets, displayed.clone());
         Some(displayed)
     }
@@ -123,8 +122,10 @@ impl TestAccount {
             push_bounded(&mut self.state().approvals, signed.approval.clone());
             let (abandon_after, gives_up) = (options.abandon_after, options.gives_up);
             let route = Route { abandon_after, gives_up, ..Route::write(options.primary_at) };
+            let mut attempt = u32::from(signed.approval.request.0[0]);
             let reply = self.write(actor, route, Some(signed.approval.ticket), async |client| {
-                client.approve_as(&signed.approver, &signed.approval).await
+                attempt += 1;
+                client.approve_as(&signed.approver, &signed.approval.signed_again(&signed.approver, attempt)).await
             });
             let receipt = reply.await.ok().inspect(add_early);
             if receipt.is_none() {

@@ -226,6 +226,11 @@ impl Driver {
         Arc::new(Self { timing: Timing { deadline, backoff, ..self.timing }, ..self.clone() })
     }
 
+    /// A driver with the same connections, whose calls go to another history.
+    pub fn with_recorder(&self, recorder: Arc<Recorder>) -> Arc<Self> {
+        Arc::new(Self { recorder, ..self.clone() })
+    }
+
     /// A new device. Where the nodes accept them, one in four has a P-256 key; more would slow a simulation down.
     pub fn device(&self) -> Device {
         let seed: [u8; 32] = self.env.random();

@@ -98,11 +98,20 @@ fn is_outcome(op: &Operation, answer: &Answer, outcome: &Outcome) -> bool {
         ids.eq(answer.tombstones.iter().map(|it| it.session.clone())) && answer.set_version == Some(set_version)
     };
     let is = |id: SessionId, text: &str| id.to_string() == text;
+    // The shard must act for the device that signed, because its rights depend on that.
+    let is_by_signer = |tombstone: &model::Tombstone| match &tombstone.actor {
+        _ if op.request() != Some(&tombstone.command.to_string()) => true,
+        model::Actor::Session(actor) => answer.by.as_ref().is_none_or(|signer| is(*actor, signer)),
+        model::Actor::Operator(_) => answer.by.is_none(),
+    };
     match (op, outcome) {
-        (Operation::Unlink { session, .. }, Outcome::Ended(tombstone)) => is(tombstone.session.id, session),
+        (Operation::Unlink { session, .. }, Outcome::Ended(tombstone)) => {
+            is(tombstone.session.id, session) && is_by_signer(tombstone)
+        }
         (Operation::Unlink { session, .. }, Outcome::EndedBefore(stub)) => is(stub.session, session),
         (Operation::UnlinkOthers { keep, .. }, Outcome::EndedOthers { tombstones, set_version, .. }) => {
-            are_told(tombstones, *set_version) && !tombstones.iter().any(|it| is(it.session.id, keep))
+            are_told(tombstones, *set_version)
+                && tombstones.iter().all(|it| !is(it.session.id, keep) && is_by_signer(it))
         }
         (
             Operation::ReplacePrimary { keep_companions, .. },

@@ -5,20 +5,28 @@
 //! the request never took effect.
 
 mod accounts;
+mod expectations;
 mod past;
 mod tickets;
 
 use kindred_check::timeline::{Op, Timeline};
-use kindred_check::{Event, Operation, Outcome};
+use kindred_check::{CheckerCounts, Event, Operation, Outcome};
 use kindred_model::conformance::Conformance;
 
+pub use self::expectations::{Claim, Expectation, Listing};
 use self::past::Past;
+pub use self::past::{Span, When};
 use crate::summary::Violation;
 
 pub const RULE: &str = "reply_differs_from_model";
 
 /// `incarnations` has the model of each incarnation and the time at which it began.
-pub fn check(events: &[Event], incarnations: &[(u64, &Conformance)]) -> Vec<Violation> {
+pub fn check(
+    events: &[Event],
+    expectations: &[Expectation],
+    incarnations: &[(u64, &Conformance)],
+    counts: &mut CheckerCounts,
+) -> Vec<Violation> {
     // The history checkers report an inconsistent history.
     let Ok(timeline) = Timeline::new(events) else { return Vec::new() };
     let past = Past::new(incarnations);
@@ -28,7 +36,7 @@ pub fn check(events: &[Event], incarnations: &[(u64, &Conformance)]) -> Vec<Viol
                 accounts::check_answer(&past, op, answer).and(tickets::check_answer(&past, op, answer))
             }
             Outcome::Refused(refusal) => {
-                accounts::check_refusal(&past, op, refusal).and(tickets::check_refusal(&past, op, refusal))
+                accounts::check_refusal(&past, op, refusal).and(tickets::check_refusal(&past, &timeline, op, refusal))
             }
             Outcome::Throttled(_) | Outcome::Unknown => Ok(()),
         };
@@ -38,7 +46,11 @@ pub fn check(events: &[Event], incarnations: &[(u64, &Conformance)]) -> Vec<Viol
     };
     // Gateways answer these from their own state, which has its own checkers.
     let of_nodes = timeline.operations.iter().filter(|op| !Operation::GATEWAY_LOCAL.contains(&op.op.name()));
-    of_nodes.filter_map(violation).take(VIOLATIONS_MAX).collect()
+    let replies = of_nodes.clone().filter(|op| op.answer().is_some() || op.is_refused()).count();
+    (0..replies + expectations.len()).for_each(|_| _ = counts.judges(RULE, false));
+    let unmet = expectations.iter().filter_map(|expectation| expectation.check(&past));
+    let unexplained = tickets::unexplained(&past, &timeline).into_iter().map(|text| Violation::new(RULE, text));
+    of_nodes.filter_map(violation).chain(unmet).chain(unexplained).take(VIOLATIONS_MAX).collect()
 }
 
 const VIOLATIONS_MAX: usize = 20;
@@ -48,7 +60,7 @@ fn require(holds: bool, otherwise: &str) -> Result<(), String> {
 }
 
 /// Whether a variant such as `SelfLogout` has the public name `SELF_LOGOUT`.
-fn has_name(variant: &impl std::fmt::Debug, name: &str) -> bool {
+pub fn has_name(variant: &impl std::fmt::Debug, name: &str) -> bool {
     let text = format!("{variant:?}");
     text.split([' ', '(']).next().is_some_and(|own| own.eq_ignore_ascii_case(&name.replace('_', "")))
 }

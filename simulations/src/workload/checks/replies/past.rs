@@ -1,12 +1,28 @@
 //! The model's states, with the times at which each was current.
 
+use std::collections::BTreeSet;
+
 use kindred_check::timeline::Op;
 use kindred_core::id::{AccountId, TicketId, unhex};
+use kindred_core::model::Ticket;
 use kindred_model::conformance::{Conformance, State};
 use kindred_model::spec::{Account, Pairing, Subject};
 
 pub struct Past<'a> {
     incarnations: &'a [(u64, &'a Conformance)],
+}
+
+/// When a call began and returned, on the history's clock.
+#[derive(Clone, Copy)]
+pub struct Span {
+    pub called_us: u64,
+    pub done_us: u64,
+}
+
+impl From<&Op<'_>> for Span {
+    fn from(op: &Op<'_>) -> Self {
+        Self { called_us: op.called_us, done_us: op.done_us }
+    }
 }
 
 /// Which states a reply may reflect.
@@ -30,7 +46,7 @@ impl<'a> Past<'a> {
         let Some(id) = op.account.and_then(AccountId::parse) else { return Vec::new() };
         let account =
             |state: Option<&'a State>| if let Some(State::Account(account)) = state { Some(&**account) } else { None };
-        self.states(&Subject::Account(id), op, when).into_iter().map(account).collect()
+        self.states(&Subject::Account(id), op.into(), when).into_iter().map(account).collect()
     }
 
     pub fn any_account(&self, op: &Op<'_>, when: When, is_match: impl Fn(&Account) -> bool) -> bool {
@@ -39,12 +55,29 @@ impl<'a> Past<'a> {
 
     pub fn any_pairing(&self, ticket: &str, op: &Op<'_>, when: When, is_match: impl Fn(&Pairing) -> bool) -> bool {
         let Some(id) = ticket_id(ticket) else { return false };
-        let mut states = self.states(&Subject::Ticket(id), op, when).into_iter();
+        let mut states = self.states(&Subject::Ticket(id), op.into(), when).into_iter();
         states.any(|state| matches!(state, Some(State::Ticket(pairing)) if is_match(pairing)))
     }
 
+    /// Every account that a command has named.
+    pub fn account_ids(&self) -> BTreeSet<&'a AccountId> {
+        let subjects = self.incarnations.iter().flat_map(|(_, model)| model.histories());
+        subjects.filter_map(|(subject, _)| if let Subject::Account(id) = subject { Some(id) } else { None }).collect()
+    }
+
+    /// Every ticket that was opened before this time.
+    pub fn tickets(&self, until_us: u64) -> impl Iterator<Item = &'a Ticket> {
+        let histories = self.incarnations.iter().flat_map(|(_, model)| model.histories());
+        histories.filter_map(move |(_, versions)| {
+            versions
+                .iter()
+                .filter(|it| it.since.at_us <= until_us)
+                .find_map(|it| if let State::Ticket(pairing) = &it.state { pairing.ticket.as_ref() } else { None })
+        })
+    }
+
     /// Times are those of simulation steps, so a state counts as current in the steps in which it begins and ends.
-    fn states(&self, subject: &Subject, op: &Op<'_>, when: When) -> Vec<Option<&'a State>> {
+    pub fn states(&self, subject: &Subject, op: Span, when: When) -> Vec<Option<&'a State>> {
         let (mut states, mut until_us) = (Vec::new(), u64::MAX);
         for (began_us, model) in self.incarnations.iter().rev() {
             let versions = model.history(subject).iter().rev().map(|it| (it.since.at_us, Some(&it.state)));

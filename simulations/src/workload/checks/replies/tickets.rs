@@ -1,10 +1,14 @@
 //! Replies about the steps of a pairing.
 
-use kindred_check::timeline::Op;
+use std::collections::{BTreeMap, BTreeSet};
+
+use kindred_check::timeline::{Op, Timeline};
 use kindred_check::{Answer, Operation, Refusal};
+use kindred_core::crypto::region_keys::Purpose;
 use kindred_core::id::{RequestId, unhex};
 use kindred_core::model::{Method, Receipt, Rejection, Ticket, TicketOutcome, TicketState};
 use kindred_model::spec::Pairing;
+use kindred_wire::token::signing::key_name;
 
 use super::past::{Past, When, ticket_id};
 use super::{has_name, require};
@@ -39,13 +43,14 @@ pub fn check_answer(past: &Past<'_>, op: &Op<'_>, answer: &Answer) -> Result<(),
     }
 }
 
-pub fn check_refusal(past: &Past<'_>, op: &Op<'_>, refusal: &Refusal) -> Result<(), String> {
+pub fn check_refusal(past: &Past<'_>, timeline: &Timeline<'_>, op: &Op<'_>, refusal: &Refusal) -> Result<(), String> {
     let Some(id) = named_ticket(op.op) else { return Ok(()) };
     let reason = refusal.reason.as_str();
     let had = |is_match: &dyn Fn(&Pairing) -> bool| past.any_pairing(id, op, When::Before, is_match);
     let was_in = |state: TicketState| had(&|it| it.ticket.as_ref().is_some_and(|ticket| ticket.state == state));
     let was_decided = |outcome: TicketOutcome| has_outcome(past, op, id, When::Before, |it| *it == outcome);
     let is_explained = match reason {
+        "NEW_TICKET" => had(&|it| it.ticket.as_ref().is_some_and(|ticket| is_key_retired(timeline, ticket, op))),
         "TICKET_DENIED" => was_in(TicketState::Denied),
         "TICKET_LOCKED" => was_in(TicketState::Locked),
         "TICKET_CANCELLED" => was_in(TicketState::Cancelled) || was_decided(TicketOutcome::Cancelled),
@@ -53,13 +58,13 @@ pub fn check_refusal(past: &Past<'_>, op: &Op<'_>, refusal: &Refusal) -> Result<
             let was_late = had(&|it| it.replies.values().any(|stored| stored.reply == Err(Rejection::TicketExpired)));
             was_late || was_in(TicketState::Expired) || was_decided(TicketOutcome::Expired)
         }
-        "COMPANION_LIMIT_REACHED" | "DEVICE_KEY_ALREADY_LINKED" if op.op.link_ticket().is_some() => has_outcome(
-            past,
-            op,
-            id,
-            When::Before,
-            |it| matches!(it, TicketOutcome::Refused(why) if has_name(why, reason)),
-        ),
+        "COMPANION_LIMIT_REACHED" | "DEVICE_KEY_ALREADY_LINKED" if op.op.link_ticket().is_some() => {
+            has_outcome(past, op, id, When::Before, |outcome| match outcome {
+                TicketOutcome::Refused(Rejection::PolicyLimitReached { .. }) => reason == "COMPANION_LIMIT_REACHED",
+                TicketOutcome::Refused(why) => has_name(why, reason),
+                _ => false,
+            })
+        }
         _ => true,
     };
     require(is_explained, "the ticket had no such outcome")?;
@@ -73,6 +78,34 @@ pub fn check_refusal(past: &Past<'_>, op: &Op<'_>, refusal: &Refusal) -> Result<
     };
     let is_final = reason.starts_with("TICKET_") || reason == "EPOCH_CHANGED";
     require(!is_final || !past.any_pairing(id, op, When::After, has_linked), "the approval linked the ticket")
+}
+
+/// Describes each device key that has more tickets than its calls of OpenTicket explain.
+pub fn unexplained(past: &Past<'_>, timeline: &Timeline<'_>) -> Vec<String> {
+    let mut tickets: BTreeMap<String, BTreeSet<String>> = BTreeMap::new();
+    // The drill `lost_writes` comes after the last call of the history.
+    for ticket in past.tickets(timeline.operations.last().map_or(0, |op| op.called_us)) {
+        tickets.entry(ticket.device_key.to_string()).or_default().insert(ticket.id.to_string());
+    }
+    let mut unanswered: BTreeMap<&str, usize> = BTreeMap::new();
+    for op in &timeline.operations {
+        let Some(key) = op.op.opening_key() else { continue };
+        match op.answer().and_then(|answer| answer.ticket.as_ref()) {
+            Some(ticket) => _ = tickets.get_mut(key).map(|known| known.remove(ticket)),
+            // With NEW_TICKET, the ticket was opened but lost its key before the reply.
+            None if op.reason().is_none_or(|reason| reason == "NEW_TICKET") => *unanswered.entry(key).or_default() += 1,
+            None => {}
+        }
+    }
+    tickets.retain(|key, others| others.len() > unanswered.get(key.as_str()).copied().unwrap_or(0));
+    tickets.iter().map(|(key, others)| format!("no call explains the tickets {others:?} of device key {key}")).collect()
+}
+
+/// Whether an operator had asked to retire the ticket's own key by the reply to `refused`.
+fn is_key_retired(timeline: &Timeline<'_>, ticket: &Ticket, refused: &Op<'_>) -> bool {
+    let Some(suffix) = ticket.key.map(|id| key_name(Purpose::Ticket, "", &id)) else { return false };
+    let mut earlier = timeline.operations.iter().take_while(|op| op.called_us <= refused.done_us);
+    earlier.any(|op| matches!(op.op, Operation::TurnKey { key, retires: true } if key.ends_with(&suffix)))
 }
 
 fn named_ticket(op: &Operation) -> Option<&str> {

@@ -31,6 +31,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         if let (Some(request), Outcome::Refused(refusal)) = (op.op.request(), op.outcome)
             && STORED_REFUSALS.contains(&refusal.reason.as_str())
         {
+            timeline.judge(NAME);
             refused.entry(request).or_insert((op.id, &refusal.reason));
         }
     }

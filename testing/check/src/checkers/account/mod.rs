@@ -1,8 +1,6 @@
-//! Checkers for locks, suspensions, refusals and retried requests.
+//! Checkers for the quarantine, suspensions, refusals and retried requests.
 
 pub mod idempotency;
-pub mod locks;
-pub mod permissions;
+pub mod quarantine;
 pub mod refusals;
-pub mod registration;
 pub mod suspensions;

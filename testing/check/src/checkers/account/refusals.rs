@@ -30,6 +30,7 @@ fn refused_commands_are_not_cited(timeline: &Timeline<'_>, found: &mut Vec<Viola
     for op in &timeline.operations {
         let Some(request) = op.op.request() else { continue };
         if op.is_refused() {
+            timeline.judge(NAME);
             refused.entry(request).or_insert(op.id);
         } else {
             others.insert(request);

@@ -21,7 +21,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             let (Operation::Validate { session, .. } | Operation::Check { session, .. }) = op.op else { continue };
             let (Some(done), Some(answer)) = (op.done, op.answer()) else { continue };
             let is_held = answer.held && answer.verdict == Some(Verdict::Suspended);
-            if is_held && !is_unlinked(timeline, account, session, done) {
+            if is_held && timeline.judges(NAME, false) && !is_unlinked(timeline, account, session, done) {
                 let text = format!("session {session} is suspended, but no earlier unlink names it");
                 found.push(Violation::new(NAME, session, text, [op.id]));
             }
@@ -40,6 +40,9 @@ fn held_unlinks_take_effect(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
     let healthy = healthy_periods(timeline);
     for held in timeline.operations.iter().filter(|op| op.is_held) {
         let (Operation::Unlink { account, session, .. }, Some(done)) = (held.op, held.done) else { continue };
+        if !timeline.judges(LOST, healthy.is_empty() || may_be_refused(timeline, account, held)) {
+            continue;
+        }
         let is_due = |op: &Op<'_>| {
             let since_us = |healthy: &HealthyPeriod| healthy.from_us.max(held.done_us) + DECIDED_WITHIN_US;
             op.call > done
@@ -51,7 +54,7 @@ fn held_unlinks_take_effect(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
                 Operation::Validate { session: of, .. } => of == session && answer.verdict == Some(Verdict::Valid),
                 _ => answer.sessions.as_deref().is_some_and(|set| ids(set).contains(session.as_str())),
             };
-            if is_live && !may_be_refused(timeline, account, op) {
+            if is_live {
                 let text =
                     format!("session {session} is still live long after its unlink was held for the home region");
                 found.push(Violation::new(LOST, session, text, [held.id, op.id]));
@@ -60,9 +63,15 @@ fn held_unlinks_take_effect(timeline: &Timeline<'_>, found: &mut Vec<Violation>)
     }
 }
 
-/// Whether the home region may have refused a held unlink, because a call made before `seen` returned may have raised
-/// `auth_epoch` or rotated a device key.
-fn may_be_refused(timeline: &Timeline<'_>, account: &str, seen: &Op<'_>) -> bool {
+/// Whether the home region may have refused a held unlink, because a call that its signer did not know of may have
+/// raised `auth_epoch` or rotated a device key. A device learns of an operator's lock only by being refused.
+fn may_be_refused(timeline: &Timeline<'_>, account: &str, held: &Op<'_>) -> bool {
+    let signed = timeline.of_account(account).find(|op| op.op == held.op).map_or(held.call, |first| first.call);
+    let is_known = |op: &Op<'_>| {
+        let is_lock = matches!(op.op, Operation::Lock { .. } | Operation::Unlock { .. });
+        let mut attempts = timeline.of_account(account).filter(|attempt| attempt.op == op.op);
+        !is_lock && attempts.any(|attempt| attempt.answer().is_some() && attempt.is_done_before(signed))
+    };
     let invalidates = |op: &Op<'_>| {
         let is_match = matches!(
             op.op,
@@ -75,7 +84,8 @@ fn may_be_refused(timeline: &Timeline<'_>, account: &str, seen: &Op<'_>) -> bool
         );
         is_match && !op.is_refused()
     };
-    timeline.of_account(account).any(|op| invalidates(op) && seen.done.is_some_and(|done| op.call < done))
+    timeline.of_account(account).any(|op| invalidates(op) && !is_known(op))
+        || timeline.has_recovery(signed, Position::MAX)
 }
 
 #[cfg(test)]
@@ -147,7 +157,7 @@ mod tests {
         let mut history = with_held_unlink();
         history.validate("s2", Verdict::Valid, 3, None);
         history.list(3, &["s1", "s2", "s3"]);
-        for other in crate::checkers::ALL {
+        for &(_, other) in crate::checkers::ALL {
             assert_passes(other, &history);
         }
     }

@@ -16,6 +16,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         else {
             continue;
         };
+        timeline.judge(NAME);
         if let Some(throttle) = op.throttle.filter(|throttle| throttle.is_budget()) {
             let text = format!("{} of session {session} was refused by a link budget: {throttle}", op.op.name());
             found.push(Violation::new(NAME, session, text, [op.id]));

@@ -11,7 +11,6 @@ pub const NAME: &str = "issued_ticket_refused";
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for op in &timeline.operations {
-        let Some(throttle) = op.throttle.filter(|throttle| throttle.is_budget()) else { continue };
         let subject = match op.op {
             Operation::Scan { .. } | Operation::ScanCode { .. } if op.throttle_scope() == Some("account") => continue,
             Operation::ScanCode { account, .. } => account,
@@ -22,6 +21,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             | Operation::WatchLinked { ticket, .. } => ticket,
             _ => continue,
         };
+        timeline.judge(NAME);
+        let Some(throttle) = op.throttle.filter(|throttle| throttle.is_budget()) else { continue };
         let text = format!("{} for {subject} was refused after the ticket had been issued: {throttle}", op.op.name());
         found.push(Violation::new(NAME, subject, text, [op.id]));
     }

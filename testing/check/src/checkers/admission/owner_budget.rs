@@ -3,7 +3,7 @@
 //! A budget of `n` per minute allows a burst of `n` and refills within a minute. To be refused, the account must
 //! therefore have outrun it: in some interval that ends with the refusal, its own scans, except those that the budget
 //! refused, exceed `n` plus the interval's refill. Forged scans and requests for a code do not count. Needs a `limits`
-//! note. A clock fault only excuses an account that has scanned `n` times in all.
+//! note.
 
 use crate::Violation;
 use crate::history::{Note, Operation};
@@ -21,17 +21,17 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         _ => None,
     });
     let Some(limit) = limit else { return Vec::new() };
-    let refill_per_minute = if timeline.has_clock_fault() { 0 } else { limit };
     let mut found = Vec::new();
     for account in timeline.accounts.keys() {
         let is_scan = |op: &&Op<'_>| matches!(op.op, Operation::Scan { .. } | Operation::ScanCode { .. });
         let (refused, spent): (Vec<&Op<'_>>, Vec<&Op<'_>>) =
             timeline.of_account(account).filter(is_scan).partition(|op| op.throttle_scope() == Some("account"));
+        refused.iter().for_each(|_| timeline.judge(NAME));
         let is_explained = |refusal: &Op<'_>| {
             let earlier = spent.iter().rev().filter(|op| !refusal.is_done_before(op.call));
             earlier.zip(1_u64..).any(|(oldest, scans)| {
                 let refill_us = refusal.called_us.saturating_sub(oldest.called_us + DELAY_MAX_US);
-                scans >= limit + refill_us * refill_per_minute / MINUTE_US
+                scans >= limit + refill_us * limit / MINUTE_US
             })
         };
         if let Some(refusal) = refused.iter().find(|refusal| limit == 0 || !is_explained(refusal)) {

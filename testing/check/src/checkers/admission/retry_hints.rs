@@ -10,6 +10,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for op in &timeline.operations {
         let Some(throttle) = op.throttle else { continue };
+        timeline.judge(NAME);
         let is_known = |scope| Throttle::BUDGET_SCOPES.contains(&scope) || Throttle::QUEUE_SCOPES.contains(&scope);
         if !op.throttle_scope().is_some_and(is_known) || throttle.retry_after_ms.is_none_or(|ms| ms == 0) {
             let text = format!("{} was refused without a retry delay or a known scope: {throttle}", op.op.name());

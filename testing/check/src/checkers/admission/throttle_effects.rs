@@ -84,6 +84,9 @@ fn refused_steps<'t>(timeline: &'t Timeline<'t>) -> BTreeMap<Step<'t>, Option<&'
         let has_lost_key = matches!(step, Some(Step::Open(_)))
             && op.reason() == Some("NEW_TICKET")
             && retired.is_some_and(|retired| retired < done);
+        if op.is_refused() || op.throttle.is_some() {
+            timeline.judges(NAME, !is_refused || has_lost_key);
+        }
         for step in step.into_iter().chain(op.op.request().map(Step::Command)) {
             let refusal = steps.entry(step).or_insert(Some(op));
             *refusal = refusal.filter(|_| is_refused && !has_lost_key);

@@ -13,6 +13,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut leaders: BTreeMap<(u32, u64), &str> = BTreeMap::new();
     for (at_us, _, note) in &timeline.notes {
         let Note::Leader { shard, node, term } = note else { continue };
+        timeline.judge(NAME);
         let first = leaders.entry((*shard, *term)).or_insert(node);
         if *first != node {
             let text = format!("shard {shard} had two leaders in term {term}: {first} and, at {at_us} us, {node}");

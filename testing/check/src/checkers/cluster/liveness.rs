@@ -36,7 +36,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         {
             continue;
         }
-        let Some(healthy) = healthy.iter().find(|healthy| healthy.contains(op.call)) else { continue };
+        let healthy = healthy.iter().find(|healthy| healthy.contains(op.call));
+        timeline.judges(NAME, healthy.is_none());
+        let Some(healthy) = healthy else { continue };
         let is_answered = match op.outcome {
             Outcome::Ok(answer) => answer.verdict != Some(Verdict::Undetermined),
             Outcome::Refused(_) => true,
@@ -58,10 +60,6 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             Violation::new(NAME, client, text, [id])
         })
         .collect()
-}
-
-pub fn is_applicable(timeline: &Timeline<'_>) -> bool {
-    !healthy_periods(timeline).is_empty()
 }
 
 #[cfg(test)]

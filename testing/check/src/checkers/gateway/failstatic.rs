@@ -23,7 +23,7 @@ struct Tokens<'t, 'a> {
     issued: BTreeMap<&'a str, &'t Op<'a>>,
     /// Earliest call that retires each key.
     retired: BTreeMap<&'a str, Position>,
-    has_clock_fault: bool,
+    timeline: &'t Timeline<'a>,
 }
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
@@ -34,6 +34,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     for op in &timeline.operations {
         let (Operation::Check { session, token, .. }, Some(answer)) = (op.op, op.answer()) else { continue };
         let began_us = *began.entry(op.client).or_insert(op.called_us);
+        let is_judged = timeline.judges(NAME, tokens.may_be_invalid(token, op, began_us, answer.problem.as_deref()));
         let verdict = match answer.verdict {
             Some(Verdict::Valid) => {
                 accepted.entry((op.client, token.as_str())).or_insert(op.id);
@@ -42,7 +43,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             Some(verdict @ (Verdict::Undetermined | Verdict::Stale)) => verdict,
             _ => continue,
         };
-        if tokens.may_be_invalid(token, op, began_us, answer.problem.as_deref()) {
+        if !is_judged {
             continue;
         }
         let before = accepted.get(&(op.client, token.as_str()));
@@ -75,7 +76,7 @@ impl<'t, 'a> Tokens<'t, 'a> {
                 _ => {}
             }
         }
-        Self { issued, retired, has_clock_fault: timeline.has_clock_fault() }
+        Self { issued, retired, timeline }
     }
 
     /// Whether the gateway may reject this token. True for a token that was never issued.
@@ -84,7 +85,9 @@ impl<'t, 'a> Tokens<'t, 'a> {
         let key = renewal.answer().and_then(|answer| answer.key.as_deref()).unwrap_or_default();
         let is_retired = self.retired.get(key).is_some_and(|call| presented.done.is_some_and(|done| *call < done));
         let is_old = presented.called_us >= renewal.called_us.min(began_us) + FAILSTATIC_US;
-        is_retired || is_old || (problem == Some("TOKEN_EXPIRED") && self.has_clock_fault)
+        is_retired
+            || is_old
+            || (problem == Some("TOKEN_EXPIRED") && self.timeline.has_clock_jump_before(presented.call))
     }
 }
 

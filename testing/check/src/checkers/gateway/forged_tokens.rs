@@ -18,7 +18,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             continue;
         };
         let is_accepted = op.answer().is_some_and(|answer| answer.verdict == Some(Verdict::Valid));
-        if is_accepted && !issued.contains(token.as_str()) {
+        if !issued.contains(token.as_str()) && timeline.judges(NAME, false) && is_accepted {
             let text = format!("{} accepted a token for session {session} that was never issued", op.client);
             found.push(Violation::new(NAME, session, text, [op.id]));
         }

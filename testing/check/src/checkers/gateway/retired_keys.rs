@@ -36,10 +36,16 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         else {
             continue;
         };
-        let Some(renewal) = issued.get(token.as_str()).filter(|_| answer.verdict == Some(Verdict::Valid)) else {
+        let Some(renewal) = issued.get(token.as_str()) else { continue };
+        let retirement = renewal.answer().and_then(|answer| retired.get(answer.key.as_deref()?));
+        let is_excused = retirement.is_some() && healthy.iter().all(|healthy| !healthy.contains(op.call));
+        if retirement.is_some() || rotated.contains_key(session.as_str()) {
+            timeline.judges(NAME, is_excused);
+        }
+        if answer.verdict != Some(Verdict::Valid) {
             continue;
-        };
-        let retirement = renewal.answer().and_then(|answer| retired.get(answer.key.as_deref()?)).filter(|retirement| {
+        }
+        let retirement = retirement.filter(|retirement| {
             let is_late = |healthy: &HealthyPeriod| {
                 healthy.contains(op.call)
                     && op.called_us >= healthy.from_us.max(retirement.done_us) + REJECTED_WITHIN_US

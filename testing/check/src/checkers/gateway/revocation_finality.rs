@@ -16,6 +16,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             continue;
         };
         let key = (op.client, session.as_str());
+        if refused.contains_key(&key) {
+            timeline.judge(NAME);
+        }
         match answer.verdict {
             Some(Verdict::SignedOut) => _ = refused.entry(key).or_insert((op.id, done)),
             Some(Verdict::Valid) => {

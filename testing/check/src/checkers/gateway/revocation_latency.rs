@@ -17,10 +17,13 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for op in &timeline.operations {
         let (Operation::Check { session, .. }, Some(answer)) = (op.op, op.answer()) else { continue };
-        let Some((reported_by, at_us)) = ends.get(session.as_str()).filter(|_| answer.verdict == Some(Verdict::Valid))
-        else {
+        let Some((reported_by, at_us)) = ends.get(session.as_str()).filter(|(_, at_us)| *at_us <= op.called_us) else {
             continue;
         };
+        let is_healthy = healthy.iter().any(|healthy| healthy.contains(op.call));
+        if !timeline.judges(NAME, !is_healthy) || answer.verdict != Some(Verdict::Valid) {
+            continue;
+        }
         let is_late = |healthy: &HealthyPeriod| {
             healthy.contains(op.call) && op.called_us >= healthy.from_us.max(*at_us) + REFUSED_WITHIN_US
         };

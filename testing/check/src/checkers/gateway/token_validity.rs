@@ -2,7 +2,7 @@
 //!
 //! An issued token is never MALFORMED. It is STALE only if an earlier call retired its signing key or rotated its
 //! session's device key; neither a renewal nor a signing-key rotation invalidates it. It does not expire within minutes
-//! of being issued, unless a clock fault was injected. The same applies to a gateway's local checks, except that a
+//! of being issued, unless a clock has jumped. The same applies to a gateway's local checks, except that a
 //! gateway may not have a new key yet. [`super::failstatic`] covers the keys that it has.
 
 use std::collections::BTreeMap;
@@ -29,6 +29,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let Some(answer) = op.answer() else { continue };
         let Some(renewal) = issued.get(token.as_str()) else { continue };
         let problem = answer.problem.as_deref().unwrap_or("no reason");
+        timeline.judges(NAME, problem == "TOKEN_EXPIRED" && timeline.has_clock_jump_before(op.call));
         let is_wrong = match answer.verdict {
             Some(Verdict::Malformed) => true,
             Some(Verdict::Stale) => !has_cause(timeline, problem, renewal, op, session),
@@ -55,7 +56,8 @@ fn has_cause(timeline: &Timeline<'_>, problem: &str, renewal: &Op<'_>, presented
     };
     let before = |op: &&Op<'_>| !op.is_refused() && presented.done.is_some_and(|done| op.call < done);
     if problem == "TOKEN_EXPIRED" {
-        return presented.called_us >= renewal.done_us + TOKEN_TTL_MIN_US || timeline.has_clock_fault();
+        return presented.called_us >= renewal.done_us + TOKEN_TTL_MIN_US
+            || timeline.has_clock_jump_before(presented.done.unwrap_or(presented.call));
     }
     timeline.operations.iter().filter(before).any(|op| is_cause(op.op))
 }
@@ -120,8 +122,21 @@ mod tests {
         let mut later = HistoryBuilder { events: history.events.clone() };
         later.events[before..].iter_mut().for_each(|event| event.at_us += TOKEN_TTL_MIN_US);
         assert_passes(check, &later);
+    }
+
+    #[test]
+    fn only_an_earlier_clock_jump_excuses_an_expiry() {
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_EXPIRED");
         history.fault("clock_jump");
-        assert_eq!(findings(check, &history), NONE, "a clock fault excuses any expiry");
+        assert_eq!(findings(check, &history), ["token_not_taken s2"]);
+
+        let mut history = HistoryBuilder::base();
+        renew(&mut history, "t1");
+        history.fault("clock_jump");
+        present(&mut history, "t1", Verdict::Stale, "TOKEN_EXPIRED");
+        assert_passes(check, &history);
     }
 
     #[test]

@@ -27,7 +27,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             let Some(session) = session_of(status, owner) else { continue };
             let lost_us = first_unanswered_heartbeat_us(timeline, op, status, session);
             let is_silent = |lost_us| was_silent(&handoff, op, status, session, lost_us, &outages);
-            if is_silent(None) || is_silent(lost_us) || has_clock_jump(timeline, begin, op) {
+            if !timeline.judges(NAME, has_clock_jump(timeline, begin, op)) || is_silent(None) || is_silent(lost_us) {
                 continue;
             }
             let text = format!("the handoff to {companion} names its {owner:?} as stalled, which was not silent");

@@ -1,7 +1,7 @@
 //! A handoff is reported as stalled once a side with work left has been silent for its limit.
 //!
 //! The silence is measured in shard time, by the `expires_in_ms` of two statuses, so the check also holds under faults.
-//! It skips handoffs that a migration or a disaster recovery may have paused.
+//! It skips handoffs during which a migration or a disaster recovery took place, which pause them.
 
 use super::{DELAY_MAX_US, Handoff, handoffs, heartbeat_of, session_of};
 use crate::Violation;
@@ -17,7 +17,8 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut found = Vec::new();
     for (companion, handoff) in handoffs(timeline) {
         let Some((begin, _)) = handoff.begins.first() else { continue };
-        if may_have_paused(timeline, begin) {
+        let last_us = handoff.statuses.iter().map(|(op, _)| op.done_us).max().unwrap_or(0);
+        if !timeline.judges(NAME, may_have_paused(timeline, begin, last_us)) {
             continue;
         }
         let of_account: Vec<_> = timeline.of_account(begin.account.unwrap_or_default()).collect();
@@ -61,12 +62,15 @@ fn overdue_silence_ms(
     (silent_ms > limits.max()?.saturating_add(SLACK_MS)).then_some(silent_ms)
 }
 
-fn may_have_paused(timeline: &Timeline<'_>, begin: &Op<'_>) -> bool {
+fn may_have_paused(timeline: &Timeline<'_>, begin: &Op<'_>, last_us: u64) -> bool {
     let is_move = |op: &Op<'_>| matches!(op.op, Operation::MoveHome { .. }) && !op.is_refused();
     timeline.of_account(begin.account.unwrap_or_default()).any(is_move)
-        || timeline.notes.iter().any(|(.., note)| match note {
-            Note::Step { name, .. } => name == "split" || name == "merged",
-            other => matches!(other, Note::Recovered { .. }),
+        || timeline.notes.iter().filter(|(at_us, ..)| *at_us >= begin.called_us).any(|(at_us, _, note)| match note {
+            // A step is recorded when it ends.
+            Note::Step { name, ms } if ["split", "merged", "aborted"].contains(&name.as_str()) => {
+                at_us.saturating_sub(ms.saturating_mul(1_000)) <= last_us
+            }
+            other => matches!(other, Note::Recovered { .. }) && *at_us <= last_us,
         })
 }
 

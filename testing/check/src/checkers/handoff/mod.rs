@@ -1,4 +1,4 @@
-//! Checkers for the attribution of handoff stalls (I28). [`crate::log`] checks the stored handoffs.
+//! Checkers for the attribution of handoff stalls (I28). The reference model covers the stored handoffs.
 
 pub mod false_blame;
 pub mod missed_stall;

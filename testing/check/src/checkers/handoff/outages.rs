@@ -14,13 +14,22 @@ pub const QUORUM_LOST: &str = "quorum_lost";
 /// Name of the step that ends such a period.
 pub const QUORUM_POSSIBLE: &str = "quorum_possible";
 
+/// How long a status is in transit while no fault holds it back.
+const TRANSIT_MAX_US: u64 = 3_000_000;
+const DELAYING_FAULTS: [&str; 4] = ["pause", "partition", "one_way_partition", "message_delay"];
+
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let (mut found, periods) = (Vec::new(), periods(timeline));
     // A status that arrives earlier may have been sent before the outage.
-    let is_in_outage = |at_us: u64| periods.iter().any(|(from, until)| (from + DELAY_MAX_US..*until).contains(&at_us));
+    let is_in_outage = |at_us: u64| {
+        periods.iter().any(|(from, until)| (from + transit_max_us(timeline, *from, at_us)..*until).contains(&at_us))
+    };
     for (companion, handoff) in handoffs(timeline) {
         let wrong = handoff.statuses.iter().find(|(op, status)| {
-            is_in_outage(op.done_us) && !status.state.has_ended() && status.stalled_by != Some(Party::Server)
+            periods.iter().any(|(from, until)| (*from..*until).contains(&op.done_us))
+                && !status.state.has_ended()
+                && timeline.judges(NAME, !is_in_outage(op.done_us))
+                && status.stalled_by != Some(Party::Server)
         });
         if let Some((op, status)) = wrong {
             let text = format!("without a quorum, the handoff to {companion} is stalled by {:?}", status.stalled_by);
@@ -28,6 +37,16 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         }
     }
     found
+}
+
+/// The longest transit of a status that was sent before `outage_us` and arrived at `arrived_us`.
+fn transit_max_us(timeline: &Timeline<'_>, outage_us: u64, arrived_us: u64) -> u64 {
+    let is_delayed = timeline.notes.iter().any(|(at_us, _, note)| {
+        matches!(note, Note::Fault { fault, .. } if DELAYING_FAULTS.contains(&fault.as_str()))
+            && *at_us <= outage_us + TRANSIT_MAX_US
+            && arrived_us <= at_us + DELAY_MAX_US
+    });
+    if is_delayed { DELAY_MAX_US } else { TRANSIT_MAX_US }
 }
 
 /// The start and end of each period without a quorum, in µs.
@@ -59,11 +78,21 @@ mod tests {
             let mut history = HistoryBuilder::with_handoff();
             history.note(Note::Step { name: QUORUM_LOST.into(), ms: 0 });
             history.watch_handoff(None);
-            history.advance(DELAY_MAX_US);
+            history.advance(TRANSIT_MAX_US);
             history.watch_handoff(Some(Party::Server));
             assert_passes(check, &history);
             history.watch_handoff(owner);
             assert_eq!(findings(check, &history), ["outage_not_reported s2"]);
         }
+    }
+
+    #[test]
+    fn pause_may_hold_back_an_older_status() {
+        let mut history = HistoryBuilder::with_handoff();
+        history.fault("pause");
+        history.note(Note::Step { name: QUORUM_LOST.into(), ms: 0 });
+        history.advance(TRANSIT_MAX_US);
+        history.watch_handoff(None);
+        assert_passes(check, &history);
     }
 }

@@ -2,14 +2,19 @@
 
 use crate::Violation;
 use crate::history::Operation;
-use crate::timeline::Timeline;
+use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "unlink_frozen";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
+    let is_opened = |op: &&Op<'_>| matches!(op.op, Operation::OpenIncident { .. });
+    let opened = timeline.operations.iter().find(is_opened).map_or(Position::MAX, |op| op.call);
     let mut found = Vec::new();
     for op in &timeline.operations {
         let Operation::Unlink { session, .. } = op.op else { continue };
+        if op.call > opened {
+            timeline.judge(NAME);
+        }
         if op.reason() == Some("INCIDENT_FROZEN") || op.throttle_scope() == Some("incident") {
             let text = format!("the unlink of session {session} was refused because of an incident");
             found.push(Violation::new(NAME, session, text, [op.id]));

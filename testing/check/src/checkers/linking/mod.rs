@@ -1,7 +1,6 @@
 //! Checkers for linking policies, their rollouts and incident mode (I15).
 
 pub mod incident_unlink;
-pub mod membership;
 pub mod policy_versions;
 pub mod rollback;
 pub mod rollout_durability;

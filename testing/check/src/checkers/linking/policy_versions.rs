@@ -44,6 +44,9 @@ fn check_tickets<'t>(timeline: &'t Timeline<'t>, views: &[LinkingView<'t>], foun
         // A node's note can follow the change by a moment, so a rollback counts until just after the reply.
         let until_us = open.op.done_us + NOTE_DELAY_US;
         let is_reverted = views.iter().any(|view| view.from_us <= until_us && view.state.is_rolled_back(active));
+        if version > 0 || active > 0 {
+            timeline.judges(NAME, is_reverted);
+        }
         let text = if version > 0 && !views.is_empty() && !was_rolled_out(views, version) {
             format!("ticket {ticket} has policy {version}, which was never rolled out")
         } else if version < active && !is_reverted {

@@ -3,6 +3,7 @@
 //! This holds per process: a node that lost unsynced writes learns of the rollback again after its restart.
 
 use crate::Violation;
+use crate::history::RolloutState;
 use crate::timeline::Timeline;
 use crate::timeline::linking_views::{first_opens, linking_views};
 
@@ -12,6 +13,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let views = linking_views(timeline);
     let mut found = Vec::new();
     for open in first_opens(timeline, &views) {
+        if open.view.is_some_and(|view| view.state.rollouts.iter().any(|it| it.state == RolloutState::RolledBack)) {
+            timeline.judge(NAME);
+        }
         if let Some(view) = open.view.filter(|view| view.state.is_rolled_back(open.policy_version)) {
             let (node, ticket, version) = (view.node, open.ticket, open.policy_version);
             let text =

@@ -18,8 +18,10 @@ pub const SPREAD_US: u64 = 2_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let last_period = healthy_periods(timeline).pop().filter(|period| period.until == Position::MAX);
-    let Some(period) = last_period.filter(|_| !timeline.has_recovery(0, Position::MAX)) else { return Vec::new() };
+    let Some(period) = last_period else { return Vec::new() };
     let is_due = |at_us: u64| at_us.max(period.from_us) + SPREAD_US <= timeline.end_us;
+    // A disaster recovery may undo a change.
+    let is_lasting = |since: Position| timeline.judges(NAME, timeline.has_recovery(since, Position::MAX));
     let (views, forgotten) = (linking_views(timeline), LinkingState::default());
     // A process without a note holds the initial state.
     let latest: BTreeMap<&str, &LinkingState> = views
@@ -28,11 +30,17 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         .collect();
     let mut found = Vec::new();
     for (node, state) in latest.into_iter().filter(|(node, _)| !timeline.is_down_at_end(node)) {
-        for op in timeline.operations.iter().filter(|op| is_due(op.done_us) && is_missing(timeline, op, state)) {
+        for op in
+            timeline.operations.iter().filter(|op| is_change(op.op) && op.answer().is_some() && is_due(op.done_us))
+        {
+            if !is_lasting(op.call) || !is_missing(timeline, op, state) {
+                continue;
+            }
             let text = format!("{node} does not show the acknowledged {}; it has {state:?}", op.op.name());
             found.push(Violation::new(NAME, node, text, [op.id]));
         }
-        let reported = views.iter().filter(|view| is_due(view.from_us)).flat_map(|view| &view.state.rollouts);
+        let reported = views.iter().filter(|view| is_due(view.from_us) && is_lasting(view.from));
+        let reported = reported.flat_map(|view| &view.state.rollouts);
         let mut rollbacks = reported.filter(|rollout| rollout.state == RolloutState::RolledBack);
         if let Some(rollout) = rollbacks.find(|rollout| lacks_rollback(state, rollout.policy_version)) {
             let text = format!("the rollback of policy {} has not reached {node}", rollout.policy_version);
@@ -40,6 +48,11 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         }
     }
     found
+}
+
+fn is_change(op: &Operation) -> bool {
+    use Operation as O;
+    matches!(op, O::StartRollout { .. } | O::ChangeRollout { .. } | O::OpenIncident { .. } | O::CloseIncident { .. })
 }
 
 fn lacks_rollback(state: &LinkingState, version: u64) -> bool {

@@ -8,16 +8,18 @@
 use std::collections::BTreeMap;
 
 use crate::Violation;
-use crate::history::{LinkingState, RolloutState, RolloutStatus};
+use crate::history::{LinkingState, Note, RolloutState, RolloutStatus};
 use crate::timeline::Timeline;
-use crate::timeline::linking_views::linking_views;
+use crate::timeline::linking_views::{LinkingView, linking_views};
 
 pub const NAME: &str = "rollout_regressed";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     let mut views = linking_views(timeline);
-    // A disaster recovery may set the state back.
-    views.retain(|view| !timeline.has_recovery(0, view.from));
+    // A disaster recovery may set the state back, so each incarnation has a sequence of its own.
+    let recoveries = timeline.notes.iter().filter(|(.., note)| matches!(note, Note::Recovered { .. }));
+    let recoveries: Vec<_> = recoveries.map(|(_, at, _)| *at).collect();
+    let incarnation = |view: &LinkingView<'_>| recoveries.partition_point(|at| *at < view.from);
     let mut found = Vec::new();
     let mut report = |node: &str, text: String| found.push(Violation::new(NAME, node, text, []));
     let mut latest = BTreeMap::new();
@@ -30,8 +32,11 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             report(view.node, format!("at revision {} on {}, {problem}", view.revision, view.node));
         }
     }
-    views.sort_by_key(|view| view.revision);
+    views.sort_by_key(|view| (incarnation(view), view.revision));
     for (before, after) in views.iter().zip(views.iter().skip(1)) {
+        if !timeline.judges(NAME, incarnation(before) != incarnation(after)) {
+            continue;
+        }
         let problem = match before.revision == after.revision {
             true => (before.state != after.state).then(|| format!("the state differs from that on {}", before.node)),
             false => regression(before.state, after.state),

@@ -28,6 +28,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let Some(ticket) = op.op.link_ticket() else { continue };
         let (Some(answer), Some(scanned)) = (op.answer(), scanned.get(ticket)) else { continue };
         let (Some(session), Some(version)) = (answer.session.as_deref(), answer.set_version) else { continue };
+        timeline.judge(NAME);
         let late = |change: &&EpochChange<'_>| {
             Some(change.account) == op.account && *scanned < change.called && change.version < version
         };

@@ -7,6 +7,7 @@
 
 use crate::Violation;
 use crate::checkers::pairing::code_limit;
+use crate::checkers::pairing::ticket_availability::first_retirement;
 use crate::history::Operation;
 use crate::timeline::{Op, Timeline};
 
@@ -16,20 +17,21 @@ pub const NAME: &str = "code_displaced";
 pub const CODE_HOLDS_US: u64 = 60_000_000;
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
-    let is_retirement = |op: &Op<'_>| matches!(op.op, Operation::TurnKey { retires: true, .. }) && !op.is_refused();
+    let (retired, arrivals) = (first_retirement(timeline), code_limit::first_mismatches(timeline));
     let is_move = |op: &Op<'_>| matches!(op.op, Operation::MoveHome { .. }) && !op.is_refused();
     let mut found = Vec::new();
     for op in &timeline.operations {
         let Operation::ScanCode { account, ticket: Some(ticket), .. } = op.op else { continue };
-        let reason = match op.reason() {
-            Some(reason @ "CODE_MISMATCH") => reason,
-            Some(reason @ "TICKET_NOT_FOUND") if !timeline.operations.iter().any(is_retirement) => reason,
-            _ => continue,
-        };
-        let Some(arrival) = code_limit::first_mismatch(timeline, ticket) else { continue };
+        let Some(arrival) = arrivals.get(ticket.as_str()) else { continue };
         let first_open = timeline.of_account(account).find(|open| matches!(open.op, Operation::OpenCode { .. }));
         let is_in_time = first_open.is_some_and(|open| op.done_us < open.called_us + CODE_HOLDS_US);
-        if is_in_time && arrival.is_done_before(op.call) && !timeline.of_account(account).any(is_move) {
+        let is_excused = timeline.of_account(account).any(is_move)
+            || (op.reason() == Some("TICKET_NOT_FOUND") && retired.is_some_and(|at| !op.is_done_before(at)));
+        if is_in_time
+            && arrival.is_done_before(op.call)
+            && timeline.judges(NAME, is_excused)
+            && let Some(reason @ ("CODE_MISMATCH" | "TICKET_NOT_FOUND")) = op.reason()
+        {
             let text =
                 format!("the code of ticket {ticket} had reached account {account}, but was refused with {reason}");
             found.push(Violation::new(NAME, ticket, text, [arrival.id, op.id]));

@@ -33,6 +33,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         let Some(id) = ticket.id else { continue };
         let mut report = |text: String, events: [u64; 2]| found.push(Violation::new(NAME, id, text, events));
         if let Some(last) = ticket.mismatches.get(WRONG_CODES_MAX - 1) {
+            timeline.judge(NAME);
             if let Some(extra) = ticket.mismatches.get(WRONG_CODES_MAX) {
                 report(format!("ticket {id} compared {} wrong codes", ticket.mismatches.len()), [last.id, extra.id]);
             }
@@ -58,9 +59,9 @@ pub(super) fn locks<'t>(timeline: &'t Timeline<'t>) -> impl Iterator<Item = (&'t
     tickets(timeline).into_iter().filter_map(|ticket| Some((ticket.id?, *ticket.mismatches.get(WRONG_CODES_MAX - 1)?)))
 }
 
-/// The first wrong code that was surely counted against the ticket.
-pub(super) fn first_mismatch<'t>(timeline: &'t Timeline<'t>, id: &str) -> Option<&'t Op<'t>> {
-    tickets(timeline).into_iter().find(|ticket| ticket.id == Some(id))?.mismatches.first().copied()
+/// For each ticket, the first wrong code that was surely counted against it.
+pub(super) fn first_mismatches<'t>(timeline: &'t Timeline<'t>) -> BTreeMap<&'t str, &'t Op<'t>> {
+    tickets(timeline).into_iter().filter_map(|ticket| Some((ticket.id?, *ticket.mismatches.first()?))).collect()
 }
 
 fn tickets<'t>(timeline: &'t Timeline<'_>) -> Vec<CodeTicket<'t>> {

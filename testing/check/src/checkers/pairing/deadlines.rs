@@ -31,11 +31,12 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
                 | Operation::Approve { ticket, .. }
                 | Operation::Deny { ticket, .. }
                 | Operation::WatchLinked { ticket, .. },
-                Outcome::Refused(refusal),
-            ) if refusal.reason == "TICKET_EXPIRED" => {
+                _,
+            ) => {
                 let Some((reported_by, at_us)) = opened.get(ticket.as_str()) else { continue };
                 let after_us = op.done_us.saturating_sub(*at_us);
-                if after_us < TICKET_TTL_MIN_US {
+                if after_us < TICKET_TTL_MIN_US && timeline.judges(NAME, false) && op.reason() == Some("TICKET_EXPIRED")
+                {
                     let text = format!("ticket {ticket} expired {} s after it was opened", after_us / 1_000_000);
                     found.push(Violation::new(NAME, ticket, text, [*reported_by, op.id]));
                 }

@@ -4,8 +4,6 @@ pub mod auth_epoch;
 pub mod code_displacement;
 pub mod code_limit;
 pub mod deadlines;
-pub mod key_binding;
 pub mod outcome_delivery;
 pub mod settlement;
 pub mod ticket_availability;
-pub mod ticket_states;

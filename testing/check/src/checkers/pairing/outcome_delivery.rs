@@ -25,7 +25,9 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     for op in &timeline.operations {
         let (Operation::WatchLinked { ticket, .. }, Some(done)) = (op.op, op.done) else { continue };
         let Some(decision) = decided.get(ticket.as_str()) else { continue };
-        let Some(period) = healthy.iter().find(|period| period.contains(done)) else { continue };
+        let period = healthy.iter().find(|period| period.contains(done));
+        timeline.judges(NAME, period.is_none());
+        let Some(period) = period else { continue };
         let key = (period.from, ticket, op.client);
         let since_us = *waiting.entry(key).or_insert(op.called_us.max(decision.done_us).max(period.from_us));
         let waited_us = op.done_us.saturating_sub(since_us);

@@ -3,9 +3,10 @@
 //! Uses the `tickets` notes. No ticket is still APPROVED [`SETTLED_WITHIN_US`] after its last approval and the start
 //! of a fault-free period.
 
+use std::collections::BTreeMap;
+
 use crate::Violation;
-use crate::checkers::pairing::ticket_states::stored_tickets;
-use crate::history::{Note, Operation, TicketState};
+use crate::history::{Note, Operation, StoredTicket, TicketState};
 use crate::timeline::Timeline;
 use crate::timeline::healthy_periods::healthy_periods;
 
@@ -22,6 +23,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
     };
     let mut found = Vec::new();
     for (ticket, copies) in stored {
+        timeline.judge(NAME);
         // A lagging replica, or the source of a slot migration, may have an earlier state.
         let is_approved = copies.iter().any(|copy| copy.state == TicketState::Approved);
         if !is_approved || copies.iter().any(|copy| copy.state.is_terminal()) {
@@ -36,6 +38,24 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         }
     }
     found
+}
+
+/// Each ticket's copies on all replicas, from the latest note per replica. `None` if there are no notes.
+fn stored_tickets<'t>(timeline: &'t Timeline<'_>) -> Option<BTreeMap<&'t str, Vec<&'t StoredTicket>>> {
+    let mut latest: BTreeMap<(u32, &str), &[StoredTicket]> = BTreeMap::new();
+    for (_, _, note) in &timeline.notes {
+        if let Note::Tickets { shard, node, tickets } = note {
+            latest.insert((*shard, node.as_str()), tickets.as_slice());
+        }
+    }
+    if latest.is_empty() {
+        return None;
+    }
+    let mut stored: BTreeMap<&str, Vec<&StoredTicket>> = BTreeMap::new();
+    for ticket in latest.values().copied().flatten() {
+        stored.entry(&ticket.ticket).or_default().push(ticket);
+    }
+    Some(stored)
 }
 
 #[cfg(test)]

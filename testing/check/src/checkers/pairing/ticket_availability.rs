@@ -3,12 +3,12 @@
 //! A QR code is derived from a region key that outlives the ticket, even across rotations. So a scan within
 //! [`FIRST_REF_US`] of the first Open call must not get TICKET_NOT_FOUND, and no companion may get NEW_TICKET. The
 //! exception is an operator retiring a ticket key. A history does not show which key a ticket uses, so any retirement
-//! excuses the errors that follow it.
+//! excuses the errors that follow it. The simulator compares those with the ticket's key in the reference model.
 
 use std::collections::BTreeMap;
 
 use crate::Violation;
-use crate::history::{Operation, Outcome};
+use crate::history::Operation;
 use crate::timeline::{Op, Position, Timeline};
 
 pub const NAME: &str = "ticket_forgotten";
@@ -42,22 +42,17 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
             }
             continue;
         }
-        let (Operation::Scan { ticket, .. } | Operation::WatchLinked { ticket, .. }, Outcome::Refused(refusal)) =
-            (op.op, op.outcome)
-        else {
-            continue;
-        };
+        let (Operation::Scan { ticket, .. } | Operation::WatchLinked { ticket, .. }) = op.op else { continue };
         let Some((reported_by, first_us)) = opened.get(ticket.as_str()) else { continue };
-        let is_unavailable = match refusal.reason.as_str() {
+        let reason = op.reason().unwrap_or_default();
+        let is_unavailable = match reason {
             "NEW_TICKET" => true,
             "TICKET_NOT_FOUND" => op.done_us < first_us + FIRST_REF_US,
             _ => false,
         };
-        if is_unavailable && retired.is_none_or(|retired| op.done.is_some_and(|done| done < retired)) {
-            let text = format!(
-                "ticket {ticket} was opened and then refused with {}, although no key was retired",
-                refusal.reason
-            );
+        if timeline.judges(NAME, retired.is_some_and(|retired| !op.is_done_before(retired))) && is_unavailable {
+            let text =
+                format!("ticket {ticket} was opened and then refused with {reason}, although no key was retired");
             found.push(Violation::new(NAME, ticket, text, [*reported_by, op.id]));
         }
     }

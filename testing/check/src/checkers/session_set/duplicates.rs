@@ -32,6 +32,7 @@ fn one_session_per_ticket<'t>(
     for op in &timeline.operations {
         let Some(ticket) = op.op.link_ticket() else { continue };
         let Some(session) = op.answer().and_then(|answer| answer.session.as_deref()) else { continue };
+        timeline.judge(NAME);
         let (first, reported_by) = *by_ticket.entry(ticket).or_insert((session, op.id));
         if first != session {
             let text = format!("ticket {ticket} created both session {first} and session {session}");

@@ -22,7 +22,7 @@ fn links_persist(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for (session, origin) in &timeline.origins {
         let named_from = timeline.named_from(origin.account, session);
         let later = timeline.sets(origin.account).filter(|set| set.is_current && origin.acknowledged < set.op.call);
-        let later = later.filter(|set| !timeline.losses.may_be_missing(session, set.version));
+        let later = later.filter(|set| timeline.judges(NAME, timeline.losses.may_be_missing(session, set.version)));
         for set in later.filter(|set| set.done < named_from && !ids(set.sessions).contains(session)) {
             let text = format!("session {session} is missing from a list read after its link was acknowledged");
             found.push(Violation::new(NAME, session, text, [origin.reported_by, set.op.id]));

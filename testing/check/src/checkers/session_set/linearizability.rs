@@ -45,6 +45,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
         one_mutation_per_version(account, &ordered, &mut found);
         versions_follow_time(account, &ordered, &mut found);
         for op in timeline.of_account(account).filter(|op| op.op.is_linearizable_read()) {
+            timeline.judge(NAME);
             read_follows_time(account, op, &ordered, &mut found);
             read_is_possible(timeline, account, op, &mutations, &mut found);
         }

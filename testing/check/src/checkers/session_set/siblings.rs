@@ -85,7 +85,8 @@ fn missing_from_sets(
     for set in timeline.sets(origin.account).filter(|set| set.done < named_from) {
         let by_time = set.is_current && origin.acknowledged < set.op.call;
         let by_version = origin.version.zip(set.version).is_some_and(|(created, seen)| created <= seen);
-        let is_due = (by_time || by_version) && !timeline.losses.may_be_missing(session, set.version);
+        let is_due =
+            (by_time || by_version) && timeline.judges(NAME, timeline.losses.may_be_missing(session, set.version));
         if is_due && !ids(set.sessions).contains(session) {
             let version = set.version.map(|version| format!(" of version {version}")).unwrap_or_default();
             let text = format!(

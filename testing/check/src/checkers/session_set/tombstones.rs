@@ -24,6 +24,7 @@ pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
 
 fn without_proof(timeline: &Timeline<'_>, found: &mut Vec<Violation>) {
     for out in timeline.sign_outs() {
+        timeline.judge(NAME);
         let Some(tombstone) = out.tombstone else {
             let subject = out.session.unwrap_or(out.op.client);
             let text = format!("{subject} was reported as signed out without a tombstone");

@@ -26,6 +26,7 @@ fn one_set_per_version(timeline: &Timeline<'_>, account: &str, found: &mut Vec<V
     let mut seqs: BTreeMap<(&str, bool), (u64, u64)> = BTreeMap::new();
     for set in timeline.sets(account) {
         if let Some(version) = set.version {
+            timeline.judge(NAME);
             let (first, reported_by) = *known.entry(version).or_insert((set.sessions, set.op.id));
             if ids(first) != ids(set.sessions) {
                 let text = format!(

@@ -5,11 +5,13 @@
 //! with all other sets.
 
 use crate::Violation;
-use crate::timeline::Timeline;
+use crate::timeline::{Op, Timeline};
 
 pub const NAME: &str = "watch_gaps";
 
 pub fn check(timeline: &Timeline<'_>) -> Vec<Violation> {
+    let events = timeline.operations.iter().filter_map(Op::answer).flat_map(|answer| &answer.told);
+    events.for_each(|_| timeline.judge(NAME));
     let gaps = timeline.gaps.iter().map(|gap| {
         let op = &timeline.operations[gap.op];
         let account = op.account.unwrap_or_default();

@@ -5,8 +5,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 
 use crate::history::{
-    Answer, Body, Event, Note, Operation, Outcome, Refusal, SetMember, StoredTicket, TicketState, Tombstone, Verdict,
-    WatchEvent,
+    Answer, Body, Event, Note, Operation, Outcome, Refusal, SetMember, Tombstone, Verdict, WatchEvent,
 };
 use crate::timeline::{Op, Timeline, ids};
 
@@ -50,8 +49,6 @@ pub(super) const ALL: &[Corruption] = &[
     corruption("a tombstone cites an unrelated command", signed_out, cite_unrelated),
     corruption("a tombstone changes its reason", shown_twice, other_reason),
     corruption("SIGNED_OUT becomes VALID", is_known_ended, revive),
-    corruption("VALID becomes SUSPENDED without a lock", never_locked, suspend),
-    corruption("SUSPENDED becomes VALID under a lock", locked, revive),
     corruption("a ticket reports a second session", is_reported_twice, second_session),
     corruption("two links swap their versions", linked_late, |_, _, o| shift(o, -1)),
     corruption("a refused unlink takes effect", unlink_shown, refuse),
@@ -73,46 +70,13 @@ pub(super) const ALL: &[Corruption] = &[
     corruption("a request is never answered after healing", is_final_list, |_, _, o| *o = Outcome::Unknown),
 ];
 
-/// Corrupts a note: 0 drops a ticket, 1 adds tickets that were never opened, 2 adds a second leader.
-pub(super) fn corrupt_notes(events: &[Event], which: usize) -> Option<Vec<Event>> {
-    let mut changed = events.to_vec();
-    let notes = changed.iter_mut().filter_map(|event| match &mut event.body {
-        Body::Note(note) => Some(note),
+pub(super) fn add_second_leader(events: &[Event]) -> Option<Vec<Event>> {
+    let note = events.iter().find_map(|event| match event.body {
+        Body::Note(Note::Leader { shard, term, .. }) => Some(Note::Leader { shard, node: "n9".into(), term }),
         _ => None,
-    });
-    let opened = |ticket: &StoredTicket| {
-        events.iter().any(|event| {
-            let Body::Return { outcome: Outcome::Ok(answer), .. } = &event.body else { return false };
-            answer.ticket.as_ref() == Some(&ticket.ticket)
-        })
-    };
-    for note in notes {
-        match note {
-            Note::Tickets { tickets, .. } if which == 0 => {
-                let index = tickets.iter().position(opened)?;
-                tickets.remove(index);
-                return Some(changed);
-            }
-            Note::Tickets { tickets, .. } if which == 1 => {
-                tickets.extend((0..100).map(|n| StoredTicket {
-                    ticket: format!("ghost {n}"),
-                    state: TicketState::Open,
-                    session: None,
-                    device_key: None,
-                }));
-                return Some(changed);
-            }
-            Note::Leader { shard, term, .. } if which == 2 => {
-                let (shard, term) = (*shard, *term);
-                let last = changed.last().unwrap().clone();
-                let body = Body::Note(Note::Leader { shard, node: "n9".into(), term });
-                changed.push(Event { id: 1_000_000, body, ..last });
-                return Some(changed);
-            }
-            _ => {}
-        }
-    }
-    None
+    })?;
+    let second = Event { id: 1_000_000, body: Body::Note(note), ..events.last()?.clone() };
+    Some([events, &[second]].concat())
 }
 
 fn answer(outcome: &mut Outcome) -> &mut Answer {
@@ -283,23 +247,6 @@ fn repeats_verdict(timeline: &Timeline<'_>, op: &Op<'_>, verdict: Verdict) -> bo
 
 fn make_undetermined(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
     answer(outcome).verdict = Some(Verdict::Undetermined);
-}
-
-fn never_locked(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
-    let is_lock = |other: &Op<'_>| matches!(other.op, Operation::Lock { .. }) && other.call < op.done.unwrap();
-    valid(timeline, op) && !timeline.of_account(op.account.unwrap()).any(is_lock)
-}
-
-fn suspend(_: &Timeline<'_>, _: &Op<'_>, outcome: &mut Outcome) {
-    answer(outcome).verdict = Some(Verdict::Suspended);
-}
-
-fn locked(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
-    let of_account = || timeline.of_account(op.account.unwrap());
-    let is_lock = |o: &Op<'_>| matches!(o.op, Operation::Lock { .. }) && o.answer().is_some() && o.done < Some(op.call);
-    verdict(op) == Some(Verdict::Suspended)
-        && of_account().any(is_lock)
-        && !of_account().any(|other| matches!(other.op, Operation::Unlock { .. }))
 }
 
 fn is_reported_twice(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {

@@ -1,18 +1,9 @@
-//! Gives random commands to a small cluster of in-memory shards, whose clocks differ, and checks every entry against
-//! the specification. Unlike a simulation, it covers months of shard time, and commands that no frontend would send.
-//!
-//! The seeds are fixed. Set `MODEL_SEEDS` to run more of them.
+//! Runs [`kindred_model::random`] with fixed seeds. Set `MODEL_SEEDS` to run more of them.
 #![allow(clippy::unwrap_used)]
-
-mod cluster;
-mod commands;
 
 use std::collections::BTreeSet;
 
-use self::cluster::Cluster;
-
 const SEEDS: u64 = 200;
-const COMMANDS: usize = 900;
 
 /// Results that show that the random commands get far enough.
 const REQUIRED: &str = "
@@ -34,14 +25,7 @@ const REQUIRED: &str = "
 #[test]
 fn the_state_machine_follows_the_specification() {
     let seeds = std::env::var("MODEL_SEEDS").map_or(SEEDS, |seeds| seeds.parse().unwrap());
-    let mut results = BTreeSet::new();
-    for seed in 0..seeds {
-        let mut cluster = Cluster::new(seed);
-        if let Err(error) = (0..COMMANDS).try_for_each(|_| cluster.step()) {
-            panic!("seed {seed}: {error}");
-        }
-        results.append(&mut cluster.results);
-    }
+    let results: BTreeSet<_> = (0..seeds).flat_map(|seed| kindred_model::random::run(seed).unwrap()).collect();
     let missing: Vec<_> = REQUIRED.split_whitespace().filter(|result| !results.contains(*result)).collect();
     assert!(missing.is_empty(), "these results never occurred: {missing:?}");
 }

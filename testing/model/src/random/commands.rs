@@ -17,7 +17,7 @@ use kindred_core::state_machine::state::{Key, Record, Shard, View as _};
 use rand::RngExt as _;
 use rand::seq::IteratorRandom as _;
 
-use crate::cluster::{Cluster, DIRECTORY, REGIONS, shard_of};
+use super::cluster::{Cluster, DIRECTORY, REGIONS, shard_of};
 
 const ENVELOPE: &[u8] = b"sealed for the companion";
 

@@ -10,10 +10,11 @@ use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal
 use kindred_core::state_machine::memory::Memory;
 use kindred_core::state_machine::outcome::{Effect, Outcome, Reply, SweepResult};
 use kindred_core::state_machine::state::{Key, Record, Shard, Timer, View as _};
-use kindred_model::conformance::{Conformance, Position, RealShard, command_name};
 use rand::rngs::StdRng;
 use rand::seq::IteratorRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+
+use crate::conformance::{Conformance, Position, RealShard, command_name};
 
 pub const DIRECTORY: ShardId = ShardId(1);
 pub const REGIONS: [RegionIndex; 2] = [RegionIndex(0), RegionIndex(1)];

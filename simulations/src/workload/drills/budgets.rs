@@ -1,0 +1,131 @@
+//! Spends one budget at one node, and checks that exactly the requests that succeeded were charged, each once (I17).
+
+use std::time::Duration;
+
+use kindred_check::STORM_CLIENT_PREFIX;
+use kindred_client::{Error, request_id};
+use kindred_core::id::RequestId;
+use kindred_core::model::Requester;
+use kindred_recorder::driver::{TestAccount, device_info};
+use kindred_recorder::{RecordingClient, throttle};
+use kindred_wire::reason::{Reason, Retry};
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{DrillResult, reach};
+use crate::workload::clients::Clients;
+use crate::workload::run_state::Phase;
+use crate::workload::spec::WorkloadSpec;
+
+const SPENT: &str = "budget_spent";
+const REFUNDED: &str = "budget_spent_after_refund";
+pub(super) const MILESTONES: [&str; 2] = [SPENT, REFUNDED];
+/// The names under which the two directions are counted.
+pub const OVERCHARGED: &str = "budget_overcharged";
+pub const UNDERCHARGED: &str = "budget_undercharged";
+
+const RNG_STREAM: u64 = 1_800;
+/// A higher limit refills faster than one client spends it.
+const LIMIT_MAX: u32 = 60;
+const FAILURES_MAX: u32 = 20;
+const FAILURE_DELAY: Duration = Duration::from_millis(100);
+const REPEAT_RATIO: f64 = 0.3;
+
+/// One budget at one node.
+struct Budget<'a> {
+    clients: &'a Clients,
+    scope: &'static str,
+    per_minute: u32,
+    node: usize,
+}
+
+/// Spends one new budget after another, and the last one after healing.
+pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
+    let mut rng = spec.rng(RNG_STREAM);
+    for round in 0_u32.. {
+        let pause = Duration::from_millis(rng.random_range(1_000..6_000));
+        let is_last = timeout(pause, clients.run_state.wait(Phase::Heal)).await.is_ok();
+        let node = rng.random_range(0..clients.node_count());
+        match rng.random_bool(0.3) {
+            true => spend_scans(clients, spec.admission.account_per_minute, (node, round), &mut rng).await?,
+            false => spend_tickets(clients, spec.admission.device_per_minute, node, &mut rng).await?,
+        }
+        if is_last {
+            break;
+        }
+    }
+    Ok(())
+}
+
+async fn spend_tickets(clients: &Clients, per_minute: u32, node: usize, rng: &mut StdRng) -> DrillResult {
+    let device = clients.device();
+    let requester = Requester { device: device_info("web", "spender"), location: "somewhere".into() };
+    let open = async |caller: RecordingClient<'_>, request| caller.open(&device, &requester, request).await.map(drop);
+    Budget { clients, scope: "device", per_minute, node }.spend(open, rng).await
+}
+
+async fn spend_scans(clients: &Clients, per_minute: u32, (node, round): (usize, u32), rng: &mut StdRng) -> DrillResult {
+    let driver = clients.with_retries(Duration::from_secs(5), Duration::from_secs(1));
+    let home = rng.random_range(0..clients.regions.len());
+    let Some(account) = TestAccount::register(&driver, &format!("spender{round}"), home).await else { return Ok(()) };
+    let Some(displayed) = account.open(node + 1).await else { return Ok(()) };
+    let (primary, ticket) = (account.primary(), (&displayed.ticket, &displayed.qr.reference[..]));
+    let scan = async |caller: RecordingClient<'_>, request| caller.scan(&primary, ticket, request).await.map(drop);
+    Budget { clients, scope: "account", per_minute, node }.spend(scan, rng).await
+}
+
+impl Budget<'_> {
+    /// Makes new requests, and repeats some that succeeded, until the budget refuses one.
+    async fn spend(
+        &self,
+        call: impl AsyncFn(RecordingClient<'_>, RequestId) -> Result<(), Error>,
+        rng: &mut StdRng,
+    ) -> DrillResult {
+        let (&Self { clients, scope, per_minute, node }, run_state) = (self, &self.clients.run_state);
+        if !(1..=LIMIT_MAX).contains(&per_minute) {
+            return Ok(());
+        }
+        let (actor, began, resets) =
+            (format!("{STORM_CLIENT_PREFIX}spender"), Instant::now(), run_state.budget_resets());
+        let caller = clients.recording(node, &actor);
+        let (mut paid, mut unknown, mut refunded, mut last_paid) = (0, 0, 0, None);
+        while unknown + refunded < FAILURES_MAX {
+            let repeated = last_paid.take().filter(|_| rng.random_bool(REPEAT_RATIO));
+            let request = repeated.unwrap_or_else(|| request_id(&clients.env));
+            let result = call(caller, request).await;
+            // A new process has a full budget and has forgotten what was paid, and a clock jump does the same.
+            let was_reset = run_state.budget_resets() != resets;
+            let spent = format!("{paid} requests and {refunded} failures of the server");
+            match result {
+                Ok(()) if repeated.is_some() => unknown += u32::from(was_reset),
+                Ok(()) => {
+                    (paid, last_paid) = (paid + 1, Some(request));
+                    let allowed = f64::from(per_minute) * (1.001 + began.elapsed().as_secs_f64() / 60.0);
+                    if run_state.judges(UNDERCHARGED, was_reset) && f64::from(paid) > allowed {
+                        return Err(format!("a {scope} budget of {per_minute} per minute allowed {spent}"));
+                    }
+                }
+                Err(error) if throttle(&error).is_some_and(|it| it.scope.as_deref() == Some(scope)) => {
+                    let is_early = paid + unknown < per_minute || (repeated.is_some() && !was_reset);
+                    if run_state.judges(OVERCHARGED, unknown >= per_minute) && is_early {
+                        let what = if repeated.is_some() { "a retry" } else { "a request" };
+                        return Err(format!(
+                            "a {scope} budget of {per_minute} per minute refused {what} after {spent}"
+                        ));
+                    }
+                    reach(clients, if refunded > 0 { REFUNDED } else { SPENT });
+                    break;
+                }
+                Err(error) => {
+                    // Without a reply, the node may have served the request.
+                    let retry = error.reason().map(Reason::retry);
+                    let is_servers = matches!(retry, Some(Retry::After | Retry::SameRequestId));
+                    *(if is_servers { &mut refunded } else { &mut unknown }) += 1;
+                    sleep(FAILURE_DELAY).await;
+                }
+            }
+        }
+        Ok(())
+    }
+}

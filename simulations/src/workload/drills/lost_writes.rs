@@ -1,0 +1,192 @@
+//! After all other checks, recovers the cluster from a node that has missed the latest writes. A gateway must replay
+//! the lost sign-outs, and devices must get their lost sessions and keys back (I24).
+//!
+//! The history's checkers allow no lost sign-out, so the calls are not recorded. The model judges their commands.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::join_all;
+use kindred_check::{Level, Recorder};
+use kindred_client::gateway::Verdict as EdgeVerdict;
+use kindred_client::{LinkedDevice, request_id};
+use kindred_core::disaster_recovery::incarnation;
+use kindred_recorder::driver::{Actor, Driver, LinkOptions, Reply, Route, TestAccount};
+use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::token::Audience;
+use rand::RngExt as _;
+use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use tokio::time::{Instant, sleep};
+
+use super::DrillResult;
+use crate::faults::Injection;
+use crate::workload::clients::Clients;
+use crate::workload::run_state::WorldCommand;
+use crate::workload::spec::WorkloadSpec;
+
+const RNG_STREAM: u64 = 1_870;
+const ACCOUNTS: usize = 4;
+/// Long enough for every replica to catch up.
+const CATCH_UP: Duration = Duration::from_secs(2);
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A companion with its latest token.
+#[derive(Clone)]
+struct Companion {
+    device: LinkedDevice,
+    token: String,
+}
+
+struct Victim<'a> {
+    clients: &'a Clients,
+    driver: &'a Driver,
+    account: TestAccount,
+    /// A node other than the survivor.
+    node: usize,
+}
+
+/// The companions of an account, by what happened to them while the survivor was cut off.
+struct Writes {
+    old_key: Companion,
+    new_key: Companion,
+    unlinked: Companion,
+    linked: Companion,
+    linked_and_unlinked: Companion,
+    /// Whether no disaster recovery came before. After a second one, a lost session may stay lost.
+    is_first_disaster: bool,
+}
+
+pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
+    let (mut rng, members) = (spec.rng(RNG_STREAM), clients.run_state.members());
+    let [survivor, node] = members.sample(&mut rng, 2).copied().collect::<Vec<_>>()[..] else { return Ok(()) };
+    let driver = clients.with_recorder(Arc::new(Recorder::in_memory(|| 0)));
+    let prepare = async |index: usize| {
+        let account = TestAccount::register(&driver, &format!("victim{index}"), index / 2).await?;
+        let victim = Victim { clients, driver: &driver, account, node };
+        let companions = [victim.link().await?.0, victim.link().await?.0];
+        Some((victim, companions))
+    };
+    let victims: Vec<_> = join_all((0..ACCOUNTS).map(prepare)).await.into_iter().flatten().collect();
+    sleep(CATCH_UP).await;
+
+    let cut_off = Injection::Partition { nodes: vec![survivor], clients: true, for_ms: 0 };
+    clients.run_state.send_command(WorldCommand::Inject(cut_off)).await;
+    // In a larger cluster, the recovery would take some shards from nodes that know of the change.
+    if members.len() == 3 && rng.random_bool(0.5) {
+        reshard(&driver, node, rng.random_bool(0.5)).await;
+    }
+    let moving = (0..2 * ACCOUNTS).choose(&mut rng);
+    let writes = victims.iter().enumerate().map(|(at, (victim, known))| victim.write(known, Some(at) == moving));
+    let writes = join_all(writes).await;
+
+    clients.run_state.send_command(WorldCommand::Recover(survivor)).await;
+    let checks = victims.iter().zip(&writes).filter_map(|((victim, _), writes)| Some(victim.check(writes.as_ref()?)));
+    join_all(checks).await.into_iter().collect()
+}
+
+/// Merges two shards of the first region, or splits one. The cluster may refuse.
+async fn reshard(driver: &Driver, node: usize, prefers_merge: bool) -> Option<()> {
+    let (actor, route) = (Actor::new("operator"), Route::read(node));
+    let topology = async || driver.retry(&actor, route, async |caller| caller.client.topology().await).await.ok();
+    let before = topology().await?;
+    let mut shards = before.shards.iter().filter(|it| it.region == driver.regions[0] && it.slots > 0);
+    let (from, into) = match (shards.next()?.shard, shards.next().filter(|_| prefers_merge)) {
+        (first, Some(second)) => (second.shard, Some(first)),
+        (first, None) => (first, None),
+    };
+    let start =
+        driver.retry(&actor, route, async |caller| caller.client.move_slots(from, into, before.map_epoch).await);
+    start.await.ok()?;
+    eventually(async || topology().await.is_some_and(|now| now.transfer.is_none())).await.then_some(())
+}
+
+impl Victim<'_> {
+    /// Returns `None` if a write has no reply, which leaves open what the cluster must repair.
+    async fn write(&self, [old_key, unlinked]: &[Companion; 2], moves: bool) -> Option<Writes> {
+        let (actor, route, env) = (self.account.actor("phone"), Route::write(self.node), &self.driver.env);
+        if moves {
+            let (id, request) = (&self.account.account, request_id(env));
+            let to = &self.driver.regions[(self.account.home + 1) % self.driver.regions.len()];
+            self.driver.retry(&actor, route, async |caller| caller.move_home(id, to, request).await).await.ok();
+        }
+        let ((linked, log_index), (linked_and_unlinked, _)) = (self.link().await?, self.link().await?);
+        let (signer, key, request) = (self.account.with_epoch(&old_key.device), self.driver.device(), request_id(env));
+        let rotated = self.driver.retry(&actor, route, async |caller| caller.rotate_key(&signer, &key, request).await);
+        let new_key = self.with_token(rotated.await.ok()?.0).await?;
+        for ended in [&linked_and_unlinked, unlinked] {
+            let reply = self.account.unlink(&actor, &self.account.primary(), ended.device.session, route).await?;
+            let edge = self.clients.gateway.get().filter(|_| reply.suspension.is_none())?;
+            let is_revoked = async || matches!(edge.gateway.check(&ended.token), EdgeVerdict::SignedOut(_));
+            eventually(is_revoked).await.then_some(())?;
+        }
+        let (old_key, unlinked, is_first_disaster) =
+            (old_key.clone(), unlinked.clone(), incarnation::of(log_index) == 0);
+        Some(Writes { old_key, new_key, unlinked, linked, linked_and_unlinked, is_first_disaster })
+    }
+
+    async fn check(&self, writes: &Writes) -> DrillResult {
+        let require = |holds: bool, problem: &str| match holds {
+            true => Ok(()),
+            false => Err(format!("after a disaster recovery, {problem} in account {}", self.account.account)),
+        };
+        let is_replayed = eventually(async || self.is_signed_out(&writes.unlinked).await).await;
+        require(is_replayed, "the gateway has not replayed a lost sign-out")?;
+        require(!self.is_signed_out(&writes.linked).await, "a device whose link was lost is signed out")?;
+
+        let other_key = LinkedDevice { device: self.driver.device(), ..writes.linked.device.clone() };
+        let thief = Companion { device: other_key, ..writes.linked.clone() };
+        require(!self.renews(&thief).await, "a token is readmitted without its key")?;
+        require(!self.renews(&writes.unlinked).await, "an unlinked device renews its token")?;
+        require(!self.renews(&writes.linked_and_unlinked).await, "an unlinked device is readmitted")?;
+
+        let is_readmitted = self.renews(&writes.linked).await;
+        require(is_readmitted || !writes.is_first_disaster, "a device whose link was lost is not readmitted")?;
+        require(self.renews(&writes.new_key).await, "a lost key rotation is not restored")?;
+        require(!self.renews(&writes.old_key).await, "a rotated key is still valid")
+    }
+
+    /// Also returns the log index of the link.
+    async fn link(&self) -> Option<(Companion, u64)> {
+        let receipt = self.account.link(&self.account.actor("phone"), &LinkOptions::via(self.node, self.node)).await?;
+        let device = self.account.companions().into_iter().find(|it| it.session == receipt.session)?;
+        Some((self.with_token(device).await?, receipt.log_index))
+    }
+
+    async fn with_token(&self, device: LinkedDevice) -> Option<Companion> {
+        let companion = Companion { device, token: String::new() };
+        Some(Companion { token: self.renew(&companion).await.ok()?, ..companion })
+    }
+
+    async fn renews(&self, companion: &Companion) -> bool {
+        self.renew(companion).await.ok().is_some()
+    }
+
+    async fn renew(&self, Companion { device, token }: &Companion) -> Reply<String> {
+        let (actor, request) = (self.account.actor("web"), request_id(&self.driver.env));
+        let renewal = self.driver.retry(&actor, Route::read(self.node), async |caller| {
+            let reply = caller.client.renew_token_with_previous(device, Audience::Edge, token, || 0, request).await?;
+            Ok(reply.token.unwrap_or_default().jwt)
+        });
+        renewal.await
+    }
+
+    async fn is_signed_out(&self, Companion { device, .. }: &Companion) -> bool {
+        let validation = (&device.account, device.session);
+        let (actor, route) = (self.account.actor("auditor"), Route::read(self.node));
+        let reply =
+            self.driver.retry(&actor, route, async |caller| caller.validate(validation, Level::Linearizable).await);
+        matches!(reply.await.ok().and_then(|reply| reply.verdict), Some(Verdict::SignedOut(_)))
+    }
+}
+
+async fn eventually(condition: impl AsyncFn() -> bool) -> bool {
+    let deadline = Instant::now() + TIMEOUT;
+    while !condition().await {
+        if Instant::now() >= deadline {
+            return false;
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    true
+}

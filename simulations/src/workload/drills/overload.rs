@@ -1,0 +1,158 @@
+//! Slows every disk and sends one node more calls of every priority than its shard can serve. It must shed the least
+//! valuable ones first (P7).
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use kindred_check::{Level, STORM_CLIENT_PREFIX};
+use kindred_client::{Client, Error, LinkedDevice, RetryPolicy, request_id};
+use kindred_core::model::Requester;
+use kindred_recorder::driver::{LinkOptions, TestAccount, device_info};
+use kindred_recorder::{DisplayedTicket, RecordingClient, throttle};
+use rand::RngExt as _;
+use tokio::time::sleep;
+
+use super::{DrillResult, reach};
+use crate::faults::Injection;
+use crate::trace;
+use crate::workload::clients::Clients;
+use crate::workload::run_state::WorldCommand;
+use crate::workload::spec::WorkloadSpec;
+
+const PAIRINGS_SHED: &str = "new_pairings_shed";
+const LISTINGS_SHED: &str = "listings_shed";
+pub(super) const MILESTONES: [&str; 2] = [PAIRINGS_SHED, LISTINGS_SHED];
+pub const SHED_OUT_OF_ORDER: &str = "shed_out_of_order";
+
+const RNG_STREAM: u64 = 1_850;
+const SYNC_MS_MAX: u64 = 400;
+const SLOW_DISKS_MS: u64 = 5_000;
+/// Longer than any call waits in a queue, or for its refusal.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(12);
+/// The share of a class that may be served out of order, at the start and the end of the overload.
+const TOLERANCE: f64 = 0.25;
+
+/// The classes, from the highest priority to the lowest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Class {
+    Validate,
+    Unlink,
+    Renew,
+    InProgress,
+    NewPairing,
+    Listing,
+}
+
+/// Each class with its number of calls, and the time in ms over which it sends them. The new pairings last longest, so
+/// that the others meet a full queue for as long as they wait.
+const CALLS: [(Class, u32, u64); 6] = [
+    (Class::Validate, 8, 1_000),
+    (Class::Unlink, 8, 1_000),
+    (Class::Renew, 8, 1_000),
+    (Class::InProgress, 16, 1_000),
+    (Class::NewPairing, 500, 2_000),
+    (Class::Listing, 16, 1_000),
+];
+
+/// The shares of a class's calls. The others failed for another reason.
+#[derive(Debug)]
+struct Shares {
+    class: Class,
+    served: f64,
+    shed: f64,
+}
+
+/// An account and a ticket in the node's own region.
+struct Overload<'a> {
+    clients: &'a Clients,
+    caller: RecordingClient<'a>,
+    primary: LinkedDevice,
+    companion: LinkedDevice,
+    displayed: DisplayedTicket,
+}
+
+pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
+    let mut rng = spec.rng(RNG_STREAM);
+    sleep(Duration::from_millis(rng.random_range(1_000..spec.fault_phase_ms.max(4_000) / 2))).await;
+    let members = clients.run_state.members();
+    let (node, actor) = (members[rng.random_range(0..members.len())], format!("{STORM_CLIENT_PREFIX}crowd"));
+    let patient = RetryPolicy { attempts: 1, attempt: ATTEMPT_TIMEOUT, ..RetryPolicy::default() };
+    // The listings of an operator are never shed.
+    let client = clients.connect_as_gateway(node).map_err(|error| error.to_string())?.with_retry_policy(patient);
+    let Some(overload) = Overload::prepare(clients, &client, node, &actor).await else { return Ok(()) };
+    for node in members {
+        let slow_disk = Injection::SlowDisk { node, sync_ms_max: SYNC_MS_MAX, for_ms: SLOW_DISKS_MS };
+        clients.run_state.send_command(WorldCommand::Inject(slow_disk)).await;
+    }
+    let all = join_all(CALLS.map(|(class, calls, ms)| overload.send(class, calls, Duration::from_millis(ms)))).await;
+    trace::line(format_args!("overload: {all:?}"));
+
+    // The order holds within a shard, and a client cannot tell which of a region's shards a call goes to.
+    let topology = clients.client(node).topology().await.ok();
+    let region = &clients.regions[node % clients.regions.len()];
+    let has_one_shard = topology.is_some_and(|it| it.shards.iter().filter(|it| it.region == *region).count() == 1);
+    for (rank, higher) in all.iter().enumerate().filter(|(_, shares)| shares.shed > 0.0) {
+        let is_protected =
+            higher.class <= Class::Renew || (higher.class == Class::InProgress && higher.shed > TOLERANCE);
+        let is_judged = clients.run_state.judges(SHED_OUT_OF_ORDER, !has_one_shard && !is_protected);
+        if is_protected || (is_judged && all[rank + 1..].iter().any(|it| higher.shed + it.served > 1.0 + TOLERANCE)) {
+            return Err(format!("{} shed {:?} out of order: {all:?}", overload.caller.node, higher.class));
+        }
+        match higher.class {
+            Class::NewPairing => reach(clients, PAIRINGS_SHED),
+            Class::Listing => reach(clients, LISTINGS_SHED),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+impl<'a> Overload<'a> {
+    async fn prepare(clients: &'a Clients, client: &'a Client, node: usize, actor: &'a str) -> Option<Self> {
+        let account = TestAccount::register(&clients.driver, "crowded", node % clients.regions.len()).await?;
+        account.link(&account.actor("phone"), &LinkOptions::via(node, node)).await?;
+        let (primary, companion) = (account.primary(), account.companions().pop()?);
+        let caller = RecordingClient { client, ..clients.recording(node, actor) };
+        let (device, name) = (clients.device(), actor.to_owned());
+        let reply = caller.open(&device, &requester(), request_id(&clients.env)).await.ok()?;
+        let displayed = DisplayedTicket::of(name, device, reply)?;
+        Some(Self { clients, caller, primary, companion, displayed })
+    }
+
+    async fn send(&self, class: Class, calls: u32, duration: Duration) -> Shares {
+        let results = join_all((0..calls).map(async |number| {
+            sleep(duration * number / calls).await;
+            Box::pin(self.call(class)).await
+        }));
+        let results = results.await;
+        let is_shed =
+            |error: &Error| throttle(error).is_some_and(|it| matches!(it.scope.as_deref(), Some("shard" | "node")));
+        let share = |count: usize| count as f64 / f64::from(calls);
+        let served = share(results.iter().filter(|result| result.is_ok()).count());
+        Shares {
+            class,
+            served,
+            shed: share(results.iter().filter(|result| result.as_ref().is_err_and(is_shed)).count()),
+        }
+    }
+
+    /// Every unlink and cancellation is a write, also after the first has succeeded.
+    async fn call(&self, class: Class) -> Result<(), Error> {
+        let Self { clients, caller, primary, companion, displayed } = self;
+        let request = request_id(&clients.env);
+        match class {
+            Class::Validate => {
+                caller.validate((&primary.account, primary.session), Level::Linearizable).await.map(drop)
+            }
+            Class::Unlink => caller.unlink(primary, &companion.session, request).await.map(drop),
+            Class::Renew => caller.renew(primary, request).await.map(drop),
+            Class::InProgress => caller.cancel(&displayed.device, &displayed.ticket, request).await.map(drop),
+            Class::NewPairing => caller.open(&clients.device(), &requester(), request).await.map(drop),
+            Class::Listing => caller.list(&primary.account).await.map(drop),
+        }
+    }
+}
+
+fn requester() -> Requester {
+    Requester { device: device_info("web", "crowd"), location: "somewhere".into() }
+}

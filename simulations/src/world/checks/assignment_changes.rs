@@ -1,0 +1,88 @@
+//! The rules that each change of a shard's assignment must follow (docs/design/sharding.md). The balancer acts on
+//! reports that are a second or two old, so a rule applies once its condition has held for [`KNOWN_WITHIN`].
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kindred_core::cluster::assignment::Assignment;
+use kindred_core::cluster::registry::{NodeState, Registry};
+use kindred_core::id::ShardId;
+
+use super::placement_rules::check_policy;
+use crate::world::World;
+
+pub(super) const RULE: &str = "assignment_breaks_rule";
+const KNOWN_WITHIN: Duration = Duration::from_secs(4);
+
+#[derive(Default)]
+pub(super) struct AssignmentChanges {
+    /// The registry when its nodes or policies last changed, and that time.
+    goals: (Registry, Duration),
+    /// Since when each node has been low on disk space.
+    low_since: BTreeMap<usize, Duration>,
+    /// The only member that is down, and since when, if the cluster was calm until then and has no other fault.
+    lone_outage: Option<(usize, Duration)>,
+    was_calm: bool,
+}
+
+impl World {
+    /// Runs at every poll.
+    pub(super) fn track_placement_conditions(&mut self) {
+        let (now, registry, known) = (self.elapsed(), self.registry(), &self.checks.assignment_changes);
+        let has_changed = (&registry.nodes, &registry.policies, &registry.replica_policies, &registry.placed)
+            != (&known.goals.0.nodes, &known.goals.0.policies, &known.goals.0.replica_policies, &known.goals.0.placed);
+        let goals = has_changed.then(|| (registry.clone(), now));
+        let low = self.members.iter().filter(|node| self.is_low_on_disk(**node));
+        let low_since = low.map(|node| (*node, known.low_since.get(node).copied().unwrap_or(now))).collect();
+        let down: Vec<_> = self.members.iter().copied().filter(|node| !self.is_up(*node)).collect();
+        let lone_outage = match (&down[..], known.lone_outage) {
+            _ if self.has_disturbing_fault() => None,
+            ([node], Some(outage)) if outage.0 == *node => Some(outage),
+            ([node], _) if known.was_calm => Some((*node, now)),
+            _ => None,
+        };
+        let was_calm = self.calm_for(Duration::ZERO) > KNOWN_WITHIN;
+        let known = &mut self.checks.assignment_changes;
+        (known.low_since, known.lone_outage, known.was_calm) = (low_since, lone_outage, was_calm);
+        goals.into_iter().for_each(|goals| known.goals = goals);
+    }
+
+    pub(super) fn check_assignment_change(&mut self, shard: ShardId, previous: &Assignment, next: &Assignment) {
+        let are_goals_new = self.elapsed() < self.checks.assignment_changes.goals.1 + KNOWN_WITHIN;
+        if self.judges(RULE, are_goals_new)
+            && let Some(problem) = self.broken_rule(shard, previous, next)
+        {
+            self.report(RULE, format!("shard {shard} changed from {previous:?} to {next:?}, although {problem}"));
+        }
+    }
+
+    fn broken_rule(&self, shard: ShardId, previous: &Assignment, next: &Assignment) -> Option<String> {
+        let (registry, home, known) = (self.registry(), self.map.home(shard), &self.checks.assignment_changes);
+        let index = |name: &String| self.nodes.iter().position(|node| node.name == *name);
+        for name in next.nodes().filter(|name| !previous.has(name)) {
+            let region = registry.nodes.get(name).map(|record| record.node.site.region);
+            if registry.replica_policy(home).is_confined && region != home {
+                return Some(format!("{name} is outside its confined region"));
+            }
+            if registry.state(name) != Some(NodeState::Active) {
+                return Some(format!("{name} is not active"));
+            }
+            let low_since = index(name).and_then(|node| known.low_since.get(&node));
+            if low_since.is_some_and(|since| self.calm_for(*since) > KNOWN_WITHIN) {
+                return Some(format!("{name} is short of disk space"));
+            }
+        }
+        let was_right = previous.joining.is_empty() && check_policy(registry, shard, home, previous).is_ok();
+        if let Some((node, since)) = known.lone_outage
+            && (KNOWN_WITHIN..self.setup.replace_after - Duration::from_secs(1).min(self.setup.replace_after))
+                .contains(&(self.elapsed() - since))
+            && was_right
+            && next.nodes().any(|name| !previous.has(name))
+        {
+            return Some(format!("{} is down, and not yet due to be replaced", self.setup.name(node)));
+        }
+        let is_pin_lost = previous.is_leader_pinned && !next.is_leader_pinned && previous.voters == next.voters;
+        let is_healthy = self.calm_for(Duration::ZERO) > KNOWN_WITHIN && known.low_since.is_empty();
+        (is_pin_lost && was_right && is_healthy).then(|| "an operator chose its leader".to_owned())
+    }
+}
