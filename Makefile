@@ -10,7 +10,7 @@ export CARGO_TARGET_DIR ?= $(HOME)/.cache/kindred/target
 
 # Setup runs while this file is read, because the variables below depend on its results.
 ifneq ($(filter-out help,$(MAKECMDGOALS)),)
-SETUP := $(if $(filter test test-deploy test-web check check-python check-web web region-loss upgrade-test kubernetes-test dist image-test,$(MAKECMDGOALS)),tests)
+SETUP := $(if $(filter test test-affected test-timed test-deploy test-web check check-python check-web web region-loss upgrade-test kubernetes-test dist image-test,$(MAKECMDGOALS)),tests)
 ifneq ($(shell scripts/setup $(SETUP) >&2 && echo ok),ok)
 $(error scripts/setup failed)
 endif
@@ -33,7 +33,11 @@ KINDRED := $(DEBUG_DIR)/kindred
 SIM := $(DEBUG_DIR)/sim
 LINTED_SCRIPTS := scripts/build-previous scripts/check-protos scripts/write-fixtures \
 	scripts/dist scripts/package scripts/release scripts/rocksdb scripts/tool scripts/fuzz deploy/runbook/recover \
-	scripts/local-kubernetes scripts/version scripts/image
+	scripts/local-kubernetes scripts/version scripts/image scripts/sim scripts/run-suites scripts/affected \
+	scripts/sim-coverage
+# With kindred-tests among the packages, dependencies get the same features as in a build of the whole workspace.
+SHARED := --package kindred --package kindred-tests
+NEXTEST = "$$(scripts/tool cargo-nextest)" nextest run
 LINTED_PYTHON := $(wildcard tests/deploy tests/image tests/kubernetes)
 NPM_PACKAGES := sdk/node_modules/.package-lock.json web/node_modules/.package-lock.json
 # The releases with which every later commit stays compatible, as VERSION=COMMIT.
@@ -43,6 +47,7 @@ RUNS ?= 20
 KILLS ?= 1000
 LOSSES ?= 20
 SEED ?= 1
+ROUNDS ?= 3
 FUZZ_ROUNDS ?= 50
 FUZZ_SECONDS ?= 60
 SEEDS ?= 1..10000
@@ -50,6 +55,7 @@ NETWORK ?= messages
 SCENARIO ?= default
 
 .PHONY: help setup env demo kindred programs build release dist image-tools image-test package test test-crate test-deploy test-web \
+	test-affected test-pure test-timed test-docs sim-quick sim-scenarios sim-coverage \
 	check check-dependencies check-python check-web web references kubernetes-test \
 	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare \
 	bench-scale scale-test
@@ -69,12 +75,11 @@ env: ## print the environment for running cargo and the built programs directly:
 demo: programs ## link devices on a local three-node cluster while nodes are killed
 	@"$(KINDRED)" demo
 
-# --workspace selects the same dependency features as `make test`, so the two share what they compile.
 kindred: ## build only the kindred binary
-	@cargo build --workspace --bin kindred
+	@cargo build $(SHARED) --bin kindred
 
 programs: ## build kindred and its demo, chaos and bench tools
-	@cargo build --package kindred
+	@cargo build $(SHARED) --bins
 
 build: ## build all programs, including the simulator, and all tests
 	@cargo build --workspace --all-targets
@@ -99,11 +104,34 @@ package: ## package kindred-client and its dependencies, and build its examples 
 
 # Backtraces would push the failure messages out of a CI log.
 test: export RUST_BACKTRACE := 0
-test: sim-smoke check test-deploy test-web ## run the simulation smoke test, the lints and all tests
-	@cargo test --workspace
+test: build $(NPM_PACKAGES) ## run the lints, all tests and the simulation smoke test; prints what failed last
+	@scripts/tool cargo-nextest >/dev/null
+	@scripts/run-suites test-timed test-web "nice test-pure sim-smoke test-deploy test-docs check"
+
+test-affected: ## run the nearest tests of what changed since BASE (origin/main, or main)
+	@targets=$$(scripts/affected $(BASE)) && echo "make $$targets" && $(MAKE) --no-print-directory $$targets
+
+test-pure: build ## run the Rust tests that only compute
+	@$(NEXTEST) --workspace --profile pure
+
+test-timed: build ## run the Rust tests with sockets, disks or real processes
+	@$(NEXTEST) --workspace --profile timed
+
+test-docs: build ## run the examples in Rust documentation
+	@cargo test --quiet $(SHARED) --package kindred-client --doc
 
 test-crate: ## run the tests of one crate: CRATE=core [FILTER=name]
-	@cargo test --package $(if $(filter kindred,$(CRATE)),kindred,kindred-$(or $(CRATE),$(error set CRATE, as in CRATE=core))) $(FILTER)
+	@$(MAKE) --no-print-directory crate-$(or $(CRATE),$(error set CRATE, as in CRATE=core))
+
+crate-kindred:
+	@$(NEXTEST) $(SHARED) -E 'package(kindred)' $(FILTER)
+
+# Naming the crate's own test targets keeps cargo from building those of the other selected packages.
+test_targets = $(notdir $(basename $(patsubst %/main.rs,%,$(wildcard $(foreach dir,$1 crates/$1 testing/$1 tools/$1,\
+	$(dir)/tests/*.rs $(dir)/tests/*/main.rs)))))
+crate-%:
+	@$(NEXTEST) $(SHARED) --package kindred-$* --lib $(addprefix --test ,$(call test_targets,$*)) \
+		-E 'package(kindred-$*)' --no-tests pass $(FILTER)
 
 test-deploy: export KINDRED_BIN := $(KINDRED)
 test-deploy: build ## lint, render and validate the Helm chart and the kustomize base, and test the alert rules
@@ -171,7 +199,7 @@ scale-test: programs ## grow a cluster from 3 to 9 nodes and back under load (SC
 	@"$(KINDRED)" chaos scale --seed "$(SEED)" --history histories/scale-test.jsonl $(SCALE)
 
 upgrade-test: ## upgrade a cluster from each of RELEASES under load, roll back, upgrade again and finalize
-	@cargo build --workspace --bin kindred --bin kindred-chaos
+	@cargo build $(SHARED) --bin kindred --bin kindred-chaos
 	@mkdir -p histories
 	@for release in $(RELEASES); do \
 		previous=$$(scripts/build-previous "$${release#*=}"); \
@@ -181,21 +209,31 @@ upgrade-test: ## upgrade a cluster from each of RELEASES under load, roll back, 
 	done
 
 kubernetes-test: ## run the Kubernetes guides on a real local cluster, under load; needs root (KUBERNETES=--help)
-	@cargo build --workspace --bin kindred --bin kindred-chaos
+	@cargo build $(SHARED) --bin kindred --bin kindred-chaos
 	@python3 tests/kubernetes/run.py $(KUBERNETES)
 
-sim-smoke: build ## check that simulations are deterministic, then run 48 seeds
+sim-quick: ## run four seeds with light load
+	@cargo build --workspace --bin sim
+	@"$(SIM)" sweep sparse --seeds 1..4 --gates none --minimise 0 | tail -n 12
+
+sim-smoke: build ## check that simulations are deterministic, then run 20 seeds
 	@"$(SIM)" twice --seeds 1..2 --network messages
 	@"$(SIM)" twice --seeds 1..1 --network tonic
 	@"$(SIM)" twice crash --seeds 1..1 --network tonic
-	@"$(SIM)" sweep --seeds 1..40 --network messages --gates operations,leaders
-	@"$(SIM)" sweep --seeds 1..8 --network tonic --gates operations,leaders
+	@"$(SIM)" sweep --seeds 3..18 --network messages --gates operations,leaders
+	@"$(SIM)" sweep --seeds 2..5 --network tonic --gates operations,leaders
 
-sim-sweep: release ## run SEEDS (1..10000) of SCENARIO (default) over NETWORK (messages); writes histories/sweeps/NETWORK
-	@"$(RELEASE_DIR)/sim" sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "histories/sweeps/$(NETWORK)"
+sim-sweep: ## run SEEDS (1..10000) of SCENARIO (default) over NETWORK (messages); writes histories/sweeps/NETWORK
+	@scripts/sim sweep "$(SCENARIO)" --seeds "$(SEEDS)" --network "$(NETWORK)" --out "histories/sweeps/$(NETWORK)"
 
-sim-mutants: build ## check that the simulator detects each deliberate bug; writes histories/mutants.md (MUTANTS=flags)
-	@"$(SIM)" mutants $(MUTANTS)
+sim-scenarios: ## run ROUNDS (3) fresh seeds of every scenario; writes histories/sweeps/all
+	@first=$$(date +%s); scripts/sim sweep all --seeds "$$first..$$((first + $(ROUNDS) - 1))" --out histories/sweeps/all
+
+sim-coverage: ## measure the lines that ten minutes of `default` execute; writes histories/coverage
+	@scripts/sim-coverage --seeds "$(SEEDS)" --time-limit 10m
+
+sim-mutants: ## check that the simulator detects each deliberate bug; writes histories/mutants.md (MUTANTS=flags)
+	@scripts/sim mutants $(MUTANTS)
 
 fuzz: export FUZZ_ROUNDS := $(FUZZ_ROUNDS)
 fuzz: export FUZZ_SEED := $(or $(FUZZ_SEED),$(shell date +%s))

@@ -16,16 +16,12 @@ use kindred_client::{Client, RetryPolicy};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_wire::net::{Net, Tcp};
 use kindred_wire::tls::{Files, Tls};
-use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::failpoints::{self, Replicas};
 use crate::{WAIT_TIMEOUT, eventually, trace};
 
 /// Name of the node that [`Cluster::add`] starts. Every test cluster has a certificate for it.
 pub const EXTRA_NODE: &str = "amsterdam-1";
-
-/// Limits concurrent clusters per test process. Each needs about one core, and starving them only slows the tests.
-static CLUSTER_PERMITS: Semaphore = Semaphore::const_new(2);
 
 /// Retries long enough to outlast restarts and elections.
 const RETRY_POLICY: RetryPolicy = RetryPolicy {
@@ -58,7 +54,6 @@ pub struct Cluster {
     pub net: Arc<dyn Net>,
     options: Options,
     root: tempfile::TempDir,
-    _permit: SemaphorePermit<'static>,
 }
 
 /// A [`NodeProcess`] with the probes that tests need.
@@ -89,7 +84,6 @@ impl Cluster {
 
     /// Like [`Self::start`], and passes each node to `adjust` before it runs.
     pub async fn start_with(options: Options, mut adjust: impl FnMut(&mut Node)) -> anyhow::Result<Self> {
-        let permit = CLUSTER_PERMITS.acquire().await?;
         let root = tempfile::Builder::new().prefix("kindred-test-").tempdir()?;
         make_secrets(root.path())?;
         let net = net_as(root.path(), options, "gateway")?;
@@ -98,7 +92,7 @@ impl Cluster {
         let peers = ports.split_off(3 * REGIONS.len());
         let peer_addresses: Vec<_> =
             names.iter().zip(&peers).map(|(name, port)| (&**name, format!("127.0.0.1:{port}"))).collect();
-        let mut cluster = Self { nodes: Vec::new(), net, options, root, _permit: permit };
+        let mut cluster = Self { nodes: Vec::new(), net, options, root };
         for ((region, node_ports), (name, peer)) in REGIONS.iter().zip(ports.chunks_exact(3)).zip(&peer_addresses) {
             let node = cluster
                 .prepare_node(NodeSpec { name, dir_name: name, region, peer, peers: &peer_addresses }, node_ports)?;

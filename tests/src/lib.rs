@@ -62,12 +62,14 @@ pub async fn eventually<T>(
     mut check: impl AsyncFnMut() -> Result<T, String>,
 ) -> anyhow::Result<T> {
     let deadline = Instant::now() + timeout;
+    let mut last_error = "the check did not return".to_owned();
     loop {
-        let last_error = match timeout_at(deadline, check()).await {
+        // The deadline usually cuts off the last attempt, which says nothing about the cause.
+        match timeout_at(deadline, check()).await {
             Ok(Ok(value)) => return Ok(value),
-            Ok(Err(last_error)) => last_error,
-            Err(_) => "the check did not return".to_owned(),
-        };
+            Ok(Err(error)) => last_error = error,
+            Err(_) => {}
+        }
         if Instant::now() >= deadline {
             bail!("waited {} s for {what}: {last_error}", timeout.as_secs());
         }

@@ -7,7 +7,7 @@ mod model;
 mod protos;
 mod types;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -92,6 +92,37 @@ fn the_server_build_has_no_benchmark_or_test_dependencies() {
     assert_no_problems(
         banned.iter().filter(|name| tree.contains(**name)).map(|name| format!("kindred uses {name}")).collect(),
     );
+}
+
+#[test]
+fn make_demo_compiles_no_crate_with_other_features_than_make_test() {
+    let units = |selection: &str| {
+        let tree = cargo(&format!("tree --offline --prefix none --format {{p}}:{{f}} {selection}"));
+        tree.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect::<BTreeSet<_>>()
+    };
+    let demo = units("--package kindred --package kindred-tests --edges normal,build");
+    assert_no_problems(
+        demo.difference(&units("--workspace")).map(|unit| format!("only in make demo: {unit}")).collect(),
+    );
+}
+
+#[test]
+fn every_changed_file_selects_existing_targets() {
+    let select = |file: &str| {
+        let script = format!("echo '{file}' | scripts/affected -");
+        String::from_utf8(Command::new("bash").args(["-c", &script]).current_dir(root()).output().unwrap().stdout)
+            .unwrap()
+    };
+    assert_eq!(select("crates/core/src/lib.rs"), "tidy crate-core crate-model sim-quick\n");
+    assert_eq!(select("docs/testing.md"), "tidy\n");
+    assert_eq!(select("Cargo.lock"), "test\n");
+    let names: Vec<_> = packages().iter().map(|package| package["name"].as_str().unwrap().to_owned()).collect();
+    for package in packages() {
+        let manifest = Path::new(package["manifest_path"].as_str().unwrap()).strip_prefix(root()).unwrap().to_owned();
+        let targets = select(manifest.to_str().unwrap());
+        let mut crates = targets.split_whitespace().filter_map(|target| target.strip_prefix("crate-"));
+        assert!(targets != "tidy\n" && crates.all(|name| names.contains(&format!("kindred-{name}"))), "{targets}");
+    }
 }
 
 #[test]

@@ -38,7 +38,8 @@ impl SeaweedFs {
         for (service, ports) in SERVICES.iter().zip(ports.chunks(2)) {
             command.args([format!("-{service}.port={}", ports[0]), format!("-{service}.port.grpc={}", ports[1])]);
         }
-        let process = command.current_dir(&directory).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+        // The test runner shows the log only if the test fails.
+        let process = command.current_dir(&directory).stdout(Stdio::null()).spawn().unwrap();
         let server = Self { _process: KillOnDrop(process), ports, _directory: directory };
         let (filer, s3) = (server.address(2), server.address(3));
         wait_for("SeaweedFS to serve S3", async || send_request(&s3, "GET /", "").await).await;
