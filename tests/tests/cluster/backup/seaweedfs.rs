@@ -4,7 +4,8 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 
 use kindred_cli::launcher::free_ports;
-use kindred_tests::http::send_request;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::TcpStream;
 
 use super::Backups;
 use crate::support::{KillOnDrop, temp_dir, wait_for};
@@ -42,11 +43,10 @@ impl SeaweedFs {
         let process = command.current_dir(&directory).stdout(Stdio::null()).spawn().unwrap();
         let server = Self { _process: KillOnDrop(process), ports, _directory: directory };
         let (filer, s3) = (server.address(2), server.address(3));
-        wait_for("SeaweedFS to serve S3", async || send_request(&s3, "GET /", "").await).await;
+        wait_for("SeaweedFS to serve S3", async || status_line(&s3, "GET /").await).await;
         wait_for("SeaweedFS to create the bucket", async || {
-            let (head, _) = send_request(&filer, "POST /buckets/backups/", "content-length: 0\r\n").await?;
-            // An attempt that timed out may have created it.
-            if head.starts_with("HTTP/1.1 201") || head.starts_with("HTTP/1.1 409") { Ok(()) } else { Err(head) }
+            let status = status_line(&filer, "POST /buckets/backups/").await?;
+            if status.starts_with("HTTP/1.1 201") { Ok(()) } else { Err(status) }
         })
         .await;
         server
@@ -74,4 +74,15 @@ impl Drop for SeaweedFs {
             let _ = std::fs::remove_file(format!("/tmp/seaweedfs-{service}-grpc-{}.sock", ports[1]));
         }
     }
+}
+
+/// Does not wait for the end of the response: on a busy machine, SeaweedFS ignores `connection: close`.
+async fn status_line(address: &str, method_and_path: &str) -> Result<String, String> {
+    let exchange = async {
+        let (mut stream, mut line) = (BufReader::new(TcpStream::connect(address).await?), String::new());
+        let request = format!("{method_and_path} HTTP/1.1\r\nhost: {address}\r\ncontent-length: 0\r\n\r\n");
+        stream.write_all(request.as_bytes()).await?;
+        stream.read_line(&mut line).await.map(|_| line)
+    };
+    exchange.await.map_err(|error: std::io::Error| error.to_string())
 }
