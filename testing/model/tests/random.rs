@@ -19,7 +19,7 @@ const REQUIRED: &str = "
     Delete:SetVersionConflict Sweep:Warned Sweep:Ended SetLimit:Done Lock:Locked Lock:CallerNotAllowed Pin:Changed
     RotateDeviceKey:Changed RotateDeviceKey:DeviceKeyAlreadyLinked Connect:Session Connect:ConnectionReplaced
     AccountRecovery::Start:AccountRecovery AccountRecovery::Cancel:AccountRecovery AccountRecovery::Complete:Replaced
-    Handoff::Begin:Done Handoff::Skip:Done Handoff::Fail:Done ReportHandoffs:Done
+    Handoff::Begin:Done Handoff::Skip:Done Handoff::Fail:Done ReportHandoffs:Done Suspend:Suspended Lift:Done
     Move::Activate:Done Move::Release:Done Move::Abort:Done";
 
 #[test]

@@ -1,10 +1,11 @@
-//! What a shard must do besides following the rules: publish each sign-out, and meet its deadlines.
+//! What a shard must do besides following the rules: publish each sign-out and suspension, and meet its deadlines.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::model::EndReason;
-use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::command::{Command, Invocation};
+use kindred_core::state_machine::memory::Memory;
 use kindred_core::state_machine::state::{Change, Key, Record};
 
 use super::abstraction::{self, Access, access};
@@ -32,6 +33,20 @@ impl Conformance {
                 && access(&real.memory, subject) == Access::Write
             {
                 let text = format!("shard {shard} has missed {timeout:?}, which was due by {due_by_ms} ms of its time");
+                return Err(Mismatch { subject: Some(subject.clone()), text });
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if an account is in the middle of a migration.
+    pub fn check_migrations_ended(&self) -> Result<(), Mismatch> {
+        for (subject, shard) in &self.owners {
+            if let Subject::Account(id) = subject
+                && let Some(Record::Account(account)) = self.shards[shard].memory.records.get(&Key::Account(id.clone()))
+                && let Some(outbound) = &account.migration.outbound
+            {
+                let text = format!("shard {shard} has not finished {outbound:?}");
                 return Err(Mismatch { subject: Some(subject.clone()), text });
             }
         }
@@ -75,4 +90,30 @@ pub(super) fn check_feed(mut expected: Vec<SignOut>, log_index: u64, changes: &[
     expected.sort();
     found.sort();
     require_equal("revocation feed", &expected, &found)
+}
+
+/// The last notice that an entry publishes about a session says whether the shard now suspends it. Gateways must hear
+/// of each new suspension, and of each that is lifted while its session may still be live (I23).
+pub(super) fn check_notices(before: &Memory, commands: &[Invocation], changes: &[Change]) -> Result<(), String> {
+    let batches =
+        changes.iter().filter_map(|(_, it)| if let Some(Record::Revoked(batch)) = it { Some(batch) } else { None });
+    let published: BTreeMap<_, _> =
+        batches.flat_map(|batch| &batch.notices).map(|notice| (notice.session, notice.until_ms > 0)).collect();
+    let has_ended = |id: SessionId| {
+        commands.iter().any(|it| matches!(it.command, Command::Lift { session, has_ended: true, .. } if session == id))
+    };
+    for (key, record) in changes.iter().filter(|(key, _)| matches!(key, Key::Suspensions(_))) {
+        let [old, new] = [before.records.get(key), record.as_ref()].map(|record| match record {
+            Some(Record::Suspensions(all)) => all.as_slice(),
+            _ => &[],
+        });
+        let begun = new.iter().filter(|it| old.iter().all(|old| old.session != it.session)).map(|it| (it, true));
+        let gone = old.iter().filter(|it| new.iter().all(|new| new.session != it.session));
+        let lifted = gone.filter(|it| it.unlink.is_some() && !has_ended(it.session)).map(|it| (it, false));
+        for (suspension, is_suspended) in begun.chain(lifted) {
+            let what = format!("notice about the suspension of {}", suspension.session);
+            require_equal(&what, &Some(&is_suspended), &published.get(&suspension.session))?;
+        }
+    }
+    Ok(())
 }

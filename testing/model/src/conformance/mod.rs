@@ -115,6 +115,11 @@ impl Conformance {
         let mut results = inner_ends.map(apply_prefix).collect::<Vec<_>>();
         results.push(apply(&real.memory, entry, at.log_index, region));
 
+        if let Some(Ok(result)) = results.last() {
+            let notices = duties::check_notices(&real.memory, &entry.commands, &result.changes);
+            notices.map_err(|text| Mismatch { subject: None, text }.after(at, &entry.commands))?;
+        }
+
         let (mut start, mut last, mut sign_outs) = (0, None, Vec::new());
         for result in results {
             let result: ApplyResult = result.map_err(|error| Mismatch { subject: None, text: error.to_string() })?;

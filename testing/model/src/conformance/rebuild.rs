@@ -56,7 +56,12 @@ impl Conformance {
                 // A disaster recovery loses a subject that one shard has given up and the next has not received.
                 let has_moved =
                     !source.survivors.is_empty() && allowed.iter().any(|it| it.since.shard != allowed[0].since.shard);
-                let may_be_absent = oldest.is_none() || has_moved || allowed.iter().any(|it| !it.state.exists());
+                // An entry that the survivors have not applied yet may remove a ticket.
+                let is_removed = matches!(subject, Subject::Ticket(_))
+                    && !source.survivors.is_empty()
+                    && self.served(source.survivors, subject).is_empty();
+                let may_be_absent =
+                    oldest.is_none() || has_moved || is_removed || allowed.iter().any(|it| !it.state.exists());
                 return if may_be_absent { Ok(()) } else { Err("no shard serves it".into()) };
             }
             [one] => one.clone(),

@@ -28,6 +28,8 @@ pub struct Cluster {
     pub rng: StdRng,
     /// Whether entries are those of cluster version 2. Half of the runs start before it.
     pub is_compact: bool,
+    /// How often each group of an account's commands is drawn. A run that favours one group gets deep into its rules.
+    pub weights: [u32; 5],
     /// Each kind of result so far, as `command:result`.
     pub results: BTreeSet<String>,
     conformance: Conformance,
@@ -39,8 +41,10 @@ pub struct Cluster {
 
 impl Cluster {
     pub fn new(seed: u64) -> Self {
+        let mut rng = StdRng::seed_from_u64(seed);
         let mut cluster = Self {
-            rng: StdRng::seed_from_u64(seed),
+            weights: [8, 8, 3, 8, 2].map(|weight| weight * [1, 1, 1, 12][rng.random_range(0..4_usize)]),
+            rng,
             is_compact: seed.is_multiple_of(2),
             results: BTreeSet::new(),
             conformance: Conformance::default(),

@@ -1,6 +1,7 @@
 //! Draws commands that fit the cluster's state, and spoils some of them.
 
 use kindred_core::account::account_recovery::AccountRecoveryStep;
+use kindred_core::account::suspension::SignedUnlink;
 use kindred_core::code::MatchNumber;
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::crypto::ticket_keys::TicketKeys;
@@ -15,6 +16,8 @@ use kindred_core::state_machine::command::{Command, Decision, Invocation, Princi
 use kindred_core::state_machine::query::{Answer, Query, answer};
 use kindred_core::state_machine::state::{Key, Record, Shard, View as _};
 use rand::RngExt as _;
+use rand::distr::Distribution as _;
+use rand::distr::weighted::WeightedIndex;
 use rand::seq::IteratorRandom as _;
 
 use super::cluster::{Cluster, DIRECTORY, REGIONS, shard_of};
@@ -30,11 +33,12 @@ impl Cluster {
             14..55 => self.advance_ticket(),
             _ => {
                 let (shard, account) = self.account()?;
-                let (principal, command) = match self.rng.random_range(0..100) {
-                    0..30 => self.sign_out(shard, &account),
-                    30..60 => self.manage(shard, &account),
-                    60..72 => self.account_recovery(shard, &account)?,
-                    _ => self.handoff(shard, &account)?,
+                let (principal, command) = match WeightedIndex::new(self.weights).ok()?.sample(&mut self.rng) {
+                    0 => self.sign_out(shard, &account),
+                    1 => self.manage(shard, &account),
+                    2 => self.account_recovery(shard, &account)?,
+                    3 => self.handoff(shard, &account)?,
+                    _ => return self.suspend(shard, &account),
                 };
                 self.send(shard, principal, command);
                 Some(())
@@ -249,22 +253,24 @@ impl Cluster {
     }
 
     fn handoff(&mut self, shard: ShardId, of: &Account) -> Option<(Principal, Command)> {
-        let (account, companion, now_ms) =
-            (of.id.clone(), self.target(shard, of), Shard::of(self.memory(shard)).ok()?.time_ms);
+        // Staying with one companion lets its handoff get somewhere.
+        let latest = of.live_sessions().last().map(|session| session.id).filter(|_| self.rng.random_bool(0.6));
+        let companion = latest.unwrap_or_else(|| self.target(shard, of));
+        let (account, now_ms) = (of.id.clone(), Shard::of(self.memory(shard)).ok()?.time_ms);
         let attempt = match self.memory(shard).records.get(&Key::Handoff(account.clone(), companion)) {
             Some(Record::Handoff(handoff)) => handoff.attempt,
             _ => 1,
         } + u64::from(self.rarely());
         let step = match self.rng.random_range(0..20) {
             0..7 => HandoffStep::Begin {
-                manifest: Manifest { chunks: self.pick([0, 3, 5, 5]), total_bytes: 9, references: vec![vec![1]] },
+                manifest: Manifest { chunks: self.pick([0, 3, 5, 9]), total_bytes: 9, references: vec![vec![1]] },
                 timeouts: Timeouts {
                     first_heartbeat_ms: self.pick([0, 1_000]),
                     stall_ms: self.pick([0, 2_000]),
                     total_ms: self.pick([0, 9_000]),
                 },
             },
-            7 => HandoffStep::Skip,
+            7 if self.rng.random_bool(0.3) => HandoffStep::Skip,
             8..10 => HandoffStep::Fail { attempt, failure: "no space".into() },
             _ => {
                 let [chunks_sent, chunks_acked] = [7, 6].map(|end| self.rng.random_range(0..end));
@@ -283,6 +289,28 @@ impl Cluster {
             }
         };
         Some((self.caller(shard, of), Command::Handoff { account, companion, step }))
+    }
+
+    /// Stores an unlink in the region that is not the account's home, or reports the home's decision on it.
+    fn suspend(&mut self, home: ShardId, of: &Account) -> Option<()> {
+        let shard = REGIONS.map(shard_of).into_iter().find(|shard| *shard != home)?;
+        let (account, session) = (of.id.clone(), self.target(home, of));
+        let held = match self.memory(shard).records.get(&Key::Suspensions(account.clone())) {
+            Some(Record::Suspensions(all)) => all.iter().find_map(|it| Some((it.session, it.unlink.as_ref()?.request))),
+            _ => None,
+        };
+        if let Some((session, request)) = held.filter(|_| self.rng.random_bool(0.5)) {
+            let has_ended = self.rng.random();
+            self.send(shard, Principal::Cluster, Command::Lift { account, session, request, has_ended });
+        } else {
+            let (signer, auth_epoch, request) =
+                (of.live_sessions().next()?, of.auth_epoch, RequestId(self.rng.random()));
+            let (signer, key, signature) = (signer.id, signer.device_key, Signature([8; 64]));
+            let unlink = SignedUnlink { signer, request, auth_epoch, nonce: Vec::new(), signature };
+            let principal = self.spoil(Principal::Session { session: signer, key, auth_epoch });
+            self.send(shard, principal, Command::Suspend { account, session, key, unlink });
+        }
+        Some(())
     }
 
     fn account(&mut self) -> Option<(ShardId, Account)> {
