@@ -16,7 +16,7 @@ use crate::summary::{OutcomeCounts, PlannedFaultSummary, STORM_OPERATION, Summar
 use crate::workload::checks::log_checks::LogObserver;
 use crate::workload::checks::model;
 use crate::workload::clients::{NodeClients, revocations};
-use crate::workload::operations::forgery;
+use crate::workload::operations::{forgery, single_attempts};
 use crate::workload::plan::{self, ClientFault, Filter, PlannedFault};
 use crate::workload::run_state::RunState;
 use crate::workload::runner::Runner;
@@ -136,7 +136,7 @@ fn run_file_scenario(args: &Args, filter: &Filter, history: Option<&Path>) -> an
     start_cluster_and_clients(&mut world, &run_state, &spec).map_err(|error| anyhow::anyhow!("{error}"))?;
     let mut log_checker = LogObserver::new(&mut world);
     let result = Runner { world: &mut world, run_state: &run_state, observer: &mut log_checker }.run(&spec);
-    let model = log_checker.finish(&mut world, &run_state);
+    let model = log_checker.finish(&mut world, &run_state, result.is_ok());
     run_state.recorder.finish()?;
     let plan = spec.plan.iter().map(summarize).collect();
     let mut summary = check_run(&world, &run_state, &spec);
@@ -191,7 +191,11 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
     let milestones = spec.drills.iter().flat_map(|drill| drill.milestones());
     let milestones = milestones.map(|name| (name.to_owned(), steps(name) as u64));
     let reached = spec.milestones.iter().map(|milestone| (milestone.name().to_owned(), world.reached(*milestone)));
-    let mut checkers = CheckerCounts::of(drills::COUNTED.into_iter().chain([revocations::AWAIT_RULE, forgery::RULE]));
+    let mut checkers = CheckerCounts::of(drills::COUNTED.into_iter().chain([
+        revocations::AWAIT_RULE,
+        forgery::RULE,
+        single_attempts::RULE,
+    ]));
     for more in [report.checkers, world.checker_counts(), run_state.checker_counts()] {
         checkers.merge(&more);
     }

@@ -14,7 +14,7 @@ use rand::seq::IndexedRandom as _;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::clients::Clients;
-use super::operations::{account_migration, forgery, inspection, life_cycle, pins, registration};
+use super::operations::{account_migration, forgery, inspection, life_cycle, pins, registration, single_attempts};
 use super::run_state::Phase;
 use super::spec::WorkloadSpec;
 use crate::clock;
@@ -22,6 +22,7 @@ use crate::clock;
 const RNG_STREAM: u64 = 1_200;
 const LIFE_CYCLE_RNG_STREAM: u64 = 1_290;
 const INSPECTION_RNG_STREAM: u64 = 1_291;
+const SINGLE_ATTEMPT_RNG_STREAM: u64 = 1_292;
 /// The delay between attempts. The regular clients already flood a cluster that is down with retries.
 const BACKOFF: Duration = Duration::from_secs(1);
 /// The reserve works while fewer calls than this have succeeded, in percent. A run is vacuous below 50.
@@ -50,10 +51,11 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let accounts = (0..RESERVE_ACCOUNTS).map(|index| reserve.run(index));
     let migrations = spec.plan.iter().map(|planned| account_migration::reach_failpoint(clients, &driver, planned));
     // Unlike `join!`, the set polls only the tasks that were woken.
-    let tasks: [LocalBoxFuture<'_, ()>; 5] = [
+    let tasks: [LocalBoxFuture<'_, ()>; 6] = [
         Box::pin(run_short_lived(clients, &driver, spec.rng(RNG_STREAM))),
         Box::pin(life_cycle::run(clients, &driver, spec.rng(LIFE_CYCLE_RNG_STREAM))),
         Box::pin(inspection::run(clients, spec.rng(INSPECTION_RNG_STREAM))),
+        Box::pin(single_attempts::run(clients, &driver, spec.rng(SINGLE_ATTEMPT_RNG_STREAM)).map(drop)),
         Box::pin(join_all(accounts).map(drop)),
         Box::pin(join_all(migrations).map(drop)),
     ];

@@ -59,6 +59,9 @@ pub struct RunState {
     checker_counts: Mutex<CheckerCounts>,
     recoveries: AtomicU64,
     budget_resets: AtomicU64,
+    /// How many faults that duplicate requests have begun, and how many have ended.
+    duplications_begun: AtomicU64,
+    duplications_ended: AtomicU64,
     members: watch::Sender<Vec<usize>>,
     node_names: Vec<String>,
     /// What the drill is waiting for.
@@ -113,6 +116,8 @@ impl RunState {
             checker_counts: Mutex::default(),
             recoveries: AtomicU64::new(0),
             budget_resets: AtomicU64::new(0),
+            duplications_begun: AtomicU64::new(0),
+            duplications_ended: AtomicU64::new(0),
             members: watch::Sender::default(),
             node_names: node_names.to_vec(),
             drill_goal: Mutex::new("its clients".to_owned()),
@@ -261,7 +266,10 @@ impl RunState {
     }
 
     pub fn observe(&self, event: &EventKind) {
+        let duplicates = |it: &Injection| matches!(it.fault(), Fault::MessageDuplicate | Fault::RequestReplay);
         let counter = match event {
+            EventKind::Injected(injection) if duplicates(injection) => &self.duplications_begun,
+            EventKind::Healed(injection) if duplicates(injection) => &self.duplications_ended,
             EventKind::Recovered { .. } => &self.recoveries,
             EventKind::Started { .. } | EventKind::Injected(Injection::ClockJump { .. }) => &self.budget_resets,
             _ => return,
@@ -277,6 +285,16 @@ impl RunState {
     /// A number that rises whenever a node may have refilled its budgets at once.
     pub fn budget_resets(&self) -> u64 {
         self.budget_resets.load(Ordering::Relaxed)
+    }
+
+    /// A mark for [`Self::has_duplicated_since`].
+    pub fn duplication(&self) -> u64 {
+        self.duplications_ended.load(Ordering::Relaxed)
+    }
+
+    /// Whether the network may have duplicated a request since the mark was taken.
+    pub fn has_duplicated_since(&self, mark: u64) -> bool {
+        self.duplications_begun.load(Ordering::Relaxed) > mark
     }
 
     /// The history's clock.

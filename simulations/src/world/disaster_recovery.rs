@@ -41,6 +41,7 @@ impl World {
     fn rebuild(&mut self, survivor: usize) -> Result<Recovery, SimError> {
         let (sim_node, sources) = (self.node(survivor)?, self.sources(survivor));
         sources.iter().try_for_each(|node| self.crash(*node))?;
+        sim_node.kill_switch.disarm();
         sim_node.disk().set_free_bytes(None);
         let disks: Vec<_> = sources.iter().map(|node| self.nodes[*node].disk()).collect();
         let engines: Vec<&dyn Engine> = disks.iter().map(|disk| disk.as_ref() as &dyn Engine).collect();

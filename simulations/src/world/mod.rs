@@ -211,6 +211,7 @@ impl World {
         let contact = self.members.iter().copied().find(|other| *other != node).unwrap_or(node);
         let peers = if node < bootstrap_nodes { 0..bootstrap_nodes } else { contact..contact + 1 };
         self.setup.peers = peers.chain(self.survivor).collect();
+        self.observer.on_start(&sim_node);
         let is_restart = self.network.start(&sim_node, &self.setup)?;
         self.restarts += u64::from(is_restart);
         self.checks.repairs.on_start(node);

@@ -1,5 +1,6 @@
 //! One simulated node: the state that outlives its processes, and how a process starts and dies.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -55,8 +56,9 @@ pub(super) struct KillSwitch {
     network: NetworkHandle,
     disk: Mutex<Arc<SimEngine>>,
     death: Mutex<Option<ExitCause>>,
-    /// The armed failpoint and the number of hits to skip.
-    armed: Mutex<Option<(String, u32)>>,
+    /// The armed failpoints, each with the number of hits to skip. They outlive the process, because some are reached
+    /// mostly after a restart.
+    armed: Mutex<BTreeMap<String, u32>>,
 }
 
 impl KillSwitch {
@@ -75,23 +77,23 @@ impl KillSwitch {
     /// Kills the process if this failpoint is armed and has no hits left to skip.
     pub(super) fn hit_failpoint(&self, point: &str, log_index: u64) {
         let mut armed = self.armed.lock();
-        match &mut *armed {
-            Some((name, skip)) if name == point && *skip == 0 => {
-                *armed = None;
+        match armed.get_mut(point).filter(|_| self.death.lock().is_none()) {
+            Some(0) => {
+                armed.remove(point);
                 drop(armed);
                 self.die(ExitCause::Failpoint { point: point.to_owned(), log_index });
             }
-            Some((name, skip)) if name == point => *skip -= 1,
-            _ => {}
+            Some(skip) => *skip -= 1,
+            None => {}
         }
     }
 
     pub(super) fn arm(&self, point: &str, skip: u32) {
-        *self.armed.lock() = Some((point.to_owned(), skip));
+        self.armed.lock().insert(point.to_owned(), skip);
     }
 
     pub(super) fn disarm(&self) {
-        *self.armed.lock() = None;
+        self.armed.lock().clear();
     }
 
     pub(super) fn take_death(&self) -> Option<ExitCause> {
@@ -107,7 +109,7 @@ impl FailpointHook for KillSwitch {
     }
 
     fn is_armed(&self) -> bool {
-        self.armed.lock().is_some()
+        !self.armed.lock().is_empty()
     }
 }
 
@@ -199,7 +201,6 @@ impl SimNode {
         self.up.store(false, Ordering::Relaxed);
         *self.replicas.lock() = Weak::new();
         *self.transfers.lock() = None;
-        self.kill_switch.disarm();
         let _ = self.kill_switch.take_death();
     }
 

@@ -72,11 +72,22 @@ impl WorldObserver {
         observer
     }
 
+    /// Reads each shard's generation from the disk, because a power loss may have undone a snapshot's installation.
+    pub(super) fn on_start(&self, sim_node: &SimNode) {
+        let records = sim_node.disk().scan(Column::Meta, &[], &[0xFF; 64], usize::MAX).unwrap_or_default();
+        let stored = records.iter().filter_map(|(key, value)| {
+            let shard = shard_of_key(key, MetaKey::Applied)?;
+            Some(((sim_node.index, shard.0), decode_position(value)?.0))
+        });
+        let mut state = self.tap_state.lock();
+        state.generations.retain(|(node, _), _| *node != sim_node.index);
+        state.generations.extend(stored);
+    }
+
     pub(super) fn attach(&self, sim_node: &SimNode) {
         let records = sim_node.disk().scan(Column::Meta, &[], &[0xFF; 64], usize::MAX).unwrap_or_default();
         {
             let mut state = self.tap_state.lock();
-            state.generations.retain(|(node, _), _| *node != sim_node.index);
             state.replica_ids.retain(|(node, _), _| *node != sim_node.index);
             records.iter().for_each(|(key, value)| state.note_replica_id(sim_node.index, key, value));
         }
@@ -203,10 +214,10 @@ fn decode_replica_id(record: &Bytes) -> Option<u64> {
     u64::decode(codec::unwrap_record(Kind::Replica, record).ok()?).ok()
 }
 
-/// The shard whose replica id is stored under this key of the meta column, if any.
-fn shard_of_id_key(key: &[u8]) -> Option<ShardId> {
+/// The shard to which this key of the meta column belongs, if it is of this kind.
+fn shard_of_key(key: &[u8], kind: MetaKey) -> Option<ShardId> {
     let shard = ShardId(u32::from_be_bytes(*key.first_chunk()?));
-    (*key == *keys::meta(shard, MetaKey::Replica)).then_some(shard)
+    (*key == *keys::meta(shard, kind)).then_some(shard)
 }
 
 struct Tap {
@@ -246,10 +257,7 @@ impl Observer for Tap {
 
 impl Tap {
     fn meta(&self, state: &mut TapState, key: &[u8], value: &Bytes, batch: &[Write], visible: &dyn Read) {
-        let Some(shard) = key.first_chunk().map(|shard| ShardId(u32::from_be_bytes(*shard))) else { return };
-        if *key != *keys::meta(shard, MetaKey::Applied) {
-            return;
-        }
+        let Some(shard) = shard_of_key(key, MetaKey::Applied) else { return };
         let Some((generation, Some(log_id))) = decode_position(value) else { return };
         let (node, log_index, term) = (self.node, log_id.index, log_id.leader_id.term);
         let before = state.generations.insert((node, shard.0), generation);
@@ -303,14 +311,14 @@ impl Tap {
 
 impl TapState {
     fn note_replica_id(&mut self, node: usize, key: &[u8], value: &Bytes) {
-        if let Some(shard) = shard_of_id_key(key) {
+        if let Some(shard) = shard_of_key(key, MetaKey::Replica) {
             self.replica_ids.extend(decode_replica_id(value).map(|replica| ((node, shard), replica)));
         }
     }
 
     /// Keeps the id, because a power loss may undo the deletion.
     fn note_deletion(&mut self, node: usize, key: &[u8]) {
-        let Some(shard) = shard_of_id_key(key) else { return };
+        let Some(shard) = shard_of_key(key, MetaKey::Replica) else { return };
         let replica = self.replica_ids.get(&(node, shard));
         self.deletions.extend(replica.map(|replica| Deletion { node, shard, replica: *replica }));
     }

@@ -33,12 +33,24 @@ impl LogObserver {
         Self { model: ModelCheck::default(), has_diverged: false, step_us: 0, next_comparison: Some(Duration::ZERO) }
     }
 
-    /// Compares the replicas' final state, and records the stored tickets in the history.
-    pub fn finish(mut self, world: &mut World, run_state: &RunState) -> ModelCheck {
+    /// Checks the replies, and the final state of a run that has reached its end.
+    pub fn finish(mut self, world: &mut World, run_state: &RunState, is_complete: bool) -> ModelCheck {
         self.after_step(world, run_state);
         if self.next_comparison.is_some() {
             self.compare(world, run_state);
         }
+        if is_complete {
+            self.check_final_state(world, run_state);
+        }
+        if !self.has_diverged {
+            let replies = self.model.check_replies(&run_state.recorder.events(), &run_state.take_expectations());
+            replies.into_iter().for_each(|it| run_state.report_violation(it));
+        }
+        self.model
+    }
+
+    /// Also records the stored tickets in the history.
+    fn check_final_state(&mut self, world: &mut World, run_state: &RunState) {
         if let Some(violation) = world.check_directory() {
             run_state.report_violation(violation);
         }
@@ -60,11 +72,9 @@ impl LogObserver {
             }
         }
         if !self.has_diverged {
-            let replies = self.model.check_replies(&run_state.recorder.events(), &run_state.take_expectations());
             let duties = [self.model.check_timeouts().err(), self.model.outboxes.check_drained().err()];
-            replies.into_iter().chain(duties.into_iter().flatten()).for_each(|it| run_state.report_violation(it));
+            duties.into_iter().flatten().for_each(|it| run_state.report_violation(it));
         }
-        self.model
     }
 
     fn check(&mut self, run_state: &RunState, check: impl FnOnce(&mut ModelCheck) -> Result<(), Violation>) {

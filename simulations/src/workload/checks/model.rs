@@ -105,8 +105,9 @@ impl ModelCheck {
         replies::check(events, expectations, &incarnations, &mut self.counts)
     }
 
-    /// Checks that every shard has fired the timeouts that are due (I13).
+    /// Checks that every account migration has ended (I16), and every shard has fired the timeouts that are due (I13).
     pub fn check_timeouts(&mut self) -> Result<(), Violation> {
+        self.conformance.check_migrations_ended().map_err(|it| violation(OVERDUE_RULE, "", &it))?;
         self.logs.keys().try_for_each(|shard| {
             self.counts.judges(OVERDUE_RULE, false);
             let due_by_ms = time_ms(&self.conformance, *shard).saturating_sub(TIMEOUT_DELAY_MS);
@@ -168,6 +169,9 @@ impl ModelCheck {
             _ => None,
         }));
         self.earlier.push((self.recovered_at_us, self.conformance.clone()));
+        // A recovery applies entries that no replica had applied, and a retry gets their replies.
+        self.conformance.restart(survivors, at_us);
+        self.earlier.push((at_us, self.conformance.clone()));
         self.conformance.restart(shards, at_us);
         self.recovered_at_us = at_us;
         let logs =

@@ -1,5 +1,7 @@
-//! Revocation feed subscribers, one per initial node. They disconnect, switch nodes and resume throughout the run.
-//! Their events are recorded in the history and checked there.
+//! Revocation feed subscribers, one per initial node. Their events are recorded in the history and checked there.
+//!
+//! The first keeps its stream for as long as it can, like a real gateway, so that no reconnection hides a stream that
+//! misses revocations. The others disconnect, switch nodes and resume throughout the run.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -72,6 +74,16 @@ pub async fn check_await(clients: &Clients, node: usize, session: SessionId, pos
     }
 }
 
+/// Waits with `Await` for all gateways, which a node that cannot be asked must prevent.
+pub async fn check_await_all(clients: &Clients, node: usize, position: ShardPosition) {
+    let Ok(reply) = clients.client(node).await_applied(position, 0, AWAIT_MS).await else { return };
+    let is_complete = reply.applied == reply.watching && reply.silent_nodes == 0;
+    if clients.run_state.judges(AWAIT_RULE, false) && reply.reached != is_complete {
+        let violation = Violation::new(AWAIT_RULE, format!("Await for all gateways returned {reply:?}"));
+        clients.run_state.report_violation(violation);
+    }
+}
+
 /// Runs all subscribers. Never returns.
 pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let gateway = |gateway| run_subscriber(clients, gateway, spec.rng(RNG_STREAM + gateway as u64));
@@ -83,7 +95,8 @@ async fn run_subscriber(clients: &Clients, gateway: usize, mut rng: StdRng) {
     let mut follower = FeedFollower::new(&clients.run_state.recorder, &actor, clients.client(gateway));
     let mut members = clients.run_state.watch_members();
     loop {
-        let until = Instant::now() + Duration::from_millis(rng.random_range(500..20_000));
+        let for_ms = if gateway == 0 { u32::MAX.into() } else { rng.random_range(500..20_000) };
+        let until = Instant::now() + Duration::from_millis(for_ms);
         loop {
             let event = tokio::select! {
                 biased;

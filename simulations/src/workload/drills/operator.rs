@@ -14,7 +14,7 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use tokio::time::sleep;
 
-use super::{DrillResult, reach};
+use super::{DrillResult, overload, reach};
 use crate::workload::clients::Clients;
 use crate::workload::operations::version_gate::check_gated;
 use crate::workload::run_state::{Phase, Rollout};
@@ -29,6 +29,8 @@ pub(super) const MILESTONES: [&str; 4] = [COMPLETED, HALTED, ROLLED_BACK, UNLINK
 const RNG_STREAM: u64 = 1_500;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const BAKE_MS: u64 = 2_000;
+/// An incident with a lower rate of tickets per second meets a crowd that exceeds it.
+const CROWDED_RATE_MAX: u32 = 8;
 /// Shorter than the built-in lifetime, but long enough for the checker of early expiry.
 const QR_TICKET_TTL_MS: u64 = 160_000;
 
@@ -121,12 +123,16 @@ impl<'a> Operator<'a> {
             false => None,
         };
         let region = if self.rng.random_bool(0.5) { clients.regions[home].as_str() } else { "" };
-        let (rate, request) = (self.rng.random_range(2..40), request_id(&clients.env));
+        let rates = if self.rng.random_bool(0.5) { 2..CROWDED_RATE_MAX } else { CROWDED_RATE_MAX..40 };
+        let (rate, request) = (self.rng.random_range(rates), request_id(&clients.env));
         let open = async |caller: RecordingClient<'_>| caller.open_incident(region, rate, request).await;
         let id = self.call("an incident to open", open).await.map_err(refused)?;
         self.pause(1_000..2_000).await;
         if let Some(account) = &account {
             self.unlink_in_incident(account).await;
+        }
+        if rate < CROWDED_RATE_MAX {
+            overload::exceed_incident_rate(clients, home, rate).await?;
         }
         self.pause(BAKE_MS..3 * BAKE_MS).await;
         let request = request_id(&clients.env);

@@ -76,10 +76,8 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     sleep(Duration::from_millis(rng.random_range(1_000..spec.fault_phase_ms.max(4_000) / 2))).await;
     let members = clients.run_state.members();
     let (node, actor) = (members[rng.random_range(0..members.len())], format!("{STORM_CLIENT_PREFIX}crowd"));
-    let patient = RetryPolicy { attempts: 1, attempt: ATTEMPT_TIMEOUT, ..RetryPolicy::default() };
-    // The listings of an operator are never shed.
-    let client = clients.connect_as_gateway(node).map_err(|error| error.to_string())?.with_retry_policy(patient);
-    let Some(overload) = Overload::prepare(clients, &client, node, &actor).await else { return Ok(()) };
+    let client = patient_client(clients, node)?;
+    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "crowded").await else { return Ok(()) };
     for node in members {
         let slow_disk = Injection::SlowDisk { node, sync_ms_max: SYNC_MS_MAX, for_ms: SLOW_DISKS_MS };
         clients.run_state.send_command(WorldCommand::Inject(slow_disk)).await;
@@ -107,9 +105,32 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     Ok(())
 }
 
+/// Asks a node for more tickets than an open incident allows. The history's checkers require that the throttle
+/// refuses no other call.
+pub(super) async fn exceed_incident_rate(clients: &Clients, node: usize, per_second: u32) -> DrillResult {
+    let (client, actor) = (patient_client(clients, node)?, format!("{STORM_CLIENT_PREFIX}throttled"));
+    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "throttled").await else { return Ok(()) };
+    let calls = |class| if class == Class::NewPairing { 4 * per_second + 20 } else { 3 * per_second };
+    let classes = [Class::Renew, Class::InProgress, Class::NewPairing];
+    join_all(classes.map(|class| overload.send(class, calls(class), Duration::from_millis(500)))).await;
+    Ok(())
+}
+
+/// It has a gateway's role, because the listings of an operator are never shed.
+fn patient_client(clients: &Clients, node: usize) -> DrillResult<Client> {
+    let patient = RetryPolicy { attempts: 1, attempt: ATTEMPT_TIMEOUT, ..RetryPolicy::default() };
+    Ok(clients.connect_as_gateway(node).map_err(|error| error.to_string())?.with_retry_policy(patient))
+}
+
 impl<'a> Overload<'a> {
-    async fn prepare(clients: &'a Clients, client: &'a Client, node: usize, actor: &'a str) -> Option<Self> {
-        let account = TestAccount::register(&clients.driver, "crowded", node % clients.regions.len()).await?;
+    async fn prepare(
+        clients: &'a Clients,
+        client: &'a Client,
+        node: usize,
+        actor: &'a str,
+        account: &str,
+    ) -> Option<Self> {
+        let account = TestAccount::register(&clients.driver, account, node % clients.regions.len()).await?;
         account.link(&account.actor("phone"), &LinkOptions::via(node, node)).await?;
         let (primary, companion) = (account.primary(), account.companions().pop()?);
         let caller = RecordingClient { client, ..clients.recording(node, actor) };

@@ -3,22 +3,24 @@
 
 use std::cell::Cell;
 use std::ops::RangeInclusive;
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use kindred_client::{Client, Error};
 use kindred_core::limits::VOTERS_DEFAULT;
-use kindred_recorder::driver::{Actor, Reply, Route, Timing};
+use kindred_recorder::driver::{Actor, Driver, LinkOptions, Reply, Route, TestAccount, Timing};
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, Survival};
-use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom as _, IteratorRandom as _};
+use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{Instant, sleep};
 
 use crate::faults::Injection;
 use crate::summary::Violation;
 use crate::trace;
 use crate::workload::clients::Clients;
-use crate::workload::operations::registration;
+use crate::workload::operations::{account_migration, registration};
 use crate::workload::plan::TopologyEvent;
 use crate::workload::run_state::{Phase, Rollout, WorldCommand};
 use crate::workload::script::nodes::is_settled;
@@ -35,6 +37,8 @@ const ABORT_WITHIN_MS: u64 = 600;
 const ROLLBACK_CHANCE: f64 = 0.1;
 /// Maximum shard splits per run. Each adds a Raft group to simulate.
 const SPLITS_MAX: usize = 3;
+/// So many that a new shard almost certainly gets one.
+const ACCOUNTS_AFTER_SPLIT: usize = 15;
 /// The cluster sizes that single joins and decommissions stay within.
 const NODES: RangeInclusive<usize> = 5..=9;
 
@@ -84,13 +88,24 @@ impl Operator<'_> {
     /// of placement meet every kind of policy.
     async fn finish(&mut self, kinds: &[TopologyEvent]) {
         if kinds.contains(&TopologyEvent::Split) && self.rng.random_bool(0.5) {
+            self.splits = 0;
             self.move_slots(true).await;
+            Box::pin(join_all((0..ACCOUNTS_AFTER_SPLIT).map(|number| self.end_session(number)))).await;
         }
         if kinds.contains(&TopologyEvent::PolicyChanged) {
             for region in 0..self.clients.regions.len() {
                 self.change_policy(region).await;
             }
         }
+    }
+
+    /// Links and unlinks a companion of a new account.
+    async fn end_session(&self, number: usize) -> Option<()> {
+        let home = number % self.clients.regions.len();
+        let account = TestAccount::register(&self.clients.driver, &format!("late{number}"), home).await?;
+        let actor = account.actor("phone");
+        let session = account.link(&actor, &LinkOptions::via(home, home)).await?.session;
+        account.unlink(&actor, &account.primary(), session, Route::write(home)).await.map(drop)
     }
 
     /// Carries out one topology event. Returns `None` if it is not possible now or does not complete.
@@ -254,8 +269,28 @@ impl Operator<'_> {
 
     async fn move_slots(&mut self, is_split: bool) -> Option<()> {
         let started = self.start_transfer(is_split).await;
+        let (mut rng, driver) = (StdRng::from_rng(&mut self.rng), self.patient_driver());
         // The migration may have started even if no reply arrived.
-        self.wait_for_topology("slot migration is still running", async |now| now.transfer.is_none()).await.and(started)
+        let load =
+            async |is_over: &dyn Fn() -> bool| account_migration::migrate_until(&driver, &mut rng, &is_over).await;
+        self.finish_transfer_under(load).await.and(started)
+    }
+
+    /// Waits for the end of the slot migration, and runs `load` until then or until the faults are healed.
+    async fn finish_transfer_under(&self, load: impl AsyncFnOnce(&dyn Fn() -> bool)) -> Option<()> {
+        let is_done = Cell::new(false);
+        let finish = async {
+            let finished =
+                self.wait_for_topology("slot migration is still running", async |now| now.transfer.is_none()).await;
+            is_done.set(true);
+            finished
+        };
+        let is_over = || is_done.get() || self.clients.run_state.phase() != Phase::Faults;
+        tokio::join!(finish, Box::pin(load(&is_over))).0
+    }
+
+    fn patient_driver(&self) -> Arc<Driver> {
+        self.clients.with_retries(Timing::DEFAULT.deadline, POLL_INTERVAL)
     }
 
     /// Aborts a new transfer while its shard is bootstrapped or, more often, while its slots move.
@@ -302,17 +337,9 @@ impl Operator<'_> {
         let started = self.call(async |client| client.move_slots(from, into, topology.map_epoch).await).await;
         let is_moving = async |now: &GetTopologyReply| now.transfer.is_none_or(|transfer| !transfer.is_founding);
         self.wait_for_topology("the new directory shard has not started", is_moving).await?;
-        let (seed, is_done) = (self.rng.random(), Cell::new(false));
-        let finish = async {
-            let finished =
-                self.wait_for_topology("slot migration is still running", async |now| now.transfer.is_none()).await;
-            is_done.set(true);
-            finished
-        };
-        let driver = self.clients.with_retries(Timing::DEFAULT.deadline, POLL_INTERVAL);
-        let is_over = || is_done.get() || self.clients.run_state.phase() != Phase::Faults;
-        let races = Box::pin(registration::race_until((&driver, self.clients.node_count()), seed, &is_over));
-        tokio::join!(finish, races).0.and(started)
+        let (seed, driver, nodes) = (self.rng.random(), self.patient_driver(), self.clients.node_count());
+        let load = async |is_over: &dyn Fn() -> bool| registration::race_until((&driver, nodes), seed, &is_over).await;
+        self.finish_transfer_under(load).await.and(started)
     }
 
     async fn add_node(&self, node: usize) -> Option<()> {

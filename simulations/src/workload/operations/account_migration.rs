@@ -6,8 +6,8 @@ use std::time::Duration;
 use futures::future::join_all;
 use kindred_client::request_id;
 use kindred_recorder::driver::{Actor, Driver, LinkOptions, Route, TestAccount};
-use rand::RngExt as _;
 use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
 
 use crate::clock;
 use crate::faults::Injection;
@@ -15,6 +15,8 @@ use crate::workload::clients::Clients;
 use crate::workload::clients::account::SimAccount;
 use crate::workload::plan::{Event, PlannedFault};
 use crate::workload::run_state::Phase;
+
+const TRAVELLERS: usize = 3;
 
 /// If the planned fault is a crash at a migration failpoint, migrates a new account out of every region once it is
 /// armed. The regular accounts migrate too rarely to reach the failpoint on that node before it restarts.
@@ -32,6 +34,23 @@ pub async fn reach_failpoint(clients: &Clients, driver: &Arc<Driver>, planned: &
     if clients.run_state.phase() == Phase::Faults {
         Box::pin(join_all((0..driver.regions.len()).map(migrate))).await;
     }
+}
+
+/// Migrates new accounts from region to region, so that a split or merge meets migrations in every step.
+pub async fn migrate_until(driver: &Arc<Driver>, rng: &mut StdRng, is_over: &impl Fn() -> bool) {
+    let travel = async |mut rng: StdRng| {
+        let mut home = rng.random_range(0..driver.regions.len());
+        let account = TestAccount::register(driver, &format!("traveller{:x}", rng.random::<u32>()), home).await?;
+        while !is_over() {
+            let (route, operator) = (Route::write(home), account.actor("operator"));
+            home = (home + 1) % driver.regions.len();
+            let (to, request) = (&driver.regions[home], request_id(&driver.env));
+            driver.retry(&operator, route, async |caller| caller.move_home(&account.account, to, request).await).await;
+            tokio::time::sleep(Duration::from_millis(rng.random_range(300..900))).await;
+        }
+        Some(())
+    };
+    join_all((0..TRAVELLERS).map(|_| travel(StdRng::from_rng(rng)))).await;
 }
 
 impl SimAccount {

@@ -15,7 +15,7 @@ use rand::{RngExt as _, SeedableRng as _};
 use tokio::time::{sleep, timeout};
 
 use crate::summary::Violation;
-use crate::workload::clients::Clients;
+use crate::workload::clients::{Clients, revocations};
 use crate::workload::run_state::Phase;
 use crate::world::ACCOUNT_RECOVERY_WAIT;
 
@@ -62,7 +62,11 @@ impl Life<'_> {
         if let Some(first) = self.account.companions().first().filter(|_| self.rng.random_bool(0.5)) {
             let route = self.route();
             if self.rng.random_bool(0.5) {
-                self.account.unlink(&self.account.actor("phone"), &self.account.primary(), first.session, route).await;
+                let (actor, primary) = (self.account.actor("phone"), self.account.primary());
+                let reply = self.account.unlink(&actor, &primary, first.session, route).await;
+                if let Some(position) = reply.and_then(|reply| reply.position) {
+                    revocations::check_await_all(self.clients, self.node(), position).await;
+                }
             } else {
                 let (target, is_compromised) = ((&first.account, &first.session), self.rng.random_bool(0.5));
                 let request = request_id(&self.driver.env);

@@ -9,5 +9,6 @@ pub mod manage;
 pub mod pins;
 pub mod races;
 pub mod registration;
+pub mod single_attempts;
 pub mod tokens;
 pub mod version_gate;

@@ -72,7 +72,12 @@ pub fn check_refusal(past: &Past<'_>, op: &Op<'_>, refusal: &Refusal) -> Result<
     }
     if let Some(request) = op.op.request().filter(|_| !REFUSALS_OF_AN_ATTEMPT.contains(&refusal.reason.as_str())) {
         let has_succeeded = |it: &Account| stored(it, request).is_some_and(|stored| stored.reply.is_ok());
-        require(!past.any_account(op, When::After, has_succeeded), "the request took effect")?;
+        let is_consistent = match refusal.reason.as_str() {
+            // The shard stores no such refusal, so an attempt from before the incident may still commit.
+            "INCIDENT_FROZEN" => past.any_account(op, When::During, |it| !has_succeeded(it)),
+            _ => !past.any_account(op, When::After, has_succeeded),
+        };
+        require(is_consistent, "the request took effect")?;
     }
     match (refusal.reason.as_str(), op.op) {
         ("ACCOUNT_NOT_FOUND", _) if op.account.is_some() => {

@@ -42,13 +42,12 @@ fn check_delivery(timeline: &Timeline<'_>, subscribers: &BTreeMap<&str, Subscrib
         let began_us = subscriber.waits.first().map_or(0, |(from_us, _)| *from_us);
         for (session, (reported_by, at_us)) in &ends {
             let received_us = subscriber.received.get(session).copied().unwrap_or(u64::MAX);
-            // The delivery of one that ended during a fault is judged too, but not its latency.
-            timeline.judges(NAME, healthy.iter().all(|healthy| !(healthy.from_us..=healthy.until_us).contains(at_us)));
-            let is_missed = healthy.iter().any(|healthy| {
+            let deadline = healthy.iter().find_map(|healthy| {
                 let due_us = healthy.from_us.max(*at_us).max(began_us) + DELIVERED_WITHIN_US;
-                due_us < healthy.until_us && due_us < received_us && subscriber.is_waiting(due_us)
+                (due_us < healthy.until_us && subscriber.is_waiting(due_us)).then_some(due_us)
             });
-            if is_missed {
+            timeline.judges(NAME, deadline.is_none());
+            if deadline.is_some_and(|due_us| due_us < received_us) {
                 let text = format!("{name} did not receive the revocation of session {session} in time");
                 found.push(Violation::new(NAME, session, text, [*reported_by]));
             }
