@@ -32,7 +32,10 @@ pub async fn run(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRng) -> Op
         if result.is_err_and(|error| error.reason() == Some(Reason::ShardUnavailable))
             && run_state.judges(RULE, run_state.has_duplicated_since(duplication))
         {
-            let has_reply = move |state: Option<&State>| matches!(state, Some(State::Account(account)) if account.replies.contains_key(&request));
+            let has_reply = move |state: Option<&State>| match state {
+                Some(State::Account(account)) => account.replies.contains_key(&request),
+                _ => false,
+            };
             run_state.push_expectation(Expectation {
                 span: Span { called_us, done_us: run_state.now_us() },
                 text: format!("the only attempt of SetLimit {request} got SHARD_UNAVAILABLE"),
