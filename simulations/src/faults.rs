@@ -215,7 +215,7 @@ pub enum Injection {
     Crash { node: usize, down_ms: u64 },
     /// Like `Crash`, but the machine closes the process's connections at once, as after SIGKILL.
     CrashAndClose { node: usize, down_ms: u64 },
-    /// Kills the process at a failpoint, after letting it pass `skip` times.
+    /// Kills the process at a failpoint, after letting it pass `skip` times. It stays armed over restarts.
     CrashAtPoint { node: usize, point: String, skip: u32, down_ms: u64 },
     /// Cuts the power. Each machine loses the last `lose_per_mille` of its unsynced writes.
     PowerLoss { nodes: Vec<usize>, lose_per_mille: u32, down_ms: u64 },

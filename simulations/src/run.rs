@@ -13,13 +13,13 @@ use kindred_machine::SimulatedClock;
 use crate::faults::Fault;
 use crate::scenarios::file::Scenario;
 use crate::summary::{OutcomeCounts, PlannedFaultSummary, STORM_OPERATION, Summary, Violation, measures_availability};
-use crate::workload::checks::log_checks::LogObserver;
-use crate::workload::checks::model;
+use crate::workload::checks::log_checks::{self, LogObserver};
+use crate::workload::checks::{model, routing};
 use crate::workload::clients::{NodeClients, revocations};
-use crate::workload::operations::{forgery, single_attempts};
+use crate::workload::operations::{forgery, life_cycle, single_attempts};
 use crate::workload::plan::{self, ClientFault, Filter, PlannedFault};
 use crate::workload::run_state::RunState;
-use crate::workload::runner::Runner;
+use crate::workload::runner::{self, Runner};
 use crate::workload::spec::WorkloadSpec;
 use crate::workload::{self, drills};
 use crate::world::{Network, World};
@@ -194,6 +194,10 @@ fn check_run(world: &World, run_state: &RunState, spec: &WorkloadSpec) -> Summar
     let mut checkers = CheckerCounts::of(drills::COUNTED.into_iter().chain([
         revocations::AWAIT_RULE,
         forgery::RULE,
+        life_cycle::RULE,
+        log_checks::RAFT_LOGS,
+        routing::RULE,
+        runner::MISPLACED,
         single_attempts::RULE,
     ]));
     for more in [report.checkers, world.checker_counts(), run_state.checker_counts()] {

@@ -196,9 +196,10 @@
 //! | `low_disk_leader` | A node led for 8 s while it was low on disk and another voter had room |
 //! | `early_election` | A replica skipped the lease of a leader that had kept its majority for 40 s (I35) |
 //! | `handoff_overdue` | For 12 s of shard time, a handoff is past its deadline, or lacks its timer or account (I13) |
-//! | `timeout_overdue` | At the end, a timeout of an account or ticket has been due for 12 s of shard time (I13) |
+//! | `timeout_overdue` | At the end, a timeout is 12 s of shard time late (I13), or an account still migrates |
 //! | `effect_not_delivered` | An outbox effect was acknowledged but not applied, or is still pending at the end |
-//! | `await_returned_early` | `Await` counted a gateway that did not have the revocation |
+//! | `await_returned_early` | `Await` counted a gateway without the revocation, or missed a node that was down |
+//! | `unavailable_with_effect` | A write that was sent once took effect, although it got SHARD_UNAVAILABLE |
 //! | `forgery_accepted` | A signed call succeeded without the private key of its session |
 //! | `life_cycle` | An account recovery ignored an objection, or a deleted id was registered again (I16, I27) |
 //! | `directory_entry` | At the end, an account has no directory entry, or the wrong shard stores it (I39) |

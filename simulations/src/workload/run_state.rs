@@ -1,5 +1,6 @@
 //! The state that the world and the clients share during a run.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -62,6 +63,8 @@ pub struct RunState {
     /// How many faults that duplicate requests have begun, and how many have ended.
     duplications_begun: AtomicU64,
     duplications_ended: AtomicU64,
+    /// The nodes without a process, each with the time at which it ended.
+    down_since_us: Mutex<BTreeMap<usize, u64>>,
     members: watch::Sender<Vec<usize>>,
     node_names: Vec<String>,
     /// What the drill is waiting for.
@@ -118,6 +121,7 @@ impl RunState {
             budget_resets: AtomicU64::new(0),
             duplications_begun: AtomicU64::new(0),
             duplications_ended: AtomicU64::new(0),
+            down_since_us: Mutex::default(),
             members: watch::Sender::default(),
             node_names: node_names.to_vec(),
             drill_goal: Mutex::new("its clients".to_owned()),
@@ -266,6 +270,13 @@ impl RunState {
     }
 
     pub fn observe(&self, event: &EventKind) {
+        match event {
+            EventKind::Killed { node, .. } | EventKind::Died { node, .. } => {
+                self.down_since_us.lock().insert(*node, self.now_us());
+            }
+            EventKind::Started { node, .. } => _ = self.down_since_us.lock().remove(node),
+            _ => {}
+        }
         let duplicates = |it: &Injection| matches!(it.fault(), Fault::MessageDuplicate | Fault::RequestReplay);
         let counter = match event {
             EventKind::Injected(injection) if duplicates(injection) => &self.duplications_begun,
@@ -285,6 +296,11 @@ impl RunState {
     /// A number that rises whenever a node may have refilled its budgets at once.
     pub fn budget_resets(&self) -> u64 {
         self.budget_resets.load(Ordering::Relaxed)
+    }
+
+    /// Whether a node has had no process from before this time until now.
+    pub fn is_any_node_down_since(&self, at_us: u64) -> bool {
+        self.down_since_us.lock().values().any(|since_us| *since_us < at_us)
     }
 
     /// A mark for [`Self::has_duplicated_since`].

@@ -18,6 +18,7 @@ use crate::summary::Violation;
 use crate::world::{EventKind, World};
 use crate::{SimError, trace};
 
+pub const MISPLACED: &str = "misplaced";
 /// Simulated time after healing in which clients must resolve their pending requests.
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(240);
 /// Simulated time after clients stop writing in which the replicas of each shard must become equal.
@@ -188,7 +189,7 @@ impl Runner<'_> {
             }
             if self.world.elapsed() > began + CONVERGENCE_TIMEOUT {
                 let (rule, problem) = match (self.unready(), self.misplaced()) {
-                    (None, Some(problem)) => ("misplaced", problem),
+                    (None, Some(problem)) => (MISPLACED, problem),
                     (problem, _) => ("convergence", problem.unwrap_or_else(|| "replicas still differ".into())),
                 };
                 let text = format!("{problem} {} s after healing", CONVERGENCE_TIMEOUT.as_secs());
@@ -197,6 +198,7 @@ impl Runner<'_> {
             }
             self.step()?;
         }
+        self.run_state.judges(MISPLACED, false);
         self.run_state.record_step("world", "converged", self.world.elapsed() - began);
         Ok(())
     }

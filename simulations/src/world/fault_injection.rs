@@ -254,7 +254,7 @@ impl World {
                 self.restart_after(*node, *down_ms);
             }
             Injection::CrashAtPoint { node, point, skip, down_ms } => {
-                self.down_ms.insert(*node, *down_ms);
+                self.down_ms_at_point.insert((*node, point.clone()), *down_ms);
                 self.node(*node)?.kill_switch.arm(point, *skip);
             }
             Injection::PowerLoss { nodes, lose_per_mille, down_ms } => {

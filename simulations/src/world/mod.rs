@@ -89,8 +89,10 @@ pub struct World {
     survivor: Option<usize>,
     /// Ids of the replicas with corrupt records, which they may not have read yet.
     corrupt_replicas: BTreeMap<(usize, ShardId), u64>,
-    /// Per node, the downtime after a pending fault, such as a failpoint crash, kills it.
+    /// Per node, the downtime after a pending fault, such as a torn write, kills it.
     down_ms: BTreeMap<usize, u64>,
+    /// The downtime after a crash at each armed failpoint, by node and failpoint.
+    down_ms_at_point: BTreeMap<(usize, String), u64>,
     /// Copies of disks that wait to be restored, by node.
     disk_copies: BTreeMap<usize, silent_faults::DiskCopy>,
     upgrade: upgrades::Upgrade,
@@ -141,6 +143,7 @@ impl World {
             survivor: None,
             corrupt_replicas: BTreeMap::new(),
             down_ms: BTreeMap::new(),
+            down_ms_at_point: BTreeMap::new(),
             disk_copies: BTreeMap::new(),
             upgrade: upgrades::Upgrade::default(),
             observer,
@@ -410,6 +413,7 @@ impl World {
                 match &death {
                     ExitCause::Failpoint { point, .. } => {
                         self.fault_counts.add(Fault::CrashAtPoint);
+                        self.down_ms.extend(self.down_ms_at_point.remove(&(node, point.clone())).map(|ms| (node, ms)));
                         *self.failpoint_crashes.entry(point.clone()).or_default() += 1;
                     }
                     ExitCause::Storage(_) => self.fault_counts.add(Fault::SyncError),

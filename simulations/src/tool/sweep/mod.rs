@@ -73,8 +73,8 @@ pub struct Args {
     /// Coverage that the sweep must reach: `faults` (every kind fired), `points` (a crash at every failpoint),
     /// `operations` (half succeeded), `leaders` (a leader changed), `snapshots` (one was installed),
     /// `milestones` (a drill reached each), `reach` (every RPC and log command succeeded), `checkers` (each judged a
-    /// case), or `none` [default: all for `default`, the first six if the seed generates the faults, none for a
-    /// scripted or Rust scenario, otherwise operations].
+    /// case), or `none` [default: all for `default` over messages, the first six if the seed generates the faults,
+    /// none for a scripted or Rust scenario, otherwise operations].
     #[arg(long, value_name = "LIST", value_delimiter = ',')]
     gates: Option<Vec<String>>,
     /// Activate a deliberate bug (see `sim mutants --list`); needs a build with `--cfg kindred_mutants`.

@@ -12,7 +12,7 @@ use crate::summary::Violation;
 use crate::workload::clients::Clients;
 use crate::workload::clients::account::SimAccount;
 
-const RULE: &str = "node_not_serving";
+pub const RULE: &str = "node_not_serving";
 /// Simulated time for a node's first definite verdict. A split or a leadership transfer may be in progress.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
@@ -23,7 +23,7 @@ pub async fn check_every_node(clients: &Clients) {
     let check_node = async |node: usize| {
         for sim_account in &sim_accounts {
             for level in [Level::Local, Level::Linearizable] {
-                if !is_answered(sim_account, node, level).await {
+                if clients.run_state.judges(RULE, false) && !is_answered(sim_account, node, level).await {
                     let (name, seconds) = (clients.run_state.node_name(node), ANSWER_TIMEOUT.as_secs());
                     let text = format!("{name} gives no verdict at level {level:?} within {seconds} s after healing");
                     let account = Some(sim_account.account.to_string());

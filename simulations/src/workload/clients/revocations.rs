@@ -76,11 +76,16 @@ pub async fn check_await(clients: &Clients, node: usize, session: SessionId, pos
 
 /// Waits with `Await` for all gateways, which a node that cannot be asked must prevent.
 pub async fn check_await_all(clients: &Clients, node: usize, position: ShardPosition) {
+    let (run_state, called_us) = (&clients.run_state, clients.run_state.now_us());
     let Ok(reply) = clients.client(node).await_applied(position, 0, AWAIT_MS).await else { return };
+    // In other clusters, a node that is down may not be a member yet, or no longer.
+    let has_only_founders = run_state.members() == [0, 1, 2] && run_state.recoveries() == 0;
+    let is_blind = has_only_founders && run_state.is_any_node_down_since(called_us) && reply.silent_nodes == 0;
     let is_complete = reply.applied == reply.watching && reply.silent_nodes == 0;
-    if clients.run_state.judges(AWAIT_RULE, false) && reply.reached != is_complete {
-        let violation = Violation::new(AWAIT_RULE, format!("Await for all gateways returned {reply:?}"));
-        clients.run_state.report_violation(violation);
+    if run_state.judges(AWAIT_RULE, false) && (is_blind || reply.reached != is_complete) {
+        let circumstance = if is_blind { " while a node was down" } else { "" };
+        let text = format!("Await for all gateways returned {reply:?}{circumstance}");
+        run_state.report_violation(Violation::new(AWAIT_RULE, text));
     }
 }
 

@@ -1,9 +1,11 @@
 //! Spends one budget at one node, and checks that exactly the requests that succeeded were charged, each once (I17).
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use kindred_check::STORM_CLIENT_PREFIX;
-use kindred_client::{Error, request_id};
+use kindred_client::{Device, Error, request_id};
+use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::RequestId;
 use kindred_core::model::Requester;
 use kindred_recorder::driver::{NodeSelector as _, TestAccount, device_info};
@@ -68,9 +70,10 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
         let pause = Duration::from_millis(rng.random_range(1_000..6_000));
         let is_last = timeout(pause, clients.run_state.wait(Phase::Heal)).await.is_ok();
         let node = rng.random_range(0..clients.node_count());
-        match rng.random_bool(0.4) {
-            true => spend_scans(clients, spec.admission.account_per_minute, (node, round), &mut rng).await?,
-            false => spend_tickets(clients, spec.admission.device_per_minute, node, &mut rng).await?,
+        match rng.random_range(0..10) {
+            0..4 => spend_scans(clients, spec.admission.account_per_minute, (node, round), &mut rng).await?,
+            4..6 => spend_address(clients, spec.admission.address_per_minute, (node, round), &mut rng).await?,
+            _ => spend_tickets(clients, spec.admission.device_per_minute, node, &mut rng).await?,
         }
         if is_last {
             break;
@@ -84,6 +87,23 @@ async fn spend_tickets(clients: &Clients, per_minute: u32, node: usize, rng: &mu
     let requester = Requester { device: device_info("web", "spender"), location: "somewhere".into() };
     let open = async |caller: RecordingClient<'_>, request| caller.open(&device, &requester, request).await.map(drop);
     Budget { clients, scope: "device", per_minute, node }.spend(open, rng).await
+}
+
+/// Each request is from another device.
+async fn spend_address(
+    clients: &Clients,
+    per_minute: u32,
+    (node, round): (usize, u32),
+    rng: &mut StdRng,
+) -> DrillResult {
+    let relays = clients.connect_from(Ipv4Addr::new(198, 18, round as u8, 1)).map_err(|error| error.to_string())?;
+    let (client, cluster) = (&relays[clients.run_state.select(node)], clients.device().cluster());
+    let requester = Requester { device: device_info("web", "spender"), location: "somewhere".into() };
+    let open = async |caller: RecordingClient<'_>, request: RequestId| {
+        let device = Device::new(&sha256(&[&request.0]).0, cluster);
+        RecordingClient { client, ..caller }.open(&device, &requester, request).await.map(drop)
+    };
+    Budget { clients, scope: "address", per_minute, node }.spend(open, rng).await
 }
 
 async fn spend_scans(clients: &Clients, per_minute: u32, (node, round): (usize, u32), rng: &mut StdRng) -> DrillResult {

@@ -24,7 +24,8 @@ const COMPLETED: &str = "rollout_completed";
 const HALTED: &str = "rollout_halted";
 const ROLLED_BACK: &str = "operator_rollback";
 const UNLINKED: &str = "unlinked_in_incident";
-pub(super) const MILESTONES: [&str; 4] = [COMPLETED, HALTED, ROLLED_BACK, UNLINKED];
+const THROTTLED: &str = "throttled_in_incident";
+pub(super) const MILESTONES: [&str; 5] = [COMPLETED, HALTED, ROLLED_BACK, UNLINKED, THROTTLED];
 
 const RNG_STREAM: u64 = 1_500;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -131,8 +132,8 @@ impl<'a> Operator<'a> {
         if let Some(account) = &account {
             self.unlink_in_incident(account).await;
         }
-        if rate < CROWDED_RATE_MAX {
-            overload::exceed_incident_rate(clients, home, rate).await?;
+        if rate < CROWDED_RATE_MAX && overload::exceed_incident_rate(clients, home, rate).await? {
+            reach(clients, THROTTLED);
         }
         self.pause(BAKE_MS..3 * BAKE_MS).await;
         let request = request_id(&clients.env);

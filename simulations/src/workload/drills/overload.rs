@@ -60,6 +60,8 @@ struct Shares {
     class: Class,
     served: f64,
     shed: f64,
+    /// Refused by an incident's throttle.
+    throttled: f64,
 }
 
 /// An account and a ticket in the node's own region.
@@ -106,14 +108,14 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
 }
 
 /// Asks a node for more tickets than an open incident allows. The history's checkers require that the throttle
-/// refuses no other call.
-pub(super) async fn exceed_incident_rate(clients: &Clients, node: usize, per_second: u32) -> DrillResult {
+/// refuses no other call. Returns whether it refused a ticket.
+pub(super) async fn exceed_incident_rate(clients: &Clients, node: usize, per_second: u32) -> DrillResult<bool> {
     let (client, actor) = (patient_client(clients, node)?, format!("{STORM_CLIENT_PREFIX}throttled"));
-    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "throttled").await else { return Ok(()) };
+    let Some(overload) = Overload::prepare(clients, &client, node, &actor, "throttled").await else { return Ok(false) };
     let calls = |class| if class == Class::NewPairing { 4 * per_second + 20 } else { 3 * per_second };
     let classes = [Class::Renew, Class::InProgress, Class::NewPairing];
-    join_all(classes.map(|class| overload.send(class, calls(class), Duration::from_millis(500)))).await;
-    Ok(())
+    let all = join_all(classes.map(|class| overload.send(class, calls(class), Duration::from_millis(500)))).await;
+    Ok(all.iter().any(|shares| shares.throttled > 0.0))
 }
 
 /// It has a gateway's role, because the listings of an operator are never shed.
@@ -146,15 +148,13 @@ impl<'a> Overload<'a> {
             Box::pin(self.call(class)).await
         }));
         let results = results.await;
-        let is_shed =
-            |error: &Error| throttle(error).is_some_and(|it| matches!(it.scope.as_deref(), Some("shard" | "node")));
         let share = |count: usize| count as f64 / f64::from(calls);
+        let refused_by = |scopes: &[&str]| {
+            let found = results.iter().filter_map(|result| throttle(result.as_ref().err()?)?.scope);
+            share(found.filter(|scope| scopes.contains(&scope.as_str())).count())
+        };
         let served = share(results.iter().filter(|result| result.is_ok()).count());
-        Shares {
-            class,
-            served,
-            shed: share(results.iter().filter(|result| result.as_ref().is_err_and(is_shed)).count()),
-        }
+        Shares { class, served, shed: refused_by(&["shard", "node"]), throttled: refused_by(&["incident"]) }
     }
 
     /// Every unlink and cancellation is a write, also after the first has succeeded.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use kindred_client::{Client, Error};
+use kindred_client::{Client, Error, request_id};
 use kindred_core::limits::VOTERS_DEFAULT;
 use kindred_recorder::driver::{Actor, Driver, LinkOptions, Reply, Route, TestAccount, Timing};
 use kindred_wire::pb::admin::v1::{GetTopologyReply, NodeState, Survival};
@@ -35,9 +35,9 @@ const ABORT_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const ABORT_WITHIN_MS: u64 = 600;
 /// How likely a node is rolled back after its upgrade.
 const ROLLBACK_CHANCE: f64 = 0.1;
-/// Maximum shard splits per run. Each adds a Raft group to simulate.
+/// Maximum shard splits in the fault phase. Each adds a Raft group to simulate.
 const SPLITS_MAX: usize = 3;
-/// So many that a new shard almost certainly gets one.
+/// Accounts that end a session after the last split. The new shard gets a sixth of them on average.
 const ACCOUNTS_AFTER_SPLIT: usize = 15;
 /// The cluster sizes that single joins and decommissions stay within.
 const NODES: RangeInclusive<usize> = 5..=9;
@@ -88,6 +88,7 @@ impl Operator<'_> {
     /// of placement meet every kind of policy.
     async fn finish(&mut self, kinds: &[TopologyEvent]) {
         if kinds.contains(&TopologyEvent::Split) && self.rng.random_bool(0.5) {
+            // The limit is for the fault phase.
             self.splits = 0;
             self.move_slots(true).await;
             Box::pin(join_all((0..ACCOUNTS_AFTER_SPLIT).map(|number| self.end_session(number)))).await;
@@ -102,7 +103,9 @@ impl Operator<'_> {
     /// Links and unlinks a companion of a new account.
     async fn end_session(&self, number: usize) -> Option<()> {
         let home = number % self.clients.regions.len();
-        let account = TestAccount::register(&self.clients.driver, &format!("late{number}"), home).await?;
+        let account =
+            TestAccount::register(&self.clients.driver, &format!("late{}", request_id(&self.clients.env)), home)
+                .await?;
         let actor = account.actor("phone");
         let session = account.link(&actor, &LinkOptions::via(home, home)).await?.session;
         account.unlink(&actor, &account.primary(), session, Route::write(home)).await.map(drop)

@@ -19,7 +19,7 @@ use crate::workload::clients::{Clients, revocations};
 use crate::workload::run_state::Phase;
 use crate::world::ACCOUNT_RECOVERY_WAIT;
 
-const RULE: &str = "life_cycle";
+pub const RULE: &str = "life_cycle";
 /// Accounts that live at the same time.
 const CONCURRENT_LIVES: u32 = 2;
 const POLL_INTERVAL: Duration = Duration::from_secs(2);
@@ -215,7 +215,7 @@ impl Life<'_> {
     }
 
     fn expect(&self, holds: bool, otherwise: &str) {
-        if !holds {
+        if self.clients.run_state.judges(RULE, false) && !holds {
             let account = Some(self.account.account.to_string());
             self.clients.run_state.report_violation(Violation { account, ..Violation::new(RULE, otherwise) });
         }

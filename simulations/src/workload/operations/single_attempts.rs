@@ -40,6 +40,7 @@ pub async fn run(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRng) -> Op
                 span: Span { called_us, done_us: run_state.now_us() },
                 text: format!("the only attempt of SetLimit {request} got SHARD_UNAVAILABLE"),
                 claim: Claim::Never {
+                    rule: RULE,
                     subject: Subject::Account(primary.account.clone()),
                     is_match: Box::new(has_reply),
                 },

@@ -64,6 +64,7 @@ impl Versions {
 
 impl World {
     pub(super) fn check_cluster_version(&mut self) {
+        self.judges("cluster_version", false);
         self.check_log_format();
         let (version, place) = self.highest_version();
         for node in self.members() {

@@ -11,7 +11,7 @@ impl World {
     /// Runs after each step, because a membership change soon afterwards would hide an early deletion.
     pub(super) fn check_deletions(&mut self) {
         for Deletion { node, shard, replica } in self.observer.take_deletions() {
-            if self.checks.failures.is_damaged(replica) || self.is_removed(shard) {
+            if !self.judges("member_deleted", self.checks.failures.is_damaged(replica) || self.is_removed(shard)) {
                 continue;
             }
             self.read_all_versions();

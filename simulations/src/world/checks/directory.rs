@@ -6,15 +6,21 @@ use kindred_core::id::ShardId;
 use kindred_core::state_machine::state::Key;
 use kindred_store::keys;
 
-use crate::summary::Violation;
 use crate::world::World;
 use crate::world::final_state::state;
 
-const RULE: &str = "directory_entry";
+pub(super) const RULE: &str = "directory_entry";
 
 impl World {
-    /// Judges the most advanced intact replica of each shard. An unfinished slot migration leaves copies in two.
-    pub fn check_directory(&self) -> Option<Violation> {
+    pub fn check_directory(&mut self) {
+        let problems = self.directory_problems();
+        self.judges(RULE, problems.is_none());
+        problems.into_iter().flatten().for_each(|text| self.report(RULE, text));
+    }
+
+    /// Judges the most advanced intact replica of each shard, and gives `None` if a shard has none. An unfinished slot
+    /// migration leaves copies in two.
+    fn directory_problems(&self) -> Option<Vec<String>> {
         let mut replicas = self.replica_states();
         replicas.retain(|replica| !self.is_corrupt(replica.node, replica.shard));
         replicas.sort_by_key(|replica| replica.log_index);
@@ -27,14 +33,14 @@ impl World {
                     Key::Directory(id) if self.map.directory(&id) == Some(shard) => _ = entries.insert(id),
                     Key::Directory(id) if self.map.transfer.is_none() && self.map.leftovers.is_empty() => {
                         let text = format!("shard {shard} stores the directory entry of {id} without owning its slot");
-                        return Some(Violation::new(RULE, text));
+                        return Some(vec![text]);
                     }
                     Key::Account(id) | Key::Deleted(id) => _ = accounts.insert(id),
                     _ => {}
                 }
             }
         }
-        let id = accounts.difference(&entries).next()?;
-        Some(Violation::new(RULE, format!("account {id} has no entry in the shard that owns its directory slot")))
+        let missing = accounts.difference(&entries);
+        Some(missing.map(|id| format!("account {id} has no entry in the shard that owns its directory slot")).collect())
     }
 }

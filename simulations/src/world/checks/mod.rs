@@ -26,14 +26,17 @@ use crate::world::World;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The rules that a fault can excuse, and whose cases are therefore counted.
-const COUNTED: [&str; 11] = [
+/// The rules whose cases are counted.
+const COUNTED: [&str; 14] = [
     assignment_changes::RULE,
     "assignments_unstable",
+    "cluster_version",
+    directory::RULE,
     "divergence_undetected",
     "early_election",
     "handoff_overdue",
     "low_disk_leader",
+    "member_deleted",
     "older_copy_serves",
     "slot_leftovers",
     "too_many_moves",

@@ -47,7 +47,7 @@
 //! | [`admission::retry_hints`] | a refusal has a delay and a scope (I17) | `refusal_without_hint` |
 //!
 //! [`crate::raft`] checks replica state instead of histories. A rule of accounts or tickets has a checker here only if
-//! the tests with real processes exercise it, because the simulator compares every reply with the reference model.
+//! the tests with real processes exercise it or if it bounds time, because the simulator has the reference model.
 
 pub mod account;
 pub mod admission;

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kindred_core::account::suspension::Suspension;
 use kindred_core::id::{AccountId, SessionId, ShardId};
 use kindred_core::model::EndReason;
 use kindred_core::state_machine::command::{Command, Invocation};
@@ -41,13 +42,16 @@ impl Conformance {
 
     /// Fails if an account is in the middle of a migration.
     pub fn check_migrations_ended(&self) -> Result<(), Mismatch> {
-        for (subject, shard) in &self.owners {
-            if let Subject::Account(id) = subject
-                && let Some(Record::Account(account)) = self.shards[shard].memory.records.get(&Key::Account(id.clone()))
-                && let Some(outbound) = &account.migration.outbound
-            {
-                let text = format!("shard {shard} has not finished {outbound:?}");
-                return Err(Mismatch { subject: Some(subject.clone()), text });
+        for (shard, real) in &self.shards {
+            for record in real.memory.records.values() {
+                let Record::Account(account) = record else { continue };
+                let subject = Subject::Account(account.id.clone());
+                if matches!(access(&real.memory, &subject), Access::Read | Access::Fenced)
+                    && let Some(outbound) = &account.migration.outbound
+                {
+                    let text = format!("shard {shard} has not finished {outbound:?}");
+                    return Err(Mismatch { subject: Some(subject), text });
+                }
             }
         }
         Ok(())
@@ -93,7 +97,7 @@ pub(super) fn check_feed(mut expected: Vec<SignOut>, log_index: u64, changes: &[
 }
 
 /// The last notice that an entry publishes about a session says whether the shard now suspends it. Gateways must hear
-/// of each new suspension, and of each that is lifted while its session may still be live (I23).
+/// of each suspension that begins or is renewed, and of each that is lifted while its session may be live (I23).
 pub(super) fn check_notices(before: &Memory, commands: &[Invocation], changes: &[Change]) -> Result<(), String> {
     let batches =
         changes.iter().filter_map(|(_, it)| if let Some(Record::Revoked(batch)) = it { Some(batch) } else { None });
@@ -107,7 +111,11 @@ pub(super) fn check_notices(before: &Memory, commands: &[Invocation], changes: &
             Some(Record::Suspensions(all)) => all.as_slice(),
             _ => &[],
         });
-        let begun = new.iter().filter(|it| old.iter().all(|old| old.session != it.session)).map(|it| (it, true));
+        let is_announced = |it: &&Suspension| match old.iter().find(|old| old.session == it.session) {
+            Some(old) => (it.unlink.is_some() && it.due_ms != old.due_ms) || published.contains_key(&it.session),
+            None => true,
+        };
+        let begun = new.iter().filter(is_announced).map(|it| (it, true));
         let gone = old.iter().filter(|it| new.iter().all(|new| new.session != it.session));
         let lifted = gone.filter(|it| it.unlink.is_some() && !has_ended(it.session)).map(|it| (it, false));
         for (suspension, is_suspended) in begun.chain(lifted) {

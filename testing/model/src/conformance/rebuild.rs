@@ -10,7 +10,7 @@ use super::abstraction::{self, Access, State, access};
 use super::difference::require_equal;
 use super::times::{Kind, Times as _};
 use super::{Conformance, Mismatch, Position, RealShard, Version};
-use crate::spec::{Account, Status, Subject};
+use crate::spec::{Account, Pairing, Status, Subject, Timeout};
 
 type Shards = BTreeMap<ShardId, RealShard>;
 
@@ -56,10 +56,7 @@ impl Conformance {
                 // A disaster recovery loses a subject that one shard has given up and the next has not received.
                 let has_moved =
                     !source.survivors.is_empty() && allowed.iter().any(|it| it.since.shard != allowed[0].since.shard);
-                // An entry that the survivors have not applied yet may remove a ticket.
-                let is_removed = matches!(subject, Subject::Ticket(_))
-                    && !source.survivors.is_empty()
-                    && self.served(source.survivors, subject).is_empty();
+                let is_removed = self.is_removed_by_survivors(source.survivors, subject);
                 let may_be_absent =
                     oldest.is_none() || has_moved || is_removed || allowed.iter().any(|it| !it.state.exists());
                 return if may_be_absent { Ok(()) } else { Err("no shard serves it".into()) };
@@ -85,6 +82,17 @@ impl Conformance {
             }
         }
         Err(format!("it is in no state that it may be in; of the latest, {}", first_difference.unwrap_or_default()))
+    }
+
+    /// Whether it is a ticket that a surviving log has removed on time, with an entry that no replica had applied.
+    fn is_removed_by_survivors(&self, survivors: &Shards, subject: &Subject) -> bool {
+        let (Subject::Ticket(id), Some(real)) = (subject, self.owners.get(subject).and_then(|it| survivors.get(it)))
+        else {
+            return false;
+        };
+        let now_ms = abstraction::shard(real).clock.now_ms;
+        let is_due = |pairing: &Pairing| pairing.due(now_ms).iter().any(|it| matches!(it, Timeout::TicketIsRemoved));
+        self.model.pairings.get(id).is_some_and(is_due) && self.served(survivors, subject).is_empty()
     }
 
     /// The directory must lead to every account, and reserve the id of a deleted one.

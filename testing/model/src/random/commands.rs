@@ -294,7 +294,9 @@ impl Cluster {
     /// Stores an unlink in the region that is not the account's home, or reports the home's decision on it.
     fn suspend(&mut self, home: ShardId, of: &Account) -> Option<()> {
         let shard = REGIONS.map(shard_of).into_iter().find(|shard| *shard != home)?;
-        let (account, session) = (of.id.clone(), self.target(home, of));
+        // Notices name no account, and imported accounts share their session ids.
+        let digest = sha256(&[of.id.as_bytes(), &self.target(home, of).0]);
+        let (account, session) = (of.id.clone(), SessionId::from_slice(&digest.0[..16])?);
         let held = match self.memory(shard).records.get(&Key::Suspensions(account.clone())) {
             Some(Record::Suspensions(all)) => all.iter().find_map(|it| Some((it.session, it.unlink.as_ref()?.request))),
             _ => None,

@@ -46,7 +46,8 @@ impl SeaweedFs {
         wait_for("SeaweedFS to serve S3", async || status_line(&s3, "GET /").await).await;
         wait_for("SeaweedFS to create the bucket", async || {
             let status = status_line(&filer, "POST /buckets/backups/").await?;
-            if status.starts_with("HTTP/1.1 201") { Ok(()) } else { Err(status) }
+            // An attempt whose connection broke may have created it.
+            if status.starts_with("HTTP/1.1 201") || status.starts_with("HTTP/1.1 409") { Ok(()) } else { Err(status) }
         })
         .await;
         server

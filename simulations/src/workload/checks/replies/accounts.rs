@@ -63,7 +63,7 @@ pub fn check_answer(past: &Past<'_>, op: &Op<'_>, answer: &Answer) -> Result<(),
     }
 }
 
-pub fn check_refusal(past: &Past<'_>, op: &Op<'_>, refusal: &Refusal) -> Result<(), String> {
+pub fn check_refusal(past: &Past<'_>, op: &Op<'_>, refusal: &Refusal, has_rival: bool) -> Result<(), String> {
     let had = |is_match: &dyn Fn(&Account) -> bool, otherwise| {
         require(past.any_account(op, When::Before, is_match), otherwise)
     };
@@ -72,10 +72,9 @@ pub fn check_refusal(past: &Past<'_>, op: &Op<'_>, refusal: &Refusal) -> Result<
     }
     if let Some(request) = op.op.request().filter(|_| !REFUSALS_OF_AN_ATTEMPT.contains(&refusal.reason.as_str())) {
         let has_succeeded = |it: &Account| stored(it, request).is_some_and(|stored| stored.reply.is_ok());
-        let is_consistent = match refusal.reason.as_str() {
-            // The shard stores no such refusal, so an attempt from before the incident may still commit.
-            "INCIDENT_FROZEN" => past.any_account(op, When::During, |it| !has_succeeded(it)),
-            _ => !past.any_account(op, When::After, has_succeeded),
+        let is_consistent = match has_rival {
+            true => past.any_account(op, When::During, |it| !has_succeeded(it)),
+            false => !past.any_account(op, When::After, has_succeeded),
         };
         require(is_consistent, "the request took effect")?;
     }

@@ -23,8 +23,8 @@ pub struct Expectation {
 pub enum Claim {
     /// The reply is right for a state of the subject. `None` stands for a subject that does not exist.
     State { subject: Subject, when: When, is_match: Box<StateTest> },
-    /// The subject has no such state from the call on.
-    Never { subject: Subject, is_match: Box<StateTest> },
+    /// The subject has no such state from the call on. The workload counts the cases of `rule`.
+    Never { rule: &'static str, subject: Subject, is_match: Box<StateTest> },
     /// The reply has each selected account that existed throughout the call, once, and no other id twice.
     Listing(Listing),
 }
@@ -47,14 +47,21 @@ impl Expectation {
                 let is_met = past.states(subject, self.span, *when).into_iter().any(is_match);
                 (!is_met).then(|| format!("{subject:?} had no such state at the time"))
             }
-            Claim::Never { subject, is_match } => {
+            Claim::Never { subject, is_match, .. } => {
                 let is_broken = past.states(subject, self.span, When::After).into_iter().any(is_match);
                 is_broken.then(|| format!("it took effect on {subject:?}"))
             }
             Claim::Listing(listing) => past.account_ids().into_iter().find_map(|id| listing.check(past, id, self.span)),
         };
         let detail = format!("{}, but {}", self.text, problem?);
-        Some(Violation { at_us: Some(self.span.done_us), ..Violation::new(RULE, detail) })
+        Some(Violation { at_us: Some(self.span.done_us), ..Violation::new(self.rule(), detail) })
+    }
+
+    pub(super) fn rule(&self) -> &'static str {
+        match self.claim {
+            Claim::Never { rule, .. } => rule,
+            Claim::State { .. } | Claim::Listing(_) => RULE,
+        }
     }
 }
 

@@ -35,9 +35,8 @@ pub fn check(
             Outcome::Ok(answer) => {
                 accounts::check_answer(&past, op, answer).and(tickets::check_answer(&past, op, answer))
             }
-            Outcome::Refused(refusal) => {
-                accounts::check_refusal(&past, op, refusal).and(tickets::check_refusal(&past, &timeline, op, refusal))
-            }
+            Outcome::Refused(refusal) => accounts::check_refusal(&past, op, refusal, has_rival(&timeline, op))
+                .and(tickets::check_refusal(&past, &timeline, op, refusal)),
             Outcome::Throttled(_) | Outcome::Unknown => Ok(()),
         };
         let detail = format!("{} got {:?} for {:?}, but {}", op.client, op.outcome, op.op, result.err()?);
@@ -46,11 +45,20 @@ pub fn check(
     };
     // Gateways answer these from their own state, which has its own checkers.
     let of_nodes = timeline.operations.iter().filter(|op| !Operation::GATEWAY_LOCAL.contains(&op.op.name()));
-    let replies = of_nodes.clone().filter(|op| op.answer().is_some() || op.is_refused()).count();
-    (0..replies + expectations.len()).for_each(|_| _ = counts.judges(RULE, false));
+    for op in of_nodes.clone().filter(|op| op.answer().is_some() || op.is_refused()) {
+        counts.judges(RULE, has_rival(&timeline, op));
+    }
+    expectations.iter().filter(|it| it.rule() == RULE).for_each(|_| _ = counts.judges(RULE, false));
     let unmet = expectations.iter().filter_map(|expectation| expectation.check(&past));
     let unexplained = tickets::unexplained(&past, &timeline).into_iter().map(|text| Violation::new(RULE, text));
     of_nodes.filter_map(violation).chain(unmet).chain(unexplained).take(VIOLATIONS_MAX).collect()
+}
+
+/// Whether an incident refused the call, and another attempt at its request went unanswered. No shard stores that
+/// refusal, so an attempt from before the incident may still commit.
+fn has_rival(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
+    let is_rival = |other: &Op<'_>| other.op.request() == op.op.request() && *other.outcome == Outcome::Unknown;
+    op.reason() == Some("INCIDENT_FROZEN") && timeline.operations.iter().any(is_rival)
 }
 
 const VIOLATIONS_MAX: usize = 20;
