@@ -4,7 +4,7 @@ use anyhow::{Context as _, bail, ensure};
 use serde::Deserialize as _;
 use toml::{Table, Value};
 
-use super::file::{parse_ms, parse_signed_ms};
+use super::duration::{parse_ms, parse_signed_ms};
 use super::names::check_name;
 use crate::faults::{FAILPOINTS, Fault, Injection};
 use crate::workload::plan::{ClientFault, Event, PlannedFault};

@@ -9,102 +9,20 @@ use serde::Deserialize;
 use toml::Table;
 
 use super::admission::RawAdmission;
+use super::built_in::BUILT_IN;
 use super::choice::Choice;
-use super::fault_table::{node_index, parse_fault, parse_planned_fault};
+use super::duration::parse_ms;
+use super::fault_table::parse_planned_fault;
 use super::features::Feature;
 use super::names::Names;
+use super::step_table::{RawStep, parse_step};
 use crate::faults::{Fault, Injection};
 use crate::workload::clients::mix::Mix;
 use crate::workload::drills::Drill;
 use crate::workload::plan::{Event, Filter, TopologyEvent, numbered};
-use crate::workload::script::steps::{PRIMARY, Step, Verb};
 use crate::workload::spec::{LoadProfile, WorkloadSpec};
 use crate::world::setup::{REGION_NAMES, SHAPE_RNG_STREAM};
 use crate::world::{Milestone, Network, Setup, World};
-
-macro_rules! built_in {
-    ($($name:literal,)*) => {
-        /// Name and text of each file in `simulations/scenarios`, embedded in the binary.
-        pub const BUILT_IN: &[(&str, &str)] =
-            &[$(($name, include_str!(concat!("../../scenarios/", $name, ".toml"))),)*];
-    };
-}
-
-built_in! {
-    "default",
-    "abandoned",
-    "aborted-transfers",
-    "accepted-and-completed",
-    "add-only",
-    "approval-retried",
-    "backups",
-    "bad-policy",
-    "change-cut-short",
-    "changes-that-race",
-    "closed-connections",
-    "cut-off-leaders",
-    "cut-while-approved",
-    "dead-code",
-    "feed-at-a-stale-leader",
-    "feed-changes-source",
-    "forgotten-votes",
-    "founders-cut-off",
-    "founders-lost",
-    "full-account",
-    "grow-and-shrink",
-    "handed-over",
-    "handoff-deadlines",
-    "handoff-faults",
-    "handoff-stalls",
-    "hour-without-nodes",
-    "idle-for-weeks",
-    "ids-are-not-reused",
-    "lagging-watch",
-    "late-acknowledgements",
-    "lost-directory",
-    "lost-for-good",
-    "lost-key-reply",
-    "lost-majority",
-    "lost-renewal",
-    "lost-writes",
-    "low-disk",
-    "mixed-versions",
-    "moves-that-break-off",
-    "moving-directory",
-    "moving-homes",
-    "moving-replicas",
-    "moving-slots",
-    "nearly-full",
-    "new-phone",
-    "old-state",
-    "older-copy",
-    "outage",
-    "own-session",
-    "placement",
-    "refused-keeps-credentials",
-    "region-cut-off",
-    "regions",
-    "registered-too-soon",
-    "replays-end-nobody",
-    "retry-storm",
-    "rolling-restart",
-    "rot-does-not-travel",
-    "route-follows-move",
-    "scattered-recovery",
-    "shed-after-upgrade",
-    "shown-codes-hold",
-    "silent-divergence",
-    "slow-hop",
-    "sparse",
-    "stale-list",
-    "stampede",
-    "two-gateways",
-    "unheard-of-apps",
-    "unscanned-tickets",
-    "wiped-twice",
-    "woken-leaders",
-    "wrong-clocks",
-}
 
 /// Limit on the simulated time of a run.
 const RUN_TIME_MAX: Duration = Duration::from_secs(3 * 3_600);
@@ -226,49 +144,6 @@ impl Default for RawRun {
             exhaustive: false,
         }
     }
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RawStep {
-    #[serde(rename = "do")]
-    verb: Verb,
-    #[serde(default)]
-    account: String,
-    #[serde(default = "phone")]
-    companion: String,
-    by: Option<String>,
-    app: Option<String>,
-    replaces: Option<String>,
-    home: Option<String>,
-    at: Option<String>,
-    through: Option<String>,
-    #[serde(default)]
-    stays: bool,
-    #[serde(default)]
-    times: usize,
-    #[serde(default = "yes")]
-    keep: bool,
-    #[serde(rename = "for")]
-    lasts: Option<String>,
-    fault: Option<Table>,
-    expect: Option<Expect>,
-}
-
-#[derive(Clone, Debug, Deserialize)]
-#[serde(untagged)]
-enum Expect {
-    Number(u64),
-    Word(String),
-    Any(Vec<String>),
-}
-
-fn phone() -> String {
-    PRIMARY.into()
-}
-
-fn yes() -> bool {
-    true
 }
 
 impl Scenario {
@@ -433,6 +308,10 @@ impl Scenario {
         if spec.drills.contains(&Drill::BadPolicy) {
             spec.drills.retain(|drill| *drill != Drill::PolicyChanges);
         }
+        // The recovery needs replicas that are not being rebuilt.
+        if spec.drills.contains(&Drill::LostWrites) {
+            spec.drills.retain(|drill| *drill != Drill::LoneFault);
+        }
         spec.features = self.feature.iter().map(|it| (it.name.clone(), self.drawn.contains(&it.name))).collect();
         spec.admission = setup.admission;
         let mut names = Names::new(setup.region_names());
@@ -455,75 +334,11 @@ fn is_upgraded_first(spec: &WorkloadSpec, node: usize) -> bool {
     faults.find(|fault| matches!(fault, Fault::Upgrade | Fault::Rollback)) == Some(Fault::Upgrade)
 }
 
-/// The leading comment of a scenario file, as one line.
-pub fn description(text: &str) -> String {
-    let lines = text.lines().take_while(|line| line.starts_with('#'));
-    lines.map(|line| line.trim_start_matches('#').trim()).collect::<Vec<_>>().join(" ")
-}
-
-fn parse_step(raw: &RawStep, nodes: &[String]) -> anyhow::Result<Step> {
-    let node = |name: &Option<String>| match name {
-        Some(name) => node_index(name, nodes),
-        None => Ok(0),
-    };
-    let default_result = if matches!(raw.verb, Verb::Validate | Verb::Edge) { "VALID" } else { "ok" };
-    let expect = match &raw.expect {
-        None => vec![default_result.to_owned()],
-        Some(Expect::Number(number)) => vec![number.to_string()],
-        Some(Expect::Word(word)) => vec![word.clone()],
-        Some(Expect::Any(words)) => words.clone(),
-    };
-    let event = raw.fault.as_ref().map(|fault| parse_fault(fault.clone(), nodes)).transpose()?;
-    let injection = match event {
-        Some(Event::Clients(fault)) => bail!("{} needs random load, so it belongs in a [[fault]] table", fault.fault),
-        Some(Event::World(injection)) => Some(injection),
-        None => None,
-    };
-    anyhow::ensure!(
-        injection.is_some() == (raw.verb == Verb::Fault),
-        "a step must have a `fault` table if and only if it has do = \"fault\""
-    );
-    Ok(Step {
-        verb: raw.verb,
-        account: raw.account.clone(),
-        companion: raw.companion.clone(),
-        by: raw.by.clone(),
-        app: raw.app.clone(),
-        replaces: raw.replaces.clone(),
-        home: raw.home.clone(),
-        at: node(&raw.at)?,
-        through: node(&raw.through)?,
-        is_pinned: raw.stays,
-        times: raw.times,
-        keep: raw.keep,
-        for_ms: raw.lasts.as_deref().map(parse_ms).transpose()?.unwrap_or(0),
-        injection,
-        expect,
-    })
-}
-
-pub(super) fn parse_ms(text: &str) -> anyhow::Result<u64> {
-    u64::try_from(parse_signed_ms(text)?).with_context(|| format!("duration `{text}` must not be negative"))
-}
-
-/// Parses a duration such as `12.5s`, `300ms`, `2m` or `-1h`.
-pub(super) fn parse_signed_ms(text: &str) -> anyhow::Result<i64> {
-    let units = [("ms", 1.0), ("s", 1_000.0), ("m", 60_000.0), ("h", 3_600_000.0), ("d", 86_400_000.0)];
-    let parsed = units.iter().find_map(|(unit, factor)| {
-        let number: f64 = text.strip_suffix(unit)?.trim().parse().ok()?;
-        Some(number * factor)
-    });
-    let parsed = parsed.filter(|ms: &f64| ms.is_finite() && ms.abs() <= 1e12);
-    #[expect(clippy::cast_possible_truncation, reason = "bounded just above")]
-    parsed
-        .map(|ms| ms.round() as i64)
-        .with_context(|| format!("invalid duration `{text}`; expected a value such as 300ms, 12.5s, 2m or 1h"))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::faults::FAILPOINTS;
+    use crate::scenarios::built_in::description;
     use crate::workload::plan::PlannedFault;
 
     #[test]

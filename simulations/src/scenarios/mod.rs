@@ -59,8 +59,8 @@
 //! `upheavals` lists [`TopologyEvent`](crate::workload::plan::TopologyEvent)s, and `milestones` lists
 //! [`Milestone`](crate::world::Milestone)s, both in snake case. Topology events repeat during the fault phase, and each
 //! must finish within 90 s of its end. `node_replaced`, `scaled` and `home_cut` need more `nodes` than `founders`.
-//! The [drills](crate::workload::drills) are `policy_changes`, `bad_policy`, `budgets` and `lost_writes`, and
-//! on `messages` also `retry_storm` and `overload`.
+//! The [drills](crate::workload::drills) are `policy_changes`, `bad_policy`, `budgets`, `lone_fault` and `lost_writes`,
+//! and on `messages` also `retry_storm` and `overload`.
 //!
 //! # Faults
 //!
@@ -215,7 +215,9 @@
 //! | `drill` | The cluster did not react to a drill or recover from it, miscounted a budget, or shed out of order |
 
 mod admission;
+pub mod built_in;
 mod choice;
+mod duration;
 mod fault_table;
 mod features;
 pub mod file;
@@ -223,6 +225,7 @@ mod lost_phone;
 mod names;
 pub mod owner;
 mod recovery;
+mod step_table;
 mod typed_code;
 
 use std::cell::Cell;

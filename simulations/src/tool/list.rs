@@ -6,7 +6,8 @@ use serde::Serialize;
 
 use crate::faults::Fault;
 use crate::scenarios;
-use crate::scenarios::file::{self, BUILT_IN};
+use crate::scenarios::built_in::{BUILT_IN, description};
+use crate::scenarios::file;
 use crate::world::{Network, UNSUPPORTED_OVER_TONIC};
 
 use super::output::{self, Output, exit, lines, print, table};
@@ -40,7 +41,7 @@ pub fn scenarios() -> anyhow::Result<Vec<Scenario>> {
     let files = BUILT_IN.iter().map(|(name, text)| {
         let networks = file::Scenario::parse(text)?.networks().to_vec();
         let path = format!("simulations/scenarios/{name}.toml");
-        Ok(Scenario { name: (*name).to_owned(), about: file::description(text), networks, file: Some(path.into()) })
+        Ok(Scenario { name: (*name).to_owned(), about: description(text), networks, file: Some(path.into()) })
     });
     let mut all = files.collect::<anyhow::Result<Vec<_>>>()?;
     all.extend(RUST_SCENARIOS.map(|(name, about)| Scenario {

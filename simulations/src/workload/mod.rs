@@ -63,7 +63,7 @@ pub async fn main(
         () = run_observers(&clients, &spec) => {}
     }
     run_state.advance_to(Phase::Checked);
-    drills::lose_writes(&clients, &spec).await;
+    drills::play_last(&clients, &spec).await;
     run_state.advance_to(Phase::Done);
     Ok(())
 }

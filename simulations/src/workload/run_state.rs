@@ -30,7 +30,7 @@ pub enum Phase {
     Serve,
     /// Clients have finished the final checks.
     Checked,
-    /// The drill `lost_writes` destroys nodes and recovers the cluster.
+    /// The drill `lone_fault` or `lost_writes` runs.
     Disaster,
     Done,
 }

@@ -37,7 +37,7 @@ const SETTLE_INTERVAL: Duration = Duration::from_secs(1);
 pub trait StepObserver {
     fn after_step(&mut self, world: &mut World, run_state: &RunState);
     /// Whether the shards still have work that the observer waits for.
-    fn is_waiting(&self) -> bool;
+    fn is_waiting(&self, world: &World) -> bool;
 }
 
 pub struct Runner<'a> {
@@ -73,7 +73,7 @@ impl Runner<'_> {
         while self.world.assignments_age().is_some() && self.world.elapsed() < converged_at + ASSIGNMENTS_WATCHED_FOR {
             self.step()?;
         }
-        if spec.drills.contains(&Drill::LostWrites) {
+        if spec.drills.iter().copied().any(Drill::is_last) {
             self.settle()?;
             self.world.allow_assignment_changes();
             self.run_state.advance_to(Phase::Disaster);
@@ -211,7 +211,7 @@ impl Runner<'_> {
             _ => false,
         };
         while self.world.elapsed() <= deadline
-            && (self.observer.is_waiting() || self.world.tickets().iter().any(has_approved))
+            && (self.observer.is_waiting(self.world) || self.world.tickets().iter().any(has_approved))
         {
             let next = self.world.elapsed() + SETTLE_INTERVAL;
             while self.world.elapsed() < next {

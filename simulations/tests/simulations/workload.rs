@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use kindred_simulations::scenarios::file::BUILT_IN;
+use kindred_simulations::scenarios::built_in::BUILT_IN;
 
 /// Runs one seed in a child process. Returns its summary, history and output directory.
 fn run(scenario: &str, seed: u64, extra_args: &[&str]) -> (serde_json::Value, String, PathBuf) {

@@ -144,6 +144,7 @@ pub const ALL: &[&str] = &[
     "settings-task-panics",
     "cut-off-replica-reopened",
     "saga-never-resumed",
+    "effect-acknowledged-undelivered",
     "timer-floor-passes-timers",
     "follower-age-halved",
     "leader-age-is-zero",
@@ -175,6 +176,8 @@ pub const ALL: &[&str] = &[
     "budget-blocks-approval",
     "refused-open-commits",
     "stranger-spends-budget",
+    "failure-spends-budget",
+    "started-pairing-shed",
     "rollback-ends-sessions",
     "incident-blocks-unlink",
     // placement

@@ -163,8 +163,10 @@ impl Admission {
         mutant!(crate::mutants::block_approval(&controls.budgets, submission)?);
         let proof = submission.proof.as_ref();
         let account = proof.and_then(|proof| Some(session_flow(proof.account.as_ref()?, proof.session.as_ref())));
-        let permit = controls.enter(shard, Priority::InProgress, account.unwrap_or_default()).await;
-        permit.map(Some).map_err(|refusal| refuse(refusal, Priority::InProgress))
+        let priority = Priority::InProgress;
+        mutant!(let priority = crate::mutants::demote_step(priority));
+        let permit = controls.enter(shard, priority, account.unwrap_or_default()).await;
+        permit.map(Some).map_err(|refusal| refuse(refusal, priority))
     }
 
     /// Admits the analysis of one snapshot, which takes processor time from validations.

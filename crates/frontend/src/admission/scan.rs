@@ -72,6 +72,7 @@ impl<'a> ScanAttempt<'a> {
 
 /// Whether the server caused the failure, or only asks for a new signature.
 fn is_free(failure: &Failure) -> bool {
+    mutant! { if crate::mutants::charges_for_failure(failure) { return false } }
     failure.retry_after_ms.is_some()
         || matches!(failure.reason, Reason::NonceStale | Reason::EpochChanged | Reason::NewTicket)
 }

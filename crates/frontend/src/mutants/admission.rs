@@ -1,6 +1,6 @@
 //! Bugs in admission control.
 
-use kindred_admission::{Budgets, Permit, Refusal, ScanKeys};
+use kindred_admission::{Budgets, Permit, Priority, Refusal, ScanKeys};
 use kindred_core::crypto::canonical::sha256;
 use kindred_core::id::AccountId;
 use kindred_core::model::Method;
@@ -45,6 +45,16 @@ pub(crate) fn charge_unverified_scan(budgets: &Budgets, keys: ScanKeys<'_>) {
     if mutants::is("stranger-spends-budget") {
         drop(budgets.charge_scan(keys));
     }
+}
+
+/// A scan stays charged although a shard has failed.
+pub(crate) fn charges_for_failure(failure: &Failure) -> bool {
+    failure.retry_after_ms.is_some() && mutants::is("failure-spends-budget")
+}
+
+/// The steps of a pairing in progress wait behind new pairings.
+pub(crate) fn demote_step(priority: Priority) -> Priority {
+    if mutants::is("started-pairing-shed") { Priority::Listing } else { priority }
 }
 
 /// A refused ticket is opened anyway. This first step skips the refusal's delay.

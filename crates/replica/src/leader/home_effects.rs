@@ -8,6 +8,7 @@ use kindred_core::id::{AccountId, ShardId};
 use kindred_core::limits::{CODE_NOTICE_TTL_MS, TOKEN_TTL_MS};
 use kindred_core::migration::account::MoveStep;
 use kindred_core::model::Rejection;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
 use kindred_wire::routing::account_routing;
 use kindred_wire::shards::ShardData;
@@ -46,6 +47,7 @@ pub(crate) async fn deliver(
         !is_migrating
     };
     let delivered = timeout(STEP_TIMEOUT, delivery).await.unwrap_or(false);
+    mutant!(let delivered = delivered || crate::mutants::acknowledges_undelivered());
     if delivered { Ok(()) } else { Err(contacted) }
 }
 

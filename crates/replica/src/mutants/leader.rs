@@ -21,3 +21,8 @@ pub(crate) fn aborts_after_fence(is_fenced: bool) -> bool {
 pub(crate) fn refuse_unanswered_unlink<T>(outcome: Option<T>, refused: T) -> Option<T> {
     outcome.or_else(|| mutants::is("suspension-lost").then_some(refused))
 }
+
+/// Counts an effect as delivered although the account's shard did not respond or has refused it.
+pub(crate) fn acknowledges_undelivered() -> bool {
+    mutants::is("effect-acknowledged-undelivered")
+}

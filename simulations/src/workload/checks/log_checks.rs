@@ -73,7 +73,7 @@ impl LogObserver {
             }
         }
         if !self.has_diverged {
-            let duties = [self.model.check_timeouts().err(), self.model.outboxes.check_drained().err()];
+            let duties = [self.model.check_timeouts().err(), self.model.check_outboxes(world).err()];
             duties.into_iter().flatten().for_each(|it| run_state.report_violation(it));
         }
     }
@@ -97,8 +97,8 @@ impl LogObserver {
 }
 
 impl StepObserver for LogObserver {
-    fn is_waiting(&self) -> bool {
-        !self.has_diverged && self.model.outboxes.check_drained().is_err()
+    fn is_waiting(&self, world: &World) -> bool {
+        !self.has_diverged && self.model.check_outboxes(world).is_err()
     }
 
     fn after_step(&mut self, world: &mut World, run_state: &RunState) {

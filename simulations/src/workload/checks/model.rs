@@ -36,7 +36,7 @@ pub struct ModelCheck {
     earlier: Vec<(u64, Conformance)>,
     recovered_at_us: u64,
     logs: ShardLogs,
-    pub outboxes: Outboxes,
+    outboxes: Outboxes,
     counts: CheckerCounts,
     /// How often each command has succeeded.
     pub commands: BTreeMap<&'static str, u64>,
@@ -145,6 +145,10 @@ impl ModelCheck {
         let applied = AppliedEntry { shard: at.shard, now_ms, entry: &entry, result: &result };
         self.outboxes.observe(applied, may_drop_codes, &mut self.counts)?;
         Ok(applied::writes(&kindred_store::state::writes(at.shard, FIRST_GENERATION, &result.changes)))
+    }
+
+    pub fn check_outboxes(&self, world: &World) -> Result<(), Violation> {
+        self.outboxes.check_drained(&self.committed_map(world))
     }
 
     /// The metadata shard commits a map with a new shard before that shard has any entry.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_check::CheckerCounts;
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, ShardId, TicketId};
 use kindred_core::limits::CODE_NOTICE_TTL_MS;
 use kindred_core::migration::account::MoveStep;
@@ -95,9 +96,12 @@ impl Outboxes {
         self.pending = items.map(|(shard, item)| ((shard, item.id), item)).collect();
     }
 
-    /// Fails unless every outbox is empty.
-    pub fn check_drained(&self) -> Result<(), Violation> {
-        let mut due = self.pending.iter().filter(|(key, _)| !self.staged.contains(key));
+    /// Fails unless every outbox is empty. A shard that is removed leaves its migrations to the owner of their slots.
+    pub fn check_drained(&self, map: &ShardMap) -> Result<(), Violation> {
+        let is_removed = |shard| map.hosted().iter().all(|(id, _)| *id != shard);
+        let mut due = self.pending.iter().filter(|(key, item)| {
+            !(self.staged.contains(key) || (matches!(item.effect, Effect::MoveHome { .. }) && is_removed(key.0)))
+        });
         let Some(((shard, _), item)) = due.next() else { return Ok(()) };
         Err(Violation::new(RULE, format!("{:?} is still in the outbox of shard {shard} after healing", item.effect)))
     }

@@ -5,6 +5,7 @@
 
 mod bad_policy;
 mod budgets;
+mod lone_fault;
 mod lost_writes;
 mod operator;
 mod overload;
@@ -45,11 +46,18 @@ pub enum Drill {
     Budgets,
     /// A node gets more calls of every priority than it can serve.
     Overload,
+    /// At the end of the run, a disk is restored from an older copy, or all nodes but one stop during a handoff.
+    LoneFault,
     /// At the end of the run, a disaster recovery loses the latest writes.
     LostWrites,
 }
 
 impl Drill {
+    /// Whether the drill begins after the final checks.
+    pub fn is_last(self) -> bool {
+        matches!(self, Self::LoneFault | Self::LostWrites)
+    }
+
     /// The names of the history steps that this drill records.
     pub fn milestones(self) -> Vec<&'static str> {
         match self {
@@ -58,7 +66,7 @@ impl Drill {
             Self::PolicyChanges => operator::MILESTONES.to_vec(),
             Self::Budgets => budgets::MILESTONES.to_vec(),
             Self::Overload => overload::MILESTONES.to_vec(),
-            Self::LostWrites => Vec::new(),
+            Self::LoneFault | Self::LostWrites => Vec::new(),
         }
     }
 }
@@ -76,7 +84,7 @@ async fn play(clients: &Arc<Clients>, spec: &WorkloadSpec, drill: Drill) {
             Drill::PolicyChanges => Box::pin(operator::run(clients, spec)).await,
             Drill::Budgets => Box::pin(budgets::run(clients, spec)).await,
             Drill::Overload => Box::pin(overload::run(clients, spec)).await,
-            Drill::LostWrites => Ok(()),
+            Drill::LoneFault | Drill::LostWrites => Ok(()),
         }
     };
     let limit = if drill == Drill::RetryStorm { STORM_FINISH_TIMEOUT } else { FINISH_TIMEOUT };
@@ -100,16 +108,19 @@ pub async fn check_recovery(clients: &Arc<Clients>, spec: &WorkloadSpec) {
         let result = match drill {
             Drill::RetryStorm => Box::pin(retry_storm::check_recovery(clients)).await,
             Drill::BadPolicy => Box::pin(bad_policy::check_recovery(clients)).await,
-            Drill::PolicyChanges | Drill::Budgets | Drill::Overload | Drill::LostWrites => Ok(()),
+            Drill::PolicyChanges | Drill::Budgets | Drill::Overload | Drill::LoneFault | Drill::LostWrites => Ok(()),
         };
         result.unwrap_or_else(|problem| fail(clients, problem));
     }
 }
 
 /// Plays the drill that must come last, if the run has it.
-pub async fn lose_writes(clients: &Clients, spec: &WorkloadSpec) {
-    if spec.drills.contains(&Drill::LostWrites) {
-        clients.run_state.wait(Phase::Disaster).await;
+pub async fn play_last(clients: &Clients, spec: &WorkloadSpec) {
+    let Some(drill) = spec.drills.iter().find(|drill| drill.is_last()) else { return };
+    clients.run_state.wait(Phase::Disaster).await;
+    if *drill == Drill::LoneFault {
+        Box::pin(lone_fault::run(clients, spec)).await;
+    } else {
         Box::pin(lost_writes::run(clients, spec)).await.unwrap_or_else(|problem| fail(clients, problem));
     }
 }

@@ -1,11 +1,13 @@
 //! Clients that open tickets and retry without backoff. The nodes must refuse them, and recover once they stop.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use kindred_admission::Config;
 use kindred_check::{STORM_CLIENT_PREFIX, Throttle};
 use kindred_client::{Client, Error, request_id};
 use kindred_core::limits::QR_TICKET_TTL_MS;
@@ -14,8 +16,9 @@ use kindred_recorder::driver::{LinkOptions, TestAccount, device_info};
 use kindred_recorder::{RecordingClient, throttle};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
+use super::budgets::UNDERCHARGED;
 use super::{DrillResult, reach, strangers};
 use crate::workload::clients::Clients;
 use crate::workload::run_state::Phase;
@@ -47,8 +50,23 @@ struct Storm<'a> {
     /// and the bound on open tickets.
     prefixes: u8,
     refusals: Cell<u64>,
+    limits: &'a Config,
+    issued: RefCell<Issued>,
     /// The milestones of the limits that have refused a call.
     scopes: [(&'static str, &'static str, Cell<bool>); 4],
+}
+
+/// The tickets that each node has issued to the storm since `since`, in which time no budget was reset.
+struct Issued {
+    by_node: BTreeMap<usize, u32>,
+    since: Instant,
+    resets: u64,
+}
+
+impl Issued {
+    fn new(resets: u64) -> Self {
+        Self { by_node: BTreeMap::new(), since: Instant::now(), resets }
+    }
 }
 
 pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillResult {
@@ -59,6 +77,8 @@ pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillRes
         clients,
         prefixes: if rng.random_bool(0.25) { STORM_CLIENTS } else { 2 },
         refusals: Cell::new(0),
+        limits: &spec.admission,
+        issued: RefCell::new(Issued::new(clients.run_state.budget_resets())),
         scopes: scopes.map(|(scope, milestone)| (scope, milestone, Cell::new(false))),
     };
     let duration = Duration::from_millis(rng.random_range(8_000..14_000));
@@ -109,7 +129,7 @@ async fn probe(clients: &Clients, caller: RecordingClient<'_>) -> Option<Throttl
 }
 
 impl Storm<'_> {
-    /// Opens tickets and abandons them. One client in four keeps its device key. Returns only if it cannot connect.
+    /// Opens tickets and abandons them. One client in four keeps its device key. Returns only an error.
     async fn flood(&self, number: u8, mut rng: StdRng) -> DrillResult {
         let (clients, actor) = (self.clients, format!("{STORM_CLIENT_PREFIX}{number}"));
         let nodes = connect(clients, number % self.prefixes, number)?;
@@ -119,8 +139,9 @@ impl Storm<'_> {
         let mut node = rng.random_range(0..nodes.len());
         loop {
             let caller = RecordingClient { client: &nodes[node], ..clients.recording(node, &actor) };
+            let called = Instant::now();
             match caller.open(&device, &requester, request).await {
-                Ok(_) => {}
+                Ok(_) => self.count_ticket(node, called)?,
                 Err(error) if !self.count_refusal(&error) => {
                     node = (node + 1) % nodes.len();
                     sleep(FAILURE_DELAY).await;
@@ -134,6 +155,31 @@ impl Storm<'_> {
                 device = clients.device();
             }
         }
+    }
+
+    /// Fails if the node has issued more tickets than the gateway's budget or the bound on open tickets allows.
+    fn count_ticket(&self, node: usize, called: Instant) -> DrillResult {
+        let (mut issued, run_state) = (self.issued.borrow_mut(), &self.clients.run_state);
+        // Half of a ticket's life allows for a fast clock.
+        let may_have_expired = issued.since.elapsed() > Duration::from_millis(QR_TICKET_TTL_MS / 2);
+        if may_have_expired || issued.resets != run_state.budget_resets() {
+            *issued = Issued::new(run_state.budget_resets());
+        }
+        if !run_state.judges(UNDERCHARGED, called < issued.since) {
+            return Ok(());
+        }
+        let (elapsed, count) = (issued.since.elapsed(), issued.by_node.entry(node).or_default());
+        *count += 1;
+        let Config { gateway_per_minute, open_tickets_max, .. } = *self.limits;
+        let budget = f64::from(gateway_per_minute) * (1.001 + elapsed.as_secs_f64() / 60.0);
+        if [budget, open_tickets_max.into()].into_iter().any(|limit| limit > 0.0 && f64::from(*count) > limit) {
+            return Err(format!(
+                "{} issued {count} tickets in {elapsed:?}, with {gateway_per_minute} per minute for the gateway and \
+                 {open_tickets_max} open ones allowed",
+                run_state.node_name(node)
+            ));
+        }
+        Ok(())
     }
 
     /// Returns false if the error is not a refusal by a limit or a queue.

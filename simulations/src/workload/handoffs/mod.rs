@@ -7,6 +7,7 @@ mod transfer;
 
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::join_all;
 use kindred_check::HandoffState;
 use kindred_client::LinkedDevice;
@@ -16,7 +17,7 @@ use rand::rngs::StdRng;
 use rand::seq::IndexedRandom as _;
 use tokio::time::{sleep, timeout};
 
-use self::transfer::Transfer;
+use self::transfer::{CALL_INTERVAL, Transfer};
 use super::clients::Clients;
 use super::clients::account::SimAccount;
 use super::run_state::{Phase, Rollout};
@@ -74,6 +75,19 @@ async fn new_pair(clients: &Clients, name: &str, rng: &mut StdRng) -> Option<(Te
     account.link(&account.actor("phone"), &LinkOptions::via(node, home)).await?;
     let companion = account.companions().pop()?;
     Some((account, companion))
+}
+
+/// Begins a handoff, and watches it through `node` while `fault` runs.
+pub async fn watch_during(clients: &Clients, node: usize, rng: &mut StdRng, fault: impl Future<Output = ()>) {
+    let Some((account, companion)) = new_pair(clients, "watched-handoff", rng).await else { return };
+    let transfer = Transfer::quick(clients, &account, (account.primary(), companion));
+    if transfer.begin(rng).await.is_some() {
+        tokio::select! {
+            biased;
+            () = sleep(CALL_INTERVAL).then(|()| fault) => {}
+            never = transfer.watch(Some(node), rng) => match never {},
+        }
+    }
 }
 
 /// Checks that a handoff completes after healing, if the cluster version has handoffs.

@@ -15,7 +15,7 @@ use crate::workload::clients::Clients;
 use crate::workload::operations::version_gate::check_gated;
 
 /// The delay between two calls of one side. Several fit in the shortest stall limit that a run draws.
-const CALL_INTERVAL: Duration = Duration::from_millis(700);
+pub const CALL_INTERVAL: Duration = Duration::from_millis(700);
 /// How long a watch stays on one node, in simulated ms.
 const WATCH_LIFETIME_MS: std::ops::Range<u64> = 2_000..20_000;
 
@@ -102,7 +102,7 @@ impl<'a> Transfer<'a> {
         tokio::select! {
             biased;
             (_, state) = async { tokio::join!(source, companion) } => state,
-            never = self.watch(rng) => match never {},
+            never = self.watch(None, rng) => match never {},
         }
     }
 
@@ -158,11 +158,12 @@ impl<'a> Transfer<'a> {
         latest.map(Some)
     }
 
-    /// Watches the handoff as its source, through one node after another.
-    async fn watch(&self, rng: &mut StdRng) -> std::convert::Infallible {
+    /// Watches the handoff as its source, through `node` or else through one node after another.
+    pub async fn watch(&self, node: Option<usize>, rng: &mut StdRng) -> std::convert::Infallible {
         let actor = format!("{}/watch of {}", self.account.name, self.companion.session);
         loop {
-            let caller = self.clients.recording(rng.random_range(0..self.clients.node_count()), &actor);
+            let node = node.unwrap_or_else(|| rng.random_range(0..self.clients.node_count()));
+            let caller = self.clients.recording(node, &actor);
             let (source, request) = (self.device(Side::Source), request_id(&self.clients.env));
             let mut watch = HandoffWatcher::new(caller, &source, &self.companion.session, request);
             let follow =

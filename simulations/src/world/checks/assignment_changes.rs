@@ -8,11 +8,13 @@ use kindred_core::cluster::assignment::Assignment;
 use kindred_core::cluster::registry::{NodeState, Registry};
 use kindred_core::id::ShardId;
 
-use super::placement_rules::check_policy;
+use super::placement_rules::{check_policy, eligible};
 use crate::world::World;
 
 pub(super) const RULE: &str = "assignment_breaks_rule";
 const KNOWN_WITHIN: Duration = Duration::from_secs(4);
+
+type Assignments = BTreeMap<ShardId, Assignment>;
 
 #[derive(Default)]
 pub(super) struct AssignmentChanges {
@@ -56,6 +58,62 @@ impl World {
         }
     }
 
+    /// The rules that concern all shards of one plan together.
+    pub(super) fn check_plan(&mut self, before: &Assignments, after: &Assignments) {
+        let are_goals_new = self.elapsed() < self.checks.assignment_changes.goals.1 + KNOWN_WITHIN;
+        if self.judges(RULE, are_goals_new || !before.keys().eq(after.keys()))
+            && let Some(problem) = self.needless_move(before, after).or_else(|| self.late_repair(before, after))
+        {
+            self.report(RULE, format!("the assignments changed from {before:?} to {after:?}, {problem}"));
+        }
+    }
+
+    /// Moves that repair nothing must lower the sum of squared replica counts: by home region, or else in total.
+    fn needless_move(&self, before: &Assignments, after: &Assignments) -> Option<String> {
+        let registry = self.registry();
+        // The number of replicas in each zone, by region. A repair that keeps the policy changes these.
+        let spread = |assignment: &Assignment| {
+            let sites = assignment.nodes().filter_map(|name| Some(&registry.nodes.get(name)?.node.site));
+            let mut zones: Vec<_> = tally(sites).into_iter().map(|(site, count)| (site.region, count)).collect();
+            zones.sort_unstable();
+            zones
+        };
+        let is_balancing = |(shard, previous): (&ShardId, &Assignment)| {
+            previous.joining.is_empty()
+                && check_policy(registry, *shard, self.map.home(*shard), previous).is_ok()
+                && !registry.placed.contains_key(shard)
+                && spread(previous) == spread(&after[shard])
+        };
+        let squares = |assignments: &Assignments| {
+            let replicas = || assignments.iter().flat_map(|(shard, it)| it.nodes().map(|name| (*shard, name.clone())));
+            let by_home = tally(replicas().map(|(shard, name)| (self.map.home(shard), name))).into_values();
+            let total = tally(replicas().map(|(_, name)| name)).into_values();
+            (by_home.map(|count| count.pow(2)).sum::<usize>(), total.map(|count| count.pow(2)).sum::<usize>())
+        };
+        let moved = before.iter().filter(|(shard, previous)| tally(previous.nodes()) != tally(after[shard].nodes()));
+        let (mut moved, (from, to)) = (moved.peekable(), (squares(before), squares(after)));
+        let is_healthy = self.calm_for(Duration::ZERO) > KNOWN_WITHIN;
+        (is_healthy && to >= from && moved.peek().is_some() && moved.all(is_balancing))
+            .then(|| format!("and the sums of squared replica counts from {from:?} to {to:?}"))
+    }
+
+    /// No copy starts for a shard that has all its voters while another waits for the replacement of a dead one.
+    fn late_repair(&self, before: &Assignments, after: &Assignments) -> Option<String> {
+        let known = &self.checks.assignment_changes;
+        // A new balancer is elected first, and then measures the downtime anew.
+        let is_dead = |since: Duration| self.elapsed() - since > self.setup.replace_after + 3 * KNOWN_WITHIN;
+        let (node, _) = known.lone_outage.filter(|(_, since)| is_dead(*since) && known.low_since.is_empty())?;
+        let dead = self.setup.name(node);
+        let (early, _) = before.iter().find(|(shard, previous)| {
+            previous.joining.is_empty() && !previous.voters.contains(&dead) && !after[shard].joining.is_empty()
+        })?;
+        let (late, _) = after.iter().find(|(shard, next)| {
+            let mut spare = eligible(self.registry(), self.map.home(**shard)).into_keys();
+            next.voters.contains(&dead) && self.leader(**shard).is_some() && spare.any(|name| !next.has(name))
+        })?;
+        Some(format!("so shard {early} is copied before shard {late}, whose voter {dead} is dead"))
+    }
+
     fn broken_rule(&self, shard: ShardId, previous: &Assignment, next: &Assignment) -> Option<String> {
         let (registry, home, known) = (self.registry(), self.map.home(shard), &self.checks.assignment_changes);
         let index = |name: &String| self.nodes.iter().position(|node| node.name == *name);
@@ -85,4 +143,11 @@ impl World {
         let is_healthy = self.calm_for(Duration::ZERO) > KNOWN_WITHIN && known.low_since.is_empty();
         (is_pin_lost && was_right && is_healthy).then(|| "an operator chose its leader".to_owned())
     }
+}
+
+/// How often each item occurs.
+fn tally<T: Ord>(items: impl Iterator<Item = T>) -> BTreeMap<T, usize> {
+    let mut counts = BTreeMap::new();
+    items.for_each(|item| *counts.entry(item).or_default() += 1);
+    counts
 }

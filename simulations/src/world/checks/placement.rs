@@ -108,6 +108,7 @@ impl World {
         }
         self.check_copies(&before, &after.assignments);
         self.check_stability(&after);
+        self.check_plan(&before, &after.assignments);
         for (shard, next) in &after.assignments {
             let Some(previous) = before.get(shard).filter(|previous| *previous != next) else { continue };
             self.check_assignment_change(*shard, previous, next);

@@ -121,7 +121,7 @@ impl World {
 }
 
 /// The nodes that may store shards of this home region.
-fn eligible(registry: &Registry, home: Home) -> BTreeMap<&String, &Site> {
+pub(super) fn eligible(registry: &Registry, home: Home) -> BTreeMap<&String, &Site> {
     let is_allowed = |site: &Site| !registry.replica_policy(home).is_confined || Some(site.region) == home;
     let active = registry.nodes.iter().filter(|(_, record)| record.state == NodeState::Active);
     active.map(|(name, record)| (name, &record.node.site)).filter(|(_, site)| is_allowed(site)).collect()

@@ -225,6 +225,19 @@ fn unreachable_node_pauses_balancing_and_a_dead_one_is_replaced() {
 }
 
 #[test]
+fn shards_that_lost_a_voter_are_repaired_first() {
+    let mut world = World::new(1, 18);
+    world.grow(3..9);
+    world.set_state(0, DesiredState::Decommission).unwrap();
+    world.kill(8);
+    let before = world.registry.assignments.clone();
+    world.round();
+    let copied = world.registry.assignments.iter().filter(|(_, assignment)| !assignment.joining.is_empty());
+    let had_dead_voter: Vec<_> = copied.map(|(shard, _)| before[shard].voters.contains(&name(8))).collect();
+    assert_eq!(had_dead_voter, [true; MOVES_MAX]);
+}
+
+#[test]
 fn new_balancer_does_not_undo_a_repair() {
     let mut world = World::new(3, 1);
     world.grow(3..5);

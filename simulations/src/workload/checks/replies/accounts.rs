@@ -55,7 +55,9 @@ pub fn check_answer(past: &Past<'_>, op: &Op<'_>, answer: &Answer) -> Result<(),
         Operation::Watch { .. } => {
             answer.told.iter().try_for_each(|event| had(&|it| has_event(it, event), "the account had no such change"))
         }
-        Operation::Approve { .. } | Operation::MoveHome { .. } => Ok(()),
+        Operation::Approve { .. } => Ok(()),
+        // The reply promises no more, because the migration may still be aborted.
+        Operation::MoveHome { .. } => had(&|it| it.status == Status::Live, "the account had never existed"),
         _ => op.op.request().map_or(Ok(()), |request| {
             let is_reply = |it: &StoredReply| it.reply.as_ref().is_ok_and(|outcome| is_outcome(op.op, answer, outcome));
             had(&|it| stored(it, request).is_some_and(is_reply), "that is not the request's reply")
