@@ -65,6 +65,8 @@ pub struct RunState {
     duplications_ended: AtomicU64,
     /// The nodes without a process, each with the time at which it ended.
     down_since_us: Mutex<BTreeMap<usize, u64>>,
+    /// Until when each node has known of an open incident; `u64::MAX` if it still does.
+    incident_until_us: Mutex<BTreeMap<usize, u64>>,
     members: watch::Sender<Vec<usize>>,
     node_names: Vec<String>,
     /// What the drill is waiting for.
@@ -87,7 +89,7 @@ pub enum WorldCommand {
     AddNode(usize),
     /// Stops a node that has left the cluster.
     RemoveNode(usize),
-    /// Destroys all nodes except the given one and recovers the cluster onto it.
+    /// Destroys all nodes except the given one and recovers the cluster onto it, unless bit rot prevents that.
     Recover(usize),
     /// Like `Recover`, from any node that has every committed entry, if there is one.
     RecoverUpToDate,
@@ -122,6 +124,7 @@ impl RunState {
             duplications_begun: AtomicU64::new(0),
             duplications_ended: AtomicU64::new(0),
             down_since_us: Mutex::default(),
+            incident_until_us: Mutex::default(),
             members: watch::Sender::default(),
             node_names: node_names.to_vec(),
             drill_goal: Mutex::new("its clients".to_owned()),
@@ -275,6 +278,12 @@ impl RunState {
                 self.down_since_us.lock().insert(*node, self.now_us());
             }
             EventKind::Started { node, .. } => _ = self.down_since_us.lock().remove(node),
+            EventKind::Linking { node, state, .. } => {
+                let mut all = self.incident_until_us.lock();
+                let until_us = all.entry(*node).or_default();
+                let is_open = state.incidents.iter().any(|incident| incident.is_open);
+                *until_us = if is_open { u64::MAX } else { self.now_us().min(*until_us) };
+            }
             _ => {}
         }
         let duplicates = |it: &Injection| matches!(it.fault(), Fault::MessageDuplicate | Fault::RequestReplay);
@@ -301,6 +310,11 @@ impl RunState {
     /// Whether a node has had no process from before this time until now.
     pub fn is_any_node_down_since(&self, at_us: u64) -> bool {
         self.down_since_us.lock().values().any(|since_us| *since_us < at_us)
+    }
+
+    /// Whether the node has known of an open incident at any time since this one.
+    pub fn has_had_incident_since(&self, node: usize, at_us: u64) -> bool {
+        self.incident_until_us.lock().get(&node).is_some_and(|until_us| *until_us >= at_us)
     }
 
     /// A mark for [`Self::has_duplicated_since`].

@@ -115,6 +115,7 @@ impl Runner<'_> {
             _ if !matches!(self.run_state.phase(), Phase::Faults | Phase::Disaster) => return Ok(false),
             WorldCommand::Inject(injection) => return Ok(self.inject(usize::MAX, &Event::World(injection))),
             WorldCommand::Heal => self.world.heal()?,
+            WorldCommand::Recover(node) if self.world.would_recover_from_corruption(node) => return Ok(false),
             WorldCommand::Recover(node) => self.world.recover(node)?,
             WorldCommand::RecoverUpToDate => {
                 let Some(node) = self.world.up_to_date_node() else { return Ok(false) };

@@ -92,6 +92,12 @@ impl World {
         self.members().into_iter().find(|node| self.impaired.is_empty() && self.is_ready(*node) && has_all(*node))
     }
 
+    /// Whether a disk that the recovery needs has a corrupt record. A recovery that reads one refuses to continue.
+    pub fn would_recover_from_corruption(&self, survivor: usize) -> bool {
+        let sources = self.sources(survivor);
+        self.corrupt_replicas.keys().any(|(node, _)| sources.contains(node))
+    }
+
     /// The nodes whose disks survive: the survivor, then the most advanced holder of each shard that is still missing.
     fn sources(&self, survivor: usize) -> Vec<usize> {
         let mut sources = vec![survivor];

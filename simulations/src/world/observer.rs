@@ -155,8 +155,9 @@ impl World {
     /// Whether too few nodes run for any shard to have a quorum, if that has changed since the last call.
     pub fn take_quorum_change(&mut self) -> Option<bool> {
         let running = self.members.iter().filter(|node| self.is_up(**node) && !self.is_paused(**node)).count();
-        // A cluster that has grown may still have a shard with a single voter.
-        let is_lost = running <= 1 && self.members.len() >= 3 && self.setup.bootstrap_nodes() >= 3;
+        // After a disaster recovery, or in a cluster that has grown, a shard may have a single voter.
+        let needs_two = |(shard, _)| self.committed_membership(shard).is_none_or(|it| it.voter_ids().count() > 1);
+        let is_lost = running <= 1 && self.members.len() >= 3 && self.map.shards().into_iter().all(needs_two);
         (std::mem::replace(&mut self.observer.is_quorum_lost, is_lost) != is_lost).then_some(is_lost)
     }
 

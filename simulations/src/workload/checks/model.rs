@@ -20,6 +20,7 @@ use super::replicas::{self, ShardLog, ShardLogs};
 use super::replies::{self, Expectation};
 use crate::faults::Fault;
 use crate::summary::Violation;
+use crate::trace;
 use crate::world::World;
 use crate::world::applied::{self, Applied, Records, Recovery, Shards, Writes};
 
@@ -66,6 +67,8 @@ impl ModelCheck {
                 let result = self.logs[&shard].check_entry(log_index, term, &writes);
                 result.map_err(|text| replica_violation(world, node, shard, log_index, &text))
             }
+            // Bit rot can hit a snapshot while it is being received.
+            Applied::Snapshot { node, shard, .. } if world.is_corrupt(node, shard) => Ok(()),
             Applied::Snapshot { node, shard, log_index, records } => {
                 self.check_state(world, node, shard, log_index, &records)
             }
@@ -129,7 +132,12 @@ impl ModelCheck {
             Some(known) => known.region,
             None => applied::region_of(&self.committed_map(world), at.shard),
         };
-        let result = self.conformance.commit(at, region, &entry).map_err(|mismatch| violation(RULE, "", &mismatch))?;
+        let result = self.conformance.commit(at, region, &entry).map_err(|mismatch| {
+            for version in mismatch.subject.iter().flat_map(|subject| self.conformance.history(subject)) {
+                trace::line(format_args!("model since {:?}: {:?}", version.since, version.state));
+            }
+            violation(RULE, "", &mismatch)
+        })?;
         for (invocation, _) in entry.commands.iter().zip(&result.replies).filter(|(_, (reply, _))| reply.is_ok()) {
             let occurrences = self.commands.entry(command_name(&invocation.command)).or_default();
             *occurrences += 1;

@@ -80,7 +80,10 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     let writes = victims.iter().enumerate().map(|(at, (victim, known))| victim.write(known, Some(at) == moving));
     let writes = join_all(writes).await;
 
-    clients.run_state.send_command(WorldCommand::Recover(survivor)).await;
+    if !clients.run_state.send_command(WorldCommand::Recover(survivor)).await {
+        clients.run_state.send_command(WorldCommand::Heal).await;
+        return Ok(());
+    }
     let checks = victims.iter().zip(&writes).filter_map(|((victim, _), writes)| Some(victim.check(writes.as_ref()?)));
     join_all(checks).await.into_iter().collect()
 }

@@ -46,7 +46,7 @@ pub enum Drill {
     Budgets,
     /// A node gets more calls of every priority than it can serve.
     Overload,
-    /// At the end of the run, a disk is restored from an older copy, or all nodes but one stop during a handoff.
+    /// At the end of the run, an older disk is restored, a handoff loses its quorum or a migration its destination.
     LoneFault,
     /// At the end of the run, a disaster recovery loses the latest writes.
     LostWrites,

@@ -84,6 +84,7 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
         let slow_disk = Injection::SlowDisk { node, sync_ms_max: SYNC_MS_MAX, for_ms: SLOW_DISKS_MS };
         clients.run_state.send_command(WorldCommand::Inject(slow_disk)).await;
     }
+    let began_us = clients.run_state.now_us();
     let all = join_all(CALLS.map(|(class, calls, ms)| overload.send(class, calls, Duration::from_millis(ms)))).await;
     trace::line(format_args!("overload: {all:?}"));
 
@@ -91,10 +92,12 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     let topology = clients.client(node).topology().await.ok();
     let region = &clients.regions[node % clients.regions.len()];
     let has_one_shard = topology.is_some_and(|it| it.shards.iter().filter(|it| it.region == *region).count() == 1);
+    // New pairings that wait for an incident's throttle hold back no other call.
+    let is_comparable = has_one_shard && !clients.run_state.has_had_incident_since(node, began_us);
     for (rank, higher) in all.iter().enumerate().filter(|(_, shares)| shares.shed > 0.0) {
         let is_protected =
             higher.class <= Class::Renew || (higher.class == Class::InProgress && higher.shed > TOLERANCE);
-        let is_judged = clients.run_state.judges(SHED_OUT_OF_ORDER, !has_one_shard && !is_protected);
+        let is_judged = clients.run_state.judges(SHED_OUT_OF_ORDER, !is_comparable && !is_protected);
         if is_protected || (is_judged && all[rank + 1..].iter().any(|it| higher.shed + it.served > 1.0 + TOLERANCE)) {
             return Err(format!("{} shed {:?} out of order: {all:?}", overload.caller.node, higher.class));
         }

@@ -162,13 +162,15 @@ impl<'a> Transfer<'a> {
     pub async fn watch(&self, node: Option<usize>, rng: &mut StdRng) -> std::convert::Infallible {
         let actor = format!("{}/watch of {}", self.account.name, self.companion.session);
         loop {
+            // A watch repeats no status, so only a new one shows what its node reports later.
+            let lifetime_ms = node.map_or_else(|| rng.random_range(WATCH_LIFETIME_MS), |_| WATCH_LIFETIME_MS.start);
             let node = node.unwrap_or_else(|| rng.random_range(0..self.clients.node_count()));
             let caller = self.clients.recording(node, &actor);
             let (source, request) = (self.device(Side::Source), request_id(&self.clients.env));
             let mut watch = HandoffWatcher::new(caller, &source, &self.companion.session, request);
             let follow =
                 async { while watch.next().await.is_ok_and(|open| open.is_some_and(|it| !it.state.has_ended())) {} };
-            timeout(Duration::from_millis(rng.random_range(WATCH_LIFETIME_MS)), follow).await.ok();
+            timeout(Duration::from_millis(lifetime_ms), follow).await.ok();
             sleep(CALL_INTERVAL).await;
         }
     }

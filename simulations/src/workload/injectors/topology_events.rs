@@ -98,6 +98,9 @@ impl Operator<'_> {
                 self.change_policy(region).await;
             }
         }
+        if kinds.contains(&TopologyEvent::LeaderChosen) && self.rng.random_bool(0.5) {
+            self.choose_leader().await;
+        }
     }
 
     /// Links and unlinks a companion of a new account.

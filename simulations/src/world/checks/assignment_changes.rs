@@ -139,7 +139,11 @@ impl World {
         {
             return Some(format!("{} is down, and not yet due to be replaced", self.setup.name(node)));
         }
-        let is_pin_lost = previous.is_leader_pinned && !next.is_leader_pinned && previous.voters == next.voters;
+        // Leadership returns to the home region even against an operator's choice.
+        let is_home = |name: &String| registry.nodes.get(name).is_some_and(|it| Some(it.node.site.region) == home);
+        let may_stay = previous.leader.iter().all(is_home) || !previous.voters.iter().any(is_home);
+        let is_pin_lost =
+            may_stay && previous.is_leader_pinned && !next.is_leader_pinned && previous.voters == next.voters;
         let is_healthy = self.calm_for(Duration::ZERO) > KNOWN_WITHIN && known.low_since.is_empty();
         (is_pin_lost && was_right && is_healthy).then(|| "an operator chose its leader".to_owned())
     }

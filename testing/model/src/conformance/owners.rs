@@ -137,13 +137,15 @@ impl Conformance {
         Ok(())
     }
 
-    /// A ticket that returns to a shard may be removed by the timer that it left there.
+    /// A ticket that returns to a shard, and its replies, may be removed by the timers that it left there.
     fn keep_earlier_removal(&self, shard: ShardId, subject: &Subject, state: &mut State) {
-        let earlier = self.history(subject).iter().rfind(|version| version.since.shard == shard);
-        if let (State::Ticket(pairing), Some(State::Ticket(earlier))) = (state, earlier.map(|it| &it.state))
-            && earlier.ticket.as_ref().is_some_and(|ticket| ticket.state.is_terminal())
-        {
+        let earlier = self.history(subject).iter().rfind(|version| version.since.shard == shard).map(|it| &it.state);
+        let (State::Ticket(pairing), Some(State::Ticket(earlier))) = (state, earlier) else { return };
+        if earlier.ticket.as_ref().is_some_and(|ticket| ticket.state.is_terminal()) {
             pairing.retention.0 = pairing.retention.0.min(earlier.retention.0);
+        }
+        for (request, stored) in &mut pairing.replies {
+            stored.since.0 = earlier.replies.get(request).map_or(stored.since.0, |it| it.since.0.min(stored.since.0));
         }
     }
 

@@ -121,8 +121,8 @@ impl Pairing {
             TicketState::Approved { .. } => None,
             _ => (now_ms >= self.retention.0).then_some(Timeout::TicketIsRemoved),
         };
-        let kept_ms =
-            if is_abandoned(ticket) && now_ms >= ticket.deadline_ms { ABANDONED_KEPT_MS } else { REPLY_KEPT_MS };
+        let has_ended = ticket.state != TicketState::Open || now_ms >= ticket.deadline_ms;
+        let kept_ms = if is_abandoned(ticket) && has_ended { ABANDONED_KEPT_MS } else { REPLY_KEPT_MS };
         own.into_iter().chain(old_replies(&self.replies, kept_ms, now_ms)).collect()
     }
 
