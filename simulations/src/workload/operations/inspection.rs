@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kindred_client::{Client, Error};
 use kindred_core::cluster::settings;
-use kindred_core::id::{AccountId, Digest, RegionIndex};
+use kindred_core::id::{AccountId, Digest, RegionIndex, SessionId};
 use kindred_core::model::{Role, TicketState};
 use kindred_core::reconcile::{ClientView, Set};
 use kindred_model::conformance::State;
@@ -55,7 +55,8 @@ impl Inspection<'_> {
     async fn make_call(&self, views: &mut Vec<(AccountId, ClientView)>, rng: &mut StdRng) -> Result<(), Error> {
         match (rng.random_range(0..24), views.choose(rng).cloned()) {
             (0..4, Some((id, view))) => self.reconcile(&id, view).await?,
-            (0..8, _) => views.push((self.account.account.clone(), self.get_account().await?)),
+            (0..6, _) => views.push((self.account.account.clone(), self.get_account().await?)),
+            (6..8, _) => views.push((self.account.account.clone(), self.list_sessions().await?)),
             (8..13, _) => self.get_ticket(rng).await?,
             (13..15, _) => self.list_accounts(rng).await?,
             (15, _) => self.export().await?,
@@ -83,6 +84,12 @@ impl Inspection<'_> {
         Ok(view)
     }
 
+    async fn list_sessions(&self) -> Result<ClientView, Error> {
+        let reply = self.client.sessions(&self.account.account, "").await?;
+        let listed = reply.sessions.iter().filter_map(|it| Some((SessionId::from_slice(&it.session)?, it.seq)));
+        Ok(ClientView { set_version: reply.set_version, set: Set::Sessions(listed.collect()) })
+    }
+
     /// The view was once correct, so it is in sync or behind. Only a disaster recovery can make it diverge.
     async fn reconcile(&self, id: &AccountId, view: ClientView) -> Result<(), Error> {
         let reply = self.client.reconcile(id, &view, "").await?;
@@ -93,7 +100,12 @@ impl Inspection<'_> {
                 Some(Reconciled::InSync(_)) => missed.is_empty(),
                 Some(Reconciled::Behind(behind)) => {
                     let is_replayed = behind.changes.iter().map(|change| change.version).eq(missed.clone());
-                    !missed.is_empty() && (is_replayed || (has_recovered && behind.snapshot.is_some()))
+                    let listed = if let Set::Sessions(listed) = &view.set { &listed[..] } else { &[] };
+                    let ended = listed.iter().filter(|(id, _)| it.sessions.iter().all(|live| live.id != *id));
+                    let told = behind.ended.iter().flat_map(|it| &it.session).map(|it| &it.session[..]);
+                    !missed.is_empty()
+                        && (is_replayed || (has_recovered && behind.snapshot.is_some()))
+                        && (has_recovered || ended.map(|(id, _)| id.as_bytes()).eq(told))
                 }
                 Some(Reconciled::Diverged(_)) | None => has_recovered,
             };
