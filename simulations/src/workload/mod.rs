@@ -17,6 +17,7 @@
 
 pub mod checks;
 pub mod clients;
+mod disturbances;
 pub mod drills;
 mod extra_load;
 mod handoffs;

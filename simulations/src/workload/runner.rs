@@ -135,7 +135,7 @@ impl Runner<'_> {
         self.run_state.set_now_us(u64::try_from(self.world.elapsed().as_micros()).unwrap_or(u64::MAX));
         self.run_state.set_rollout(self.rollout());
         for event in self.world.take_events() {
-            self.run_state.observe(&event.kind);
+            self.run_state.disturbances.observe(&event.kind, self.run_state.now_us());
             if let EventKind::Leader { node, .. } = event.kind {
                 self.world.fire_aimed_fault(Fault::AimedAtElection, node);
             }

@@ -79,8 +79,9 @@ pub async fn check_await_all(clients: &Clients, node: usize, position: ShardPosi
     let (run_state, called_us) = (&clients.run_state, clients.run_state.now_us());
     let Ok(reply) = clients.client(node).await_applied(position, 0, AWAIT_MS).await else { return };
     // In other clusters, a node that is down may not be a member yet, or no longer.
-    let has_only_founders = run_state.members() == [0, 1, 2] && run_state.recoveries() == 0;
-    let is_blind = has_only_founders && run_state.is_any_node_down_since(called_us) && reply.silent_nodes == 0;
+    let has_only_founders = run_state.members() == [0, 1, 2] && run_state.disturbances.recoveries() == 0;
+    let is_blind =
+        has_only_founders && run_state.disturbances.is_any_node_down_since(called_us) && reply.silent_nodes == 0;
     let is_complete = reply.applied == reply.watching && reply.silent_nodes == 0;
     if run_state.judges(AWAIT_RULE, false) && (is_blind || reply.reached != is_complete) {
         let circumstance = if is_blind { " while a node was down" } else { "" };

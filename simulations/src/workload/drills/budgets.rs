@@ -139,17 +139,17 @@ impl Budget<'_> {
             return Ok(());
         }
         let (actor, began, resets) =
-            (format!("{STORM_CLIENT_PREFIX}spender"), Instant::now(), run_state.budget_resets());
+            (format!("{STORM_CLIENT_PREFIX}spender"), Instant::now(), run_state.disturbances.budget_resets());
         let caller = clients.recording(node, &actor);
         let (mut paid, mut unknown, mut refunded, mut last_paid) = (0, 0, 0, None);
         let mut balance = Balance { per_minute: per_minute.into(), left: per_minute.into(), at: began };
         while unknown + refunded < FAILURES_MAX {
-            let (left_at_call, duplication) = (balance.now(), run_state.duplication());
+            let (left_at_call, duplication) = (balance.now(), run_state.disturbances.duplication());
             let repeated = last_paid.take().filter(|_| rng.random_bool(REPEAT_RATIO));
             let request = repeated.unwrap_or_else(|| request_id(&clients.env));
             let result = call(caller, request).await;
             // A new process has a full budget and has forgotten what was paid, and a clock jump does the same.
-            let was_reset = run_state.budget_resets() != resets;
+            let was_reset = run_state.disturbances.budget_resets() != resets;
             let spent = format!("{paid} requests and {refunded} failures of the server");
             match result {
                 Ok(()) if repeated.is_some() => unknown += u32::from(was_reset),
@@ -177,7 +177,7 @@ impl Budget<'_> {
                     // Without a reply, the node may have served the request. It may also serve a duplicate.
                     let retry = error.reason().map(Reason::retry);
                     let is_servers = matches!(retry, Some(Retry::After | Retry::SameRequestId))
-                        && !run_state.has_duplicated_since(duplication);
+                        && !run_state.disturbances.has_duplicated_since(duplication);
                     *(if is_servers { &mut refunded } else { &mut unknown }) += 1;
                     sleep(FAILURE_DELAY).await;
                 }

@@ -93,7 +93,7 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     let region = &clients.regions[node % clients.regions.len()];
     let has_one_shard = topology.is_some_and(|it| it.shards.iter().filter(|it| it.region == *region).count() == 1);
     // New pairings that wait for an incident's throttle hold back no other call.
-    let is_comparable = has_one_shard && !clients.run_state.has_had_incident_since(node, began_us);
+    let is_comparable = has_one_shard && !clients.run_state.disturbances.has_had_incident_since(node, began_us);
     for (rank, higher) in all.iter().enumerate().filter(|(_, shares)| shares.shed > 0.0) {
         let is_protected =
             higher.class <= Class::Renew || (higher.class == Class::InProgress && higher.shed > TOLERANCE);

@@ -78,7 +78,7 @@ pub(super) async fn run(clients: &Arc<Clients>, spec: &WorkloadSpec) -> DrillRes
         prefixes: if rng.random_bool(0.25) { STORM_CLIENTS } else { 2 },
         refusals: Cell::new(0),
         limits: &spec.admission,
-        issued: RefCell::new(Issued::new(clients.run_state.budget_resets())),
+        issued: RefCell::new(Issued::new(clients.run_state.disturbances.budget_resets())),
         scopes: scopes.map(|(scope, milestone)| (scope, milestone, Cell::new(false))),
     };
     let duration = Duration::from_millis(rng.random_range(8_000..14_000));
@@ -162,8 +162,8 @@ impl Storm<'_> {
         let (mut issued, run_state) = (self.issued.borrow_mut(), &self.clients.run_state);
         // Half of a ticket's life allows for a fast clock.
         let may_have_expired = issued.since.elapsed() > Duration::from_millis(QR_TICKET_TTL_MS / 2);
-        if may_have_expired || issued.resets != run_state.budget_resets() {
-            *issued = Issued::new(run_state.budget_resets());
+        if may_have_expired || issued.resets != run_state.disturbances.budget_resets() {
+            *issued = Issued::new(run_state.disturbances.budget_resets());
         }
         if !run_state.judges(UNDERCHARGED, called < issued.since) {
             return Ok(());

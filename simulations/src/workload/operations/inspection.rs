@@ -93,7 +93,7 @@ impl Inspection<'_> {
     /// The view was once correct, so it is in sync or behind. Only a disaster recovery can make it diverge.
     async fn reconcile(&self, id: &AccountId, view: ClientView) -> Result<(), Error> {
         let reply = self.client.reconcile(id, &view, "").await?;
-        let has_recovered = self.clients.run_state.recoveries() > 0;
+        let has_recovered = self.clients.run_state.disturbances.recoveries() > 0;
         self.expect_account(id, format!("Reconcile of {view:?} returned {reply:?}"), move |it| {
             let missed = view.set_version + 1..=it.set_version;
             let is_right = match &reply.result {

@@ -26,11 +26,12 @@ pub async fn run(clients: &Clients, driver: &Arc<Driver>, mut rng: StdRng) -> Op
     // Another region's node forwards the writes.
     let client = clients.connect_once(node % clients.node_count()).ok()?;
     while timeout(Duration::from_millis(rng.random_range(100..900)), run_state.wait(Phase::Heal)).await.is_err() {
-        let (request, called_us, duplication) = (request_id(&driver.env), run_state.now_us(), run_state.duplication());
+        let (request, called_us, duplication) =
+            (request_id(&driver.env), run_state.now_us(), run_state.disturbances.duplication());
         let operator = Operator { client: &client, account: &primary.account, request };
         let result = operator.set_limit(rng.random_range(1..7)).await;
         if result.is_err_and(|error| error.reason() == Some(Reason::ShardUnavailable))
-            && run_state.judges(RULE, run_state.has_duplicated_since(duplication))
+            && run_state.judges(RULE, run_state.disturbances.has_duplicated_since(duplication))
         {
             let has_reply = move |state: Option<&State>| match state {
                 Some(State::Account(account)) => account.replies.contains_key(&request),
