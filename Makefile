@@ -213,7 +213,8 @@ kubernetes-test: ## run the Kubernetes guides on a real local cluster, under loa
 	@python3 tests/kubernetes/run.py $(KUBERNETES)
 
 sim-quick: ## run four seeds with light load
-	@cargo build --workspace --bin sim
+	@# With a test among the targets, dependencies get the same features as in `make build`.
+	@cargo build --workspace --bin sim --test tidy
 	@"$(SIM)" sweep sparse --seeds 1..4 --gates none --minimise 0 | tail -n 12
 
 sim-smoke: build ## check that simulations are deterministic, then run 20 seeds

@@ -7,6 +7,7 @@ use futures::Stream;
 use kindred_core::account::bundle::{Bundle, ExportPage};
 use kindred_core::cluster::shard_map::FIRST_EPOCH;
 use kindred_core::id::{AccountId, RegionIndex, ShardId};
+use kindred_core::model::Account;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::convert::bundle::{bundle, decode_cursor};
 use kindred_wire::convert::raw;
@@ -18,11 +19,13 @@ use tonic::Status;
 
 use crate::request::reply::{invalid, unexpected};
 use crate::routing::ShardRouter;
+use crate::routing::accounts::AccountRouter;
 
 pub(super) type ExportStream = Pin<Box<dyn Stream<Item = Result<pb::ExportAccountsReply, Status>> + Send>>;
 
 /// Starts an export, or resumes one after `cursor`.
-pub(super) fn start(router: Arc<ShardRouter>, cursor: Option<pb::Cursor>) -> Result<ExportStream, Failure> {
+pub(super) fn start(accounts: Arc<AccountRouter>, cursor: Option<pb::Cursor>) -> Result<ExportStream, Failure> {
+    let router = accounts.router.clone();
     let map = router.shards().map();
     let epoch = cursor.as_ref().map_or(map.epoch, |cursor| cursor.map_epoch.max(FIRST_EPOCH));
     let (shard, after) = decode_cursor(cursor)?;
@@ -38,7 +41,7 @@ pub(super) fn start(router: Arc<ShardRouter>, cursor: Option<pb::Cursor>) -> Res
     let shards: Vec<_> = shards.collect();
     // If the cursor's shard no longer exists, read the next shard from its start.
     let after = after.filter(|_| shards.first().is_some_and(|(id, _)| id.0 == shard));
-    let export = Export { router, epoch, shards, index: 0, after, includes_deleted: true, done: false };
+    let export = Export { router, accounts, epoch, shards, index: 0, after, includes_deleted: true, done: false };
     Ok(Box::pin(futures::stream::unfold(export, Export::step)))
 }
 
@@ -52,6 +55,7 @@ fn resharding_failure() -> Failure {
 /// An export in progress. Holds one page at a time.
 struct Export {
     router: Arc<ShardRouter>,
+    accounts: Arc<AccountRouter>,
     /// The shard map epoch when the export began.
     epoch: u64,
     shards: Vec<(ShardId, RegionIndex)>,
@@ -83,6 +87,9 @@ impl Export {
             if self.router.map_at(shard).await?.is_some_and(|map| map.epoch > self.epoch) {
                 return Err(resharding_failure());
             }
+            for bundle in &page.bundles {
+                self.require_current(&bundle.account).await?;
+            }
             self.includes_deleted &= page.deleted.is_some();
             if let Some(last) = page.last.clone() {
                 self.after = Some(last);
@@ -92,6 +99,26 @@ impl Export {
             self.after = None;
         }
         Ok(pb::ExportAccountsReply { done: true, ..self.empty_reply() })
+    }
+
+    /// A region keeps its copy of a migrated account until it learns that the new one serves it. Importing a copy that
+    /// is out of date would revive the sessions that have ended since.
+    async fn require_current(&self, copy: &Account) -> Result<(), Failure> {
+        if !copy.migration.outbound.as_ref().is_some_and(|outbound| outbound.is_fenced) {
+            return Ok(());
+        }
+        let exported = |it: &Account| {
+            let sessions: Vec<_> = it.sessions.iter().map(|it| (it.id, it.device_key, it.pinned)).collect();
+            (it.set_version, it.auth_epoch, it.companion_limit, it.locked_at_ms.is_some(), sessions)
+        };
+        match self.accounts.read(&copy.id, "").await {
+            Ok((_, current, _)) if exported(&current) == exported(copy) => Ok(()),
+            // No region serves the account, so none has changed it.
+            Err(failure) if failure.reason == Reason::AccountMoving => Ok(()),
+            Err(failure) if failure.reason != Reason::AccountNotFound => Err(failure),
+            _ => Err(invalid("after")
+                .with("why", format!("account {} has changed in the middle of its move; start a new export", copy.id))),
+        }
     }
 
     fn empty_reply(&self) -> pb::ExportAccountsReply {

@@ -59,7 +59,7 @@ impl pb::admin_server::Admin for AdminService {
         &self,
         request: Request<pb::ExportAccountsRequest>,
     ) -> Result<Response<ExportStream>, Status> {
-        Ok(Response::new(export::start(self.router.clone(), request.into_inner().after)?))
+        Ok(Response::new(export::start(self.accounts.clone(), request.into_inner().after)?))
     }
 
     async fn import_accounts(

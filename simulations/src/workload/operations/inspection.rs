@@ -148,7 +148,9 @@ impl Inspection<'_> {
             let page = self.client.list_accounts(request.clone()).await?;
             for summary in page.accounts {
                 let Some(id) = AccountId::new(&summary.account) else { continue };
-                self.expect_account(&id, format!("ListAccounts returned {summary:?}"), move |it| {
+                // The summary of a moving account may be that of the copy in its former region.
+                let when = if summary.moving { When::Before } else { When::During };
+                self.expect_account_at(&id, when, format!("ListAccounts returned {summary:?}"), move |it| {
                     (counts(it), it.locked_at_ms.is_some()) == ((summary.sessions, summary.companions), summary.locked)
                 });
                 ids.push(id);
@@ -210,11 +212,21 @@ impl Inspection<'_> {
     }
 
     fn expect_account(&self, id: &AccountId, text: String, is_match: impl Fn(&Account) -> bool + Send + 'static) {
+        self.expect_account_at(id, When::During, text, is_match);
+    }
+
+    fn expect_account_at(
+        &self,
+        id: &AccountId,
+        when: When,
+        text: String,
+        is_match: impl Fn(&Account) -> bool + Send + 'static,
+    ) {
         let is_live_match = move |state: Option<&State>| match state {
             Some(State::Account(account)) => account.status == Status::Live && is_match(account),
             _ => false,
         };
-        self.expect(Subject::Account(id.clone()), When::During, text, is_live_match);
+        self.expect(Subject::Account(id.clone()), when, text, is_live_match);
     }
 
     fn expect(

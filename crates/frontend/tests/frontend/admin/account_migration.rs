@@ -194,6 +194,30 @@ async fn migration_can_be_cancelled_before_fence() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn export_refuses_the_outdated_copy_of_a_migrated_account() {
+    let fixture = Fixture::new().await;
+    let operator = fixture.cluster.client(&[OPS]);
+    let count_copies = async || {
+        let (mut export, mut copies) = (operator.export_accounts(None), 0);
+        while let Some(page) = export.next().await? {
+            copies += page.accounts.len();
+        }
+        Ok::<_, Error>(copies)
+    };
+    // Every step except the release of the source's copy.
+    fixture.cluster.groups.allow_migration_steps(4);
+    fixture.migrate_to("east").await.unwrap();
+    assert_eq!(count_copies().await.unwrap(), 2);
+
+    fixture.client.unlink(&fixture.phone, &fixture.laptop.session, fixture.cluster.request()).await.unwrap();
+    let refused = count_copies().await.unwrap_err();
+    assert!(format!("{refused:?}").contains("start a new export"), "{refused:?}");
+
+    fixture.cluster.groups.allow_migration_steps(usize::MAX);
+    assert_eq!(count_copies().await.unwrap(), 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn watch_and_feed_continue_after_migration() {
     let fixture = Fixture::new().await;
     let known = fixture.account().await.set_version;
