@@ -347,6 +347,8 @@ fn concurrent_batches_share_syncs() {
     assert_eq!(stats.batches, 500);
     assert!(stats.syncs < 250, "{} syncs", stats.syncs);
     drop(writer);
+    // RocksDB aborts the process if another thread closes it during the exit.
+    wait_until("the writer's thread has ended", || Arc::strong_count(&engine) == 1);
     assert_eq!(count(&engine), 500);
 }
 

@@ -497,6 +497,11 @@ impl ClientConnector {
         Self { net: Arc::new(ViaGateway { net: self.net.clone(), address }), ..self.clone() }.connect()
     }
 
+    /// Whether [`Self::connect_as_gateway`] can pass on a client's address, which needs the `messages` network.
+    pub fn relays_addresses(&self) -> bool {
+        self.addresses.iter().all(|address| self.net.calls(address).is_some())
+    }
+
     /// Like [`Self::connect`], but uses only the addresses with these indexes, in this order.
     pub fn connect_via(&self, indexes: &[usize]) -> Result<Client, kindred_client::Error> {
         Self { addresses: indexes.iter().map(|index| self.addresses[*index].clone()).collect(), ..self.clone() }

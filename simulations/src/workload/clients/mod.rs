@@ -100,6 +100,11 @@ impl Clients {
         self.connectors.iter().map(|node| Ok(node.connect_as_gateway(Some(address))?.with_retry_policy(once))).collect()
     }
 
+    /// Whether nodes see the address that [`Self::connect_from`] is given.
+    pub fn relays_addresses(&self) -> bool {
+        self.connectors[0].relays_addresses()
+    }
+
     /// A client of one node with the role of a gateway. All other clients are operators.
     pub fn connect_as_gateway(&self, node: usize) -> Result<Client, Error> {
         self.connectors[node].connect_as_gateway(None)

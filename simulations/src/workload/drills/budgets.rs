@@ -72,7 +72,9 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
         let node = rng.random_range(0..clients.node_count());
         match rng.random_range(0..10) {
             0..4 => spend_scans(clients, spec.admission.account_per_minute, (node, round), &mut rng).await?,
-            4..6 => spend_address(clients, spec.admission.address_per_minute, (node, round), &mut rng).await?,
+            4..6 if clients.relays_addresses() => {
+                spend_address(clients, spec.admission.address_per_minute, (node, round), &mut rng).await?
+            }
             _ => spend_tickets(clients, spec.admission.device_per_minute, node, &mut rng).await?,
         }
         if is_last {
