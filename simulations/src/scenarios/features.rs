@@ -15,6 +15,8 @@ pub(super) struct Feature {
     pub(super) percent: u32,
     /// The network that it needs, if it does not work on both.
     pub(super) network: Option<Network>,
+    /// Another feature. A seed that draws that one does not get this one.
+    pub(super) unless: Option<String>,
     #[serde(default)]
     world: Table,
     #[serde(default)]

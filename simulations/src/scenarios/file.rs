@@ -172,7 +172,9 @@ impl Scenario {
 
     /// The scenario with the features that this seed draws.
     pub fn draw(&self, seed: u64, network: Network) -> anyhow::Result<Self> {
-        self.with_features(&self.feature.iter().filter(|it| it.is_drawn(seed, network)).collect::<Vec<_>>())
+        let drawn = || self.feature.iter().filter(|it| it.is_drawn(seed, network));
+        let is_allowed = |feature: &&Feature| drawn().all(|other| feature.unless.as_ref() != Some(&other.name));
+        self.with_features(&drawn().filter(is_allowed).collect::<Vec<_>>())
     }
 
     fn with_features(&self, features: &[&Feature]) -> anyhow::Result<Self> {
@@ -390,6 +392,9 @@ mod tests {
         };
         assert_eq!(shapes(Network::Messages), [(1, 3), (1, 5), (2, 3), (2, 5)]);
         assert_eq!(shapes(Network::Tonic), [(1, 3), (2, 3)]);
+        let exclusive = Scenario::parse(&format!("{text}unless = 'a'\n")).unwrap();
+        let drawn = (0..30).map(|seed| exclusive.draw(seed, Network::Messages).unwrap().drawn.len());
+        assert_eq!(drawn.max(), Some(1));
         let error = Scenario::parse("[[feature]]\nname = 'a'\npercent = 5\nrun.upheavls = []").unwrap_err();
         assert!(format!("{error:#}").starts_with("feature a: unknown field `upheavls`"), "{error:#}");
     }

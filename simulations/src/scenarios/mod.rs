@@ -48,6 +48,7 @@
 //! name = "resharding"
 //! percent = 30                   # the share of seeds
 //! network = "messages"           # drawn only on this network
+//! unless = "placement"           # left out of the seeds that draw this other feature
 //! run.upheavals = ["split"]      # keys of `world`, `run` and `admission`; a list in `run` is joined with the file's
 //! ```
 //!

@@ -117,6 +117,11 @@ impl World {
         self.corrupt_replicas.contains_key(&(node, shard))
     }
 
+    /// Whether some of the replica's corrupt records are in its state machine.
+    pub fn has_corrupt_state(&self, node: usize, shard: ShardId) -> bool {
+        self.corrupt_replicas.get(&(node, shard)).is_some_and(|(_, in_state)| *in_state)
+    }
+
     pub(super) fn next_id(&mut self) -> u64 {
         self.last_id += 1;
         self.last_id
@@ -359,7 +364,8 @@ impl World {
             return Err("no record to corrupt".into());
         }
         if let Some(replica) = self.replica_id(node, shard) {
-            self.corrupt_replicas.insert((node, shard), replica);
+            let in_state = column != Column::Log || self.has_corrupt_state(node, shard);
+            self.corrupt_replicas.insert((node, shard), (replica, in_state));
             self.impaired.insert(node);
             self.expect_rebuild(node, shard);
         }
@@ -368,7 +374,7 @@ impl World {
 
     /// Clears the impaired mark of repaired nodes, so that further data loss may be injected.
     pub(super) fn clear_repaired_nodes(&mut self) {
-        for ((node, shard), replica) in self.corrupt_replicas.clone() {
+        for ((node, shard), (replica, _)) in self.corrupt_replicas.clone() {
             if self.replica_id(node, shard) != Some(replica) {
                 self.corrupt_replicas.remove(&(node, shard));
             }

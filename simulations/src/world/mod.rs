@@ -87,8 +87,8 @@ pub struct World {
     impaired: BTreeSet<usize>,
     /// The node from which the cluster was last recovered.
     survivor: Option<usize>,
-    /// Ids of the replicas with corrupt records, which they may not have read yet.
-    corrupt_replicas: BTreeMap<(usize, ShardId), u64>,
+    /// Ids of the replicas with corrupt records, which they may not have read yet, and whether any is in the state.
+    corrupt_replicas: BTreeMap<(usize, ShardId), (u64, bool)>,
     /// Per node, the downtime after a pending fault, such as a torn write, kills it.
     down_ms: BTreeMap<usize, u64>,
     /// The downtime after a crash at each armed failpoint, by node and failpoint.

@@ -26,6 +26,7 @@ use crate::world::applied::{self, Applied, Records, Recovery, Shards, Writes};
 
 pub const RULE: &str = "model";
 const RECOVERY_RULE: &str = "recovery_changed_state";
+const SNAPSHOT_RULE: &str = "replicas_differ (snapshot)";
 const OVERDUE_RULE: &str = "timeout_overdue";
 /// How late a timeout may fire, in shard time: a migration's deferral, the next tick, and one entry's largest step.
 const TIMEOUT_DELAY_MS: u64 = 12_000;
@@ -67,9 +68,11 @@ impl ModelCheck {
                 let result = self.logs[&shard].check_entry(log_index, term, &writes);
                 result.map_err(|text| replica_violation(world, node, shard, log_index, &text))
             }
-            // Bit rot can hit a snapshot while it is being received.
-            Applied::Snapshot { node, shard, .. } if world.is_corrupt(node, shard) => Ok(()),
             Applied::Snapshot { node, shard, log_index, records } => {
+                // Bit rot can hit a snapshot while it is being received.
+                if !self.counts.judges(SNAPSHOT_RULE, world.has_corrupt_state(node, shard)) {
+                    return Ok(());
+                }
                 self.check_state(world, node, shard, log_index, &records)
             }
             Applied::Recovery(recovery) => self.recover(*recovery, at_us),
@@ -120,7 +123,7 @@ impl ModelCheck {
 
     pub fn checker_counts(&self) -> CheckerCounts {
         let rules = [RULE, RECOVERY_RULE, OVERDUE_RULE, backups::RULE, outbox::RULE, replicas::RULE, replies::RULE];
-        let mut counts = CheckerCounts::of(rules);
+        let mut counts = CheckerCounts::of(rules.into_iter().chain([SNAPSHOT_RULE]));
         counts.merge(&self.counts);
         counts
     }

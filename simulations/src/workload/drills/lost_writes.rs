@@ -24,6 +24,9 @@ use crate::workload::clients::Clients;
 use crate::workload::run_state::WorldCommand;
 use crate::workload::spec::WorkloadSpec;
 
+/// Counts the drills. One whose recovery would read a corrupt disk is excused.
+pub const REPAIRED: &str = "lost_writes_repaired";
+
 const RNG_STREAM: u64 = 1_870;
 const ACCOUNTS: usize = 4;
 /// Long enough for every replica to catch up.
@@ -80,7 +83,8 @@ pub(super) async fn run(clients: &Clients, spec: &WorkloadSpec) -> DrillResult {
     let writes = victims.iter().enumerate().map(|(at, (victim, known))| victim.write(known, Some(at) == moving));
     let writes = join_all(writes).await;
 
-    if !clients.run_state.send_command(WorldCommand::Recover(survivor)).await {
+    let has_recovered = clients.run_state.send_command(WorldCommand::Recover(survivor)).await;
+    if !clients.run_state.judges(REPAIRED, !has_recovered) {
         clients.run_state.send_command(WorldCommand::Heal).await;
         return Ok(());
     }

@@ -27,7 +27,8 @@ use crate::summary::Violation;
 /// The rule that a drill breaks if the cluster does not react or recover as it must.
 const RULE: &str = "drill";
 /// The checks of drills whose cases are counted.
-pub const COUNTED: [&str; 3] = [budgets::OVERCHARGED, budgets::UNDERCHARGED, overload::SHED_OUT_OF_ORDER];
+pub const COUNTED: [&str; 4] =
+    [budgets::OVERCHARGED, budgets::UNDERCHARGED, overload::SHED_OUT_OF_ORDER, lost_writes::REPAIRED];
 /// Simulated time after healing in which a drill must finish.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(90);
 /// The same for a storm, whose tickets may have to expire first.

@@ -25,6 +25,8 @@ use crate::workload::clients::Clients;
 use crate::workload::clients::account::SimAccount;
 use crate::workload::run_state::Phase;
 
+/// Counts the summaries of `ListAccounts` that must be current.
+const SUMMARY_IS_CURRENT: &str = "reply_differs_from_model (listing)";
 /// A node that has crashed never ends its stream.
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 /// Errors that an outage causes, and that must never lead to the advice to link again (P2).
@@ -149,7 +151,8 @@ impl Inspection<'_> {
             for summary in page.accounts {
                 let Some(id) = AccountId::new(&summary.account) else { continue };
                 // The summary of a moving account may be that of the copy in its former region.
-                let when = if summary.moving { When::Before } else { When::During };
+                let is_current = self.clients.run_state.judges(SUMMARY_IS_CURRENT, summary.moving);
+                let when = if is_current { When::During } else { When::Before };
                 self.expect_account_at(&id, when, format!("ListAccounts returned {summary:?}"), move |it| {
                     (counts(it), it.locked_at_ms.is_some()) == ((summary.sessions, summary.companions), summary.locked)
                 });

@@ -26,8 +26,8 @@ impl ScriptRunner<'_> {
                 return "ok".into();
             }
             Verb::Recover => {
-                run_state.send_command(WorldCommand::Recover(step.at)).await;
-                return "ok".into();
+                let has_recovered = run_state.send_command(WorldCommand::Recover(step.at)).await;
+                return if has_recovered { "ok" } else { "a source disk is corrupt" }.into();
             }
             Verb::Settle => {
                 return self.wait_for_topology(step, async |topology| is_settled(topology, run_state).await).await;
