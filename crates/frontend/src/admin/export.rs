@@ -113,8 +113,7 @@ impl Export {
         };
         match self.accounts.read(&copy.id, "").await {
             Ok((_, current, _)) if exported(&current) == exported(copy) => Ok(()),
-            // No region serves the account, so none has changed it.
-            Err(failure) if failure.reason == Reason::AccountMoving => Ok(()),
+            // Also ACCOUNT_MOVING, which does not show that no region has served the account since the fence.
             Err(failure) if failure.reason != Reason::AccountNotFound => Err(failure),
             _ => Err(invalid("after")
                 .with("why", format!("account {} has changed in the middle of its move; start a new export", copy.id))),

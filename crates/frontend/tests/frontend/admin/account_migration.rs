@@ -204,9 +204,13 @@ async fn export_refuses_the_outdated_copy_of_a_migrated_account() {
         }
         Ok::<_, Error>(copies)
     };
-    // Every step except the release of the source's copy.
-    fixture.cluster.groups.allow_migration_steps(4);
+    // Fenced, so that the copy cannot be compared with a current account.
+    fixture.cluster.groups.allow_migration_steps(2);
     fixture.migrate_to("east").await.unwrap();
+    assert_eq!(count_copies().await.unwrap_err().reason(), Some(Reason::AccountMoving));
+
+    // Every step except the release of the source's copy.
+    fixture.cluster.groups.allow_migration_steps(2);
     assert_eq!(count_copies().await.unwrap(), 2);
 
     fixture.client.unlink(&fixture.phone, &fixture.laptop.session, fixture.cluster.request()).await.unwrap();
