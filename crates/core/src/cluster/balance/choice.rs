@@ -66,7 +66,9 @@ impl<'a> Choice<'a> {
         let voters = chosen.len();
         let learners = registry.replica_policy(self.home).learners;
         // A dead learner may return with its data, so it stays unless another node can replace it.
-        let is_needed = |name: &str, rank: &Rank| self.is_wanted(name) && (learners.is_some() || !rank.is_region_taken);
+        let is_needed = |name: &str, rank: &Rank| {
+            self.cluster.is_wanted(self.home, name) && (learners.is_some() || !rank.is_region_taken)
+        };
         while learners.is_none_or(|count| chosen.len() < voters + usize::from(count))
             && let Some(learner) = self.best(&chosen, false, is_needed)
         {
@@ -91,15 +93,6 @@ impl<'a> Choice<'a> {
         let others = nodes.map(|(name, record)| (name, &record.node.site)).filter(|node| !chosen.contains(node));
         let ranked = others.filter_map(|node| Some((self.rank(node, chosen, is_voter)?, node)));
         ranked.filter(|(rank, (name, _))| accepts(name, rank)).min().map(|(_, node)| node)
-    }
-
-    /// Whether the node's state and region allow it a replica.
-    fn is_wanted(&self, name: &str) -> bool {
-        let registry = self.cluster.registry;
-        registry.nodes.get(name).is_some_and(|record| {
-            record.state == NodeState::Active
-                && (!registry.replica_policy(self.home).is_confined || self.home == Some(record.node.site.region))
-        })
     }
 
     /// Such a leader verifies no proofs, so unreachable voters are replaced without delay.
@@ -127,7 +120,7 @@ impl<'a> Choice<'a> {
         if cannot_finish || (is_voter && is_unreachable && presence == Presence::OtherRole) {
             return None;
         }
-        let fitness = match (is_dead, self.is_wanted(name)) {
+        let fitness = match (is_dead, cluster.is_wanted(self.home, name)) {
             (true, _) => Fitness::Dead,
             (false, false) => Fitness::Unwanted,
             (false, true) => Fitness::Fit,

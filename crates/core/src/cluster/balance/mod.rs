@@ -88,6 +88,14 @@ impl Cluster<'_> {
         self.registry.state(node) == Some(NodeState::Active) && !self.health.dead.contains(node)
     }
 
+    /// Whether the node's state and region allow it a replica of a shard with this home.
+    fn is_wanted(&self, home: Home, node: &str) -> bool {
+        self.registry.nodes.get(node).is_some_and(|record| {
+            record.state == NodeState::Active
+                && (!self.registry.replica_policy(home).is_confined || home == Some(record.node.site.region))
+        })
+    }
+
     fn can_receive(&self, node: &str) -> bool {
         self.is_usable(node) && !self.health.unreachable.contains(node) && !self.health.full.contains(node)
     }
@@ -252,7 +260,7 @@ impl Draft<'_> {
     fn least_busy_per_zone(&self, home: Home, current: &Assignment, counts: &Counts) -> Vec<&str> {
         let mut best = BTreeMap::new();
         for (name, record) in &self.cluster.registry.nodes {
-            if self.cluster.can_receive(name) && !current.has(name) {
+            if self.cluster.can_receive(name) && self.cluster.is_wanted(home, name) && !current.has(name) {
                 let candidate = (counts.of(home, name), name.as_str());
                 let known = best.entry(&record.node.site).or_insert(candidate);
                 *known = candidate.min(*known);

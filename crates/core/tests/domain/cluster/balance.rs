@@ -302,6 +302,24 @@ fn confined_region_keeps_its_shards_and_enough_nodes() {
 }
 
 #[test]
+fn replica_that_cannot_enter_its_confined_region_is_not_copied_elsewhere() {
+    let mut world = World::new(3, 6);
+    world.grow(3..4);
+    world.health.full.insert(name(6));
+    world.join(6, "");
+    world.set_replicas(None, true).unwrap();
+    world.settle();
+    assert_ne!(world.regions(true), [0, 0, 0]);
+    let confined = |world: &World| {
+        let assignments = world.registry.assignments.iter().filter(|(shard, _)| world.map.home(**shard) == Some(HOME));
+        assignments.map(|(_, assignment)| assignment.voters.clone()).collect::<Vec<_>>()
+    };
+    let before = confined(&world);
+    world.grow(4..6);
+    assert_eq!(confined(&world), before);
+}
+
+#[test]
 fn shard_that_was_recovered_outside_its_confined_region_returns() {
     let mut world = World::new(3, 1);
     world.grow(3..9);
