@@ -272,6 +272,12 @@ impl Command {
         self.properties().version
     }
 
+    /// Whether no command may follow this one in a log entry. These commands copy an account's device key index, and
+    /// the copy would hide a session that a later command of the same entry ends.
+    pub fn ends_entry(&self) -> bool {
+        matches!(self, Self::Install { .. } | Self::Move(MoveStep::Activate { .. }) | Self::Transfer(_))
+    }
+
     /// Whether the command may use the disk space that is reserved for ending sessions and repairing the cluster.
     pub fn may_use_disk_reserve(&self) -> bool {
         match self.properties().urgency {

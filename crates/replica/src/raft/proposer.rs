@@ -195,7 +195,7 @@ fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<
     let mut bytes = first.invocation.command.properties().weight;
     let mut batch = Vec::with_capacity((queue.len() + 1).min(ENTRY_COMMANDS_MAX));
     batch.push(first);
-    while batch.len() < ENTRY_COMMANDS_MAX {
+    while batch.len() < ENTRY_COMMANDS_MAX && !batch.last().is_some_and(|last| last.invocation.command.ends_entry()) {
         let Ok(next) = queue.try_recv() else { break };
         bytes += next.invocation.command.properties().weight;
         if bytes > ENTRY_BYTES_MAX {
@@ -214,5 +214,31 @@ fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>) -> Reques
             RequestError::NotLeader(forward.leader_node.as_ref().map(|member| member.name.clone()))
         }
         _ => ShardError::OutcomeUnknown.into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::id::{AccountId, RequestId};
+    use kindred_core::migration::account::MoveStep;
+    use kindred_core::state_machine::command::{Command, Principal};
+
+    use super::*;
+
+    fn proposal(command: Command) -> Proposal {
+        let request = RequestId([0; RequestId::LEN]);
+        let invocation = Invocation { request, policy_version: 0, principal: Principal::Cluster, command };
+        Proposal { invocation, deadline: Instant::now(), reply: oneshot::channel().0 }
+    }
+
+    #[test]
+    fn no_command_follows_the_arrival_of_an_account_in_its_entry() {
+        let (sender, mut queue) = mpsc::channel(2);
+        let activate = Command::Move(MoveStep::Activate { account: AccountId::new(b"alice").unwrap(), home_epoch: 1 });
+        for command in [activate, Command::Tick] {
+            assert!(sender.try_send(proposal(command)).is_ok());
+        }
+        let (batch, _) = collect_batch(proposal(Command::Tick), &mut queue);
+        assert_eq!((batch.len(), queue.len()), (2, 1));
     }
 }

@@ -162,7 +162,11 @@ impl Cluster {
     }
 
     fn flush(&mut self) -> Result<(), String> {
-        for (shard, commands) in std::mem::take(&mut self.queued) {
+        let queued = std::mem::take(&mut self.queued);
+        let entries = queued.iter().flat_map(|(shard, commands)| {
+            commands.split_inclusive(|it| it.command.ends_entry()).map(|commands| (*shard, commands.to_vec()))
+        });
+        for (shard, commands) in entries {
             self.log_index += 1;
             let elapsed_ms = if self.rng.random_bool(0.05) {
                 self.rng.random_range(0..9_000)
