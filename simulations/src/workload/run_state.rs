@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use kindred_check::{CheckerCounts, Note, Recorder};
+use kindred_core::id::AccountId;
 use parking_lot::Mutex;
 use tokio::sync::{oneshot, watch};
 
@@ -58,6 +59,8 @@ pub struct RunState {
     expectations: Mutex<Vec<Expectation>>,
     checker_counts: Mutex<CheckerCounts>,
     pub disturbances: Disturbances,
+    /// The ids that the latest disaster recovery reported to have no account.
+    pub missing_accounts: Mutex<Vec<AccountId>>,
     members: watch::Sender<Vec<usize>>,
     node_names: Vec<String>,
     /// What the drill is waiting for.
@@ -111,6 +114,7 @@ impl RunState {
             expectations: Mutex::default(),
             checker_counts: Mutex::default(),
             disturbances: Disturbances::default(),
+            missing_accounts: Mutex::default(),
             members: watch::Sender::default(),
             node_names: node_names.to_vec(),
             drill_goal: Mutex::new("its clients".to_owned()),

@@ -116,7 +116,7 @@ impl Runner<'_> {
             WorldCommand::Inject(injection) => return Ok(self.inject(usize::MAX, &Event::World(injection))),
             WorldCommand::Heal => self.world.heal()?,
             WorldCommand::Recover(node) if self.world.would_recover_from_corruption(node) => return Ok(false),
-            WorldCommand::Recover(node) => self.world.recover(node)?,
+            WorldCommand::Recover(node) => *self.run_state.missing_accounts.lock() = self.world.recover(node)?,
             WorldCommand::RecoverUpToDate => {
                 let Some(node) = self.world.up_to_date_node() else { return Ok(false) };
                 return self.execute(WorldCommand::Recover(node));

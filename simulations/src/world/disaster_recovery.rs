@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use kindred_check::RecoveredAccount;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::id::ShardId;
+use kindred_core::id::{AccountId, ShardId};
 use kindred_core::state_machine::apply::apply;
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_model::conformance::RealShard;
@@ -32,13 +32,16 @@ const RECOVERY_RNG_STREAMS: u64 = 600;
 
 impl World {
     /// Recovers from the survivor's disk, and from another for each shard that it lacks, as `kindred recover` does.
-    /// Then heals all faults, which starts every other node with an empty disk.
-    pub fn recover(&mut self, survivor: usize) -> Result<(), SimError> {
-        self.record_recovery(|world| world.rebuild(survivor))?;
-        self.heal()
+    /// Then heals all faults, which starts every other node with an empty disk. Returns the ids that the recovery
+    /// reports to have no account.
+    pub fn recover(&mut self, survivor: usize) -> Result<Vec<AccountId>, SimError> {
+        let mut missing = Vec::new();
+        self.record_recovery(|world| world.rebuild(survivor, &mut missing))?;
+        self.heal()?;
+        Ok(missing)
     }
 
-    fn rebuild(&mut self, survivor: usize) -> Result<Recovery, SimError> {
+    fn rebuild(&mut self, survivor: usize, missing: &mut Vec<AccountId>) -> Result<Recovery, SimError> {
         let (sim_node, sources) = (self.node(survivor)?, self.sources(survivor));
         sources.iter().try_for_each(|node| self.crash(*node))?;
         sim_node.kill_switch.disarm();
@@ -61,6 +64,7 @@ impl World {
         let report = disaster_recovery::recover(&engines, &map, &env, &mut |_| {})?;
         self.map = disaster_recovery::latest_map(&engines[..1], &map)?.into();
         trace::line(format_args!("recovered {} accounts in incarnation {}", report.accounts, report.incarnation));
+        *missing = report.missing_sample;
         for (shard, log_index) in shards.into_iter().zip(prefixes) {
             let accounts = accounts(&sim_node, shard);
             self.emit(EventKind::Recovered { shard: shard.0, node: survivor, log_index, accounts });

@@ -56,6 +56,7 @@ struct Writes {
     unlinked: Companion,
     linked: Companion,
     linked_and_unlinked: Companion,
+    has_moved: bool,
     /// Whether no disaster recovery came before. After a second one, a lost session may stay lost.
     is_first_disaster: bool,
 }
@@ -129,7 +130,7 @@ impl Victim<'_> {
         }
         let (old_key, unlinked, is_first_disaster) =
             (old_key.clone(), unlinked.clone(), incarnation::of(log_index) == 0);
-        Some(Writes { old_key, new_key, unlinked, linked, linked_and_unlinked, is_first_disaster })
+        Some(Writes { old_key, new_key, unlinked, linked, linked_and_unlinked, has_moved: moves, is_first_disaster })
     }
 
     async fn check(&self, writes: &Writes) -> DrillResult {
@@ -137,6 +138,11 @@ impl Victim<'_> {
             true => Ok(()),
             false => Err(format!("after a disaster recovery, {problem} in account {}", self.account.account)),
         };
+        // If only the old region's shard has kept the move, the account is nowhere, and the recovery must say so.
+        if writes.has_moved && self.clients.run_state.missing_accounts.lock().contains(&self.account.account) {
+            require(!self.is_signed_out(&writes.linked).await, "a device of a lost account is signed out")?;
+            return require(!self.renews(&writes.unlinked).await, "an unlinked device renews its token");
+        }
         let is_replayed = eventually(async || self.is_signed_out(&writes.unlinked).await).await;
         require(is_replayed, "the gateway has not replayed a lost sign-out")?;
         require(!self.is_signed_out(&writes.linked).await, "a device whose link was lost is signed out")?;
