@@ -116,7 +116,7 @@ impl World {
         sources
     }
 
-    fn applied_index(&self, node: usize, shard: ShardId) -> Option<u64> {
+    pub(super) fn applied_index(&self, node: usize, shard: ShardId) -> Option<u64> {
         position(self.nodes[node].disk().as_ref(), shard).map(|(_, log_index)| log_index)
     }
 

@@ -78,11 +78,17 @@ impl World {
             zones.sort_unstable();
             zones
         };
+        // A wiped node that has not rejoined the metadata shard is dead to the balancer, although it is up.
+        let has_no_data = |name: &str| {
+            let node = self.nodes.iter().position(|node| node.name == name);
+            node.zip(self.map.metadata_shard()).is_some_and(|(node, shard)| self.applied_index(node, shard).is_none())
+        };
         let is_balancing = |(shard, previous): (&ShardId, &Assignment)| {
             previous.joining.is_empty()
                 && check_policy(registry, *shard, self.map.home(*shard), previous).is_ok()
                 && !registry.placed.contains_key(shard)
                 && spread(previous) == spread(&after[shard])
+                && !previous.nodes().any(|name| has_no_data(name))
         };
         let squares = |assignments: &Assignments| {
             let replicas = || assignments.iter().flat_map(|(shard, it)| it.nodes().map(|name| (*shard, name.clone())));
