@@ -28,6 +28,7 @@ use crate::cluster::shard_leaders::{MEMBERSHIP_POLL_INTERVAL, ShardLeaders, elig
 use crate::host::registry::RegistryCache;
 use crate::replica::Replica;
 use crate::replica::internal::propose;
+use crate::state::checksum::Checksum;
 use crate::state::shard_map::SharedShardMap;
 use crate::transport::client::{CallError, PeerPool};
 use crate::transport::frames::{Failure, PeerError};
@@ -140,7 +141,12 @@ impl MembershipDriver {
                 let Some(member) = replica.join_queue.member(&node) else { return false };
                 (ChangeMembers::AddNodes([(id, member)].into()), true)
             }
-            Step::SetVoters { voters, retain } => (ChangeMembers::ReplaceAllVoters(voters), retain),
+            Step::SetVoters { voters, retain } => {
+                if promotes_diverged(&voters, &self.learner_checksums(replica), replica.state.checksums.latest()) {
+                    return false;
+                }
+                (ChangeMembers::ReplaceAllVoters(voters), retain)
+            }
             Step::RemoveLearners(removed) => (ChangeMembers::RemoveNodes(removed), true),
             Step::TransferLeadership(to) => {
                 replica.transfer_leadership_to(&self.peers, &to).await;
@@ -149,6 +155,13 @@ impl MembershipDriver {
             }
         };
         change_membership(replica, changes, retain, at).await
+    }
+
+    /// The latest state checksum of each learner that has reported one, by replica id.
+    fn learner_checksums(&self, replica: &Replica) -> BTreeMap<u64, Checksum> {
+        let learners = replica.members().into_iter().filter(|member| !member.is_voter);
+        let reports = learners.filter_map(|member| self.peers.get(&member.node)?.replica_report(replica.shard()));
+        reports.map(|it| (it.replica, Checksum { index: it.checksum_index, value: it.checksum })).collect()
     }
 
     /// On the metadata shard's leader: marks a decommissioning node as removed once no shard has a replica on it.
@@ -270,6 +283,13 @@ fn successors(status: &ShardStatus) -> Vec<u64> {
     voters.into_iter().map(|member| member.replica).collect()
 }
 
+/// Whether one of the new `voters` is a learner whose state differs from the leader's. It may be about to discard its
+/// replica, unaware that the new majority depends on it.
+fn promotes_diverged(voters: &BTreeSet<u64>, learners: &BTreeMap<u64, Checksum>, own: Option<Checksum>) -> bool {
+    let mut promoted = voters.iter().filter_map(|voter| learners.get(voter));
+    promoted.any(|other| own.is_some_and(|own| own.index == other.index && own.value != other.value))
+}
+
 /// Changes the membership only if it is still the one at log id `at`.
 async fn change_membership(
     replica: &Replica,
@@ -291,4 +311,17 @@ async fn change_membership(
     };
     tracing::info!(shard = replica.shard().0, step, reason, "membership change failed; will retry");
     false
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_learner_with_another_checksum_at_the_same_index_is_not_promoted() {
+        let checksum = |index, value| Checksum { index, value };
+        let learners = [(4, checksum(90, 7)), (5, checksum(90, 8)), (6, checksum(80, 8))].into();
+        let is_held = |learner| promotes_diverged(&[1, 2, learner].into(), &learners, Some(checksum(90, 7)));
+        assert_eq!([4, 5, 6].map(is_held), [false, true, false]);
+    }
 }
