@@ -90,6 +90,10 @@ impl World {
             if let Some(id) = id {
                 self.judges("unexplained_rebuild", self.checks.failures.is_damaged(id));
             }
+            // Only a running node's map shows whether it deleted the replica because the shard was removed.
+            if id.is_none() && own_map.is_none() {
+                continue;
+            }
             let failures = &mut self.checks.failures;
             let before = match id {
                 Some(id) => failures.stored.insert((node, shard), id),
