@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 20] = [
+const FILES: [&str; 21] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/nonces.proto",
@@ -23,6 +23,7 @@ const FILES: [&str; 20] = [
     "kindred/admin/v1/linking.proto",
     "kindred/admin/v1/nodes.proto",
     "kindred/admin/v1/placement.proto",
+    "kindred/status/v1/inspection.proto",
     "kindred/status/v1/status.proto",
     "kindred/edge/v1/keys.proto",
     "kindred/edge/v1/revocations.proto",

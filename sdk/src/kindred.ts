@@ -21,8 +21,8 @@ import { discardToken } from './session/sign-out.js';
 import { Tokens } from './session/tokens.js';
 import { isSame, toSession, toState } from './state.js';
 import { currentSymptom, diagnose } from './status/diagnose.js';
-import { status } from './status/summary.js';
-import type { DiagnoseOptions, Diagnosis, ServiceStatus, Symptom } from './status/types.js';
+import { signOutWarning, status } from './status/summary.js';
+import type { DiagnoseOptions, Diagnosis, ServiceStatus, SignOutWarning, Symptom } from './status/types.js';
 import { NEW_RECORD } from './storage/record.js';
 import type { Algorithm, CallOptions, ConfirmOptions, Device, Events, KindredOptions, LinkOptions } from './types.js';
 import type { RecoverOptions, RegisterOptions, ScannedRequest, Session, State } from './types.js';
@@ -175,6 +175,11 @@ export class Kindred {
   /** Ends all companions except this one. During an incident, it rejects with INCIDENT_FROZEN unless confirmed. */
   unlinkOthers(options?: ConfirmOptions): Promise<void> {
     return this.#asSession(options, (me, signal) => manage.unlinkOthers(me, options?.confirmIncident, signal));
+  }
+
+  /** Returns a warning to show before `signOut`, while an incident is open or linking does not work normally. */
+  async signOutWarning(options?: CallOptions): Promise<SignOutWarning | undefined> {
+    return signOutWarning(await this.status(options));
   }
 
   /** Ends this session. If the call fails, the device stays signed in. */

@@ -238,6 +238,94 @@ tests:
               summary: More than a quarter of the attempts to link a device fail.
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredpairingsfailing
 
+  # Only one node reports it, and other outcomes do not count.
+  - name: KindredLinksUnusual
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="scan_unfinished"}'
+        values: 0x4 1x25
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="c", outcome="scan_unfinished"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="scan_unfinished"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="signed_out"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: KindredLinksUnusual, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredLinksUnusual
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing}
+            exp_annotations:
+              summary: Unusually many links fail, are denied or are never approved in a group of users.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredlinksunusual
+
+  # Only one node reports it, and other outcomes do not count.
+  - name: KindredHistoryStuck
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="handoff_stalled"}'
+        values: 0x4 1x25
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="c", outcome="handoff_stalled"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="handoff_stalled"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="link_failed"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: KindredHistoryStuck, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredHistoryStuck
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing}
+            exp_annotations:
+              summary: Unusually many new devices do not get their history.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredhistorystuck
+
+  # A wave that has passed still alerts, and other outcomes do not count.
+  - name: KindredSignOutWave
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="signed_out"}'
+        values: 0x4 1 0x24
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="c", outcome="signed_out"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="signed_out"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="renewal_stopped"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: KindredSignOutWave, eval_time: 4m, exp_alerts: []}
+      - alertname: KindredSignOutWave
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, namespace: failing}
+            exp_annotations:
+              summary: Unusually many sessions are ending.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredsignoutwave
+
+  # Only one node reports it, and other outcomes do not count.
+  - name: KindredRenewalsStopped
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="a", outcome="renewal_stopped"}'
+        values: 0x4 1x25
+      - series: 'kindred_frontend_anomalies{namespace="failing", instance="c", outcome="renewal_stopped"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="renewal_stopped"}'
+        values: 0x30
+      - series: 'kindred_frontend_anomalies{namespace="healthy", instance="a", outcome="handoff_stalled"}'
+        values: 1x30
+    alert_rule_test:
+      - {alertname: KindredRenewalsStopped, eval_time: 5m, exp_alerts: []}
+      - alertname: KindredRenewalsStopped
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: Unusually many sessions are refused a token, or have stopped asking for one.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredrenewalsstopped
+
   - name: KindredSlowCommits
     interval: 1m
     input_series:

@@ -3,7 +3,7 @@
 
 import { Kindred, memoryStorage } from '@kindred/sdk';
 import { execFile } from 'node:child_process';
-import { writeFile } from 'node:fs/promises';
+import { readFile, writeFile } from 'node:fs/promises';
 import { join } from 'node:path';
 import { promisify } from 'node:util';
 import type { Page } from 'playwright-core';
@@ -176,10 +176,11 @@ test('a bad rollout shows as the worst segment, and then as rolled back', async 
   await inspect(page, 'rollout-rolled-back');
 
   await visit(page, 'Pairing health');
+  await reloadUntil(page, 'Failed links: policy 1');
   expect(await rows(page, 'Segments').first().innerText()).toMatch(/web 2\.8\.1.*v1 candidate.*100%.*CLIENT_OUTDATED/s);
   expect(await rows(page, 'Platform').first().innerText()).toContain('web');
   expect(await page.getByRole('region', { name: 'Funnel' }).innerText()).toMatch(/Opened\s+\d+ and \d+ failed/);
-  const trend = page.getByRole('img', { name: /over time/ });
+  const trend = page.getByRole('img', { name: /Over time. Opened/ });
   const heights = await trend.locator('.failed').evaluateAll((all) => all.map((r) => r.getBoundingClientRect().height));
   expect(Math.max(...heights)).toBeGreaterThan(0);
   await inspect(page, 'health');
@@ -198,6 +199,15 @@ test('incidents are listed with who opened and closed them', async ({ newProfile
   await ui.shows(page, 'Some browsers cannot be linked.');
   expect(await rows(page, 'Closed incidents').innerText()).toMatch(/boston.*by operator.*by operator.*repaired/s);
   await inspect(page, 'incidents');
+
+  const { file } = await ctl('incident', 'report', '--out', join(cluster.nodes[0].dir, 'report.html'));
+  await page.goto('about:blank');
+  await page.setContent(await readFile(file, 'utf8'));
+  expect(await page.getByRole('table', { name: 'Timeline' }).innerText()).toMatch(
+    /rolled back.*Incident 2 was opened/s,
+  );
+  expect(await rows(page, 'Operator actions').first().innerText()).toContain('operator');
+  await inspect(page, 'incident-report');
 });
 
 test('every page works with a dead node, and the overview names it', async ({ newProfile }) => {

@@ -32,6 +32,11 @@ test("during an incident, pages show the operator's message and ask before signi
   await ui.shows(companion, MESSAGE);
   expect(await companion.locator('main img').count()).toBe(0);
   await capture(companion, 'incident');
+  await ui.button(companion, 'Sign out').click();
+  await companion.getByRole('dialog').getByText('you may not be able to link this device again').waitFor();
+  await ui.button(companion, 'Sign out anyway').waitFor();
+  await capture(companion, 'incident-sign-out');
+  await ui.button(companion, 'Cancel').click();
 
   await ui.button(phone, 'Sign out all other devices').click();
   await ui.confirm(phone, 'Sign out');

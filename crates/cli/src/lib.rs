@@ -14,6 +14,7 @@ pub mod keys;
 pub mod launcher;
 pub mod log_filter;
 pub mod output;
+pub mod period;
 pub mod process;
 pub mod records;
 pub mod region_keys;

@@ -55,6 +55,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use kindred_core::env::Env;
+use kindred_wire::app::App;
 use kindred_wire::calls::{RpcChannel, calls};
 use kindred_wire::convert::Invalid;
 use kindred_wire::net::Net;
@@ -189,6 +190,7 @@ pub struct Client {
     call_timeout: Option<Duration>,
     retries: Arc<RetryBudget>,
     confirmed_incident: Option<u64>,
+    app: Option<App>,
     requests_nonces: bool,
     /// When a server last failed to offer `GetNonce`.
     nonces_unsupported_at: Arc<parking_lot::Mutex<Option<tokio::time::Instant>>>,
@@ -211,6 +213,7 @@ impl Client {
             call_timeout: None,
             retries,
             confirmed_incident: None,
+            app: None,
             requests_nonces: true,
             nonces_unsupported_at: Arc::default(),
         })
@@ -220,6 +223,13 @@ impl Client {
     #[must_use]
     pub fn with_env(mut self, env: &Env) -> Self {
         self.retries = Arc::new(RetryBudget::new(env.clone()));
+        self
+    }
+
+    /// Names the app that the device runs now, for pairing health. Without it, the app at registration counts.
+    #[must_use]
+    pub fn with_app(mut self, platform: &str, app_version: &str) -> Self {
+        self.app = Some(App { platform: platform.to_owned(), version: app_version.to_owned() });
         self
     }
 

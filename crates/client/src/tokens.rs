@@ -169,7 +169,12 @@ impl Client {
             home_region: linked.home_region.clone(),
             token: last.to_owned(),
         };
-        self.signed(&[linked.signing()], message, async |c, r| SessionClient::new(c).renew_token(r).await).await
+        self.signed(
+            &[linked.signing()],
+            message,
+            self.with_metadata(async |c, r| SessionClient::new(c).renew_token(r).await),
+        )
+        .await
     }
 
     #[doc(hidden)]

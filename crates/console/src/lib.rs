@@ -1,4 +1,5 @@
 //! The read-only web console: server-rendered pages about nodes, pairing health, rollouts, accounts and tickets.
+//! The incident report is such a page in one file.
 //!
 //! ```text
 //!   browser ─loopback, token─► server ─► pages ─► nodes ─operator's certificate─► any node that answers
@@ -25,6 +26,7 @@ use kindred_wire::net::Net;
 use tokio::net::TcpListener;
 
 use crate::nodes::Nodes;
+pub use crate::pages::report::incident_report;
 use crate::server::access::Access;
 
 /// The port on which the console listens if it is free.

@@ -10,6 +10,7 @@ use futures::StreamExt as _;
 use futures::stream::FuturesUnordered;
 use kindred_cli::connect::is_final;
 use kindred_client::{Client, Error, RetryPolicy};
+use kindred_health::limits::WINDOW_SECONDS_MAX;
 use kindred_health::snapshot::Snapshot;
 use kindred_wire::net::Net;
 use kindred_wire::pb::admin::v1::{GetClusterStatusReply, GetLinkingReply};
@@ -101,7 +102,12 @@ impl Nodes {
     }
 
     pub(crate) async fn health(&self, window_seconds: u32) -> Result<Snapshot, Error> {
-        let health = |client: Client| async move { client.health(window_seconds).await.map(Snapshot::from) };
+        let health = |client: Client| async move {
+            match window_seconds {
+                ..=WINDOW_SECONDS_MAX => client.health(window_seconds).await.map(Snapshot::from),
+                _ => client.health_history(window_seconds, 0).await.map(Snapshot::from),
+            }
+        };
         self.read_best(health, |snapshot| snapshot.nodes_missing.len() > snapshot.nodes_reporting.len()).await
     }
 }

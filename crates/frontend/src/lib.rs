@@ -40,6 +40,8 @@ pub mod tokens;
 
 use std::sync::{Arc, LazyLock};
 
+use futures::FutureExt as _;
+use futures::future::join3;
 use kindred_core::env::Env;
 use kindred_core::limits::ACCOUNT_RECOVERY_WAIT_MS_DEFAULT;
 pub use kindred_wire::calls::REQUEST_BYTES_MAX;
@@ -57,6 +59,7 @@ use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
 use kindred_wire::pb::session::v1::nonces_server::NoncesServer;
 use kindred_wire::pb::session::v1::session_server::SessionServer;
+use kindred_wire::pb::status::v1::inspection_server::InspectionServer;
 use kindred_wire::pb::status::v1::status_server::StatusServer;
 use kindred_wire::shards::{BoxFuture, FailpointHook, Shards};
 use tonic::codec::CompressionEncoding::Gzip;
@@ -78,7 +81,9 @@ use crate::pairing::PairingService;
 use crate::revocations::RevocationsService;
 use crate::session::SessionService;
 use crate::session::nonces::NoncesService;
-use crate::status::StatusService;
+use crate::status::detector::Detector;
+pub use crate::status::history::HealthHistory;
+use crate::status::{InspectionService, StatusService};
 use crate::subsystems::Subsystems;
 use crate::tokens::keys::KeysService;
 use crate::tokens::signing::{NoVault, TokenSigner};
@@ -123,10 +128,10 @@ pub fn services_with(
     signing: Arc<TokenSigner>,
     limits: ServiceLimits,
 ) -> Services {
-    services_and_controller(shards, failpoints, env, signing, limits).0
+    frontend(shards, failpoints, env, signing, limits).services
 }
 
-/// Like [`services_with`], and also returns the rollout controller, which the node must run until it stops.
+/// Like [`services_with`], and also returns [`Frontend::tasks`].
 pub fn services_and_controller(
     shards: Arc<dyn Shards>,
     failpoints: Arc<dyn FailpointHook>,
@@ -134,6 +139,25 @@ pub fn services_and_controller(
     signing: Arc<TokenSigner>,
     limits: ServiceLimits,
 ) -> (Services, BoxFuture<'static, ()>) {
+    let Frontend { services, tasks, .. } = frontend(shards, failpoints, env, signing, limits);
+    (services, tasks)
+}
+
+pub struct Frontend {
+    pub services: Services,
+    /// Drives rollouts, looks for anomalies and copies the health history. The node must run it until it stops.
+    pub tasks: BoxFuture<'static, ()>,
+    pub history: Arc<HealthHistory>,
+}
+
+/// Like [`services_with`], with everything else that a node needs.
+pub fn frontend(
+    shards: Arc<dyn Shards>,
+    failpoints: Arc<dyn FailpointHook>,
+    env: Env,
+    signing: Arc<TokenSigner>,
+    limits: ServiceLimits,
+) -> Frontend {
     metrics::describe();
     let shared = &Subsystems::new(shards, failpoints, env, signing, &limits);
     // tonic applies the size limit both before and after decompression. Its servers have no common trait for this.
@@ -142,7 +166,9 @@ pub fn services_and_controller(
             server!($server, $service, limits.request_bytes_max)
         };
         ($server:ident, $service:expr, $bytes_max:expr) => {
-            $server::new(Logged($service)).accept_compressed(Gzip).max_decoding_message_size($bytes_max)
+            $server::new(Logged($service, shared.monitor.clone()))
+                .accept_compressed(Gzip)
+                .max_decoding_message_size($bytes_max)
         };
     }
     let services = REFLECTION
@@ -160,9 +186,12 @@ pub fn services_and_controller(
         .with(server!(PairingServer, PairingService::new(shared, limits.call_timeout)))
         .with(server!(NoncesServer, NoncesService::new(shared)))
         .with(server!(StatusServer, StatusService::new(shared)))
+        .with(server!(InspectionServer, InspectionService::new(shared)))
         .with(server!(HandoffServer, HandoffService::new(shared)))
         .with(server!(KeysServer, KeysService::new(shared)));
-    (services.public(limits.call_timeout), Box::pin(RolloutController::new(shared).run()))
+    let history = shared.monitor.history.clone();
+    let tasks = join3(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run());
+    Frontend { services: services.public(limits.call_timeout), tasks: tasks.map(drop).boxed(), history }
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.

@@ -13,6 +13,8 @@ pub const ROLLOUT_STEPS: &str = "kindred_frontend_rollout_steps_total";
 pub const INCIDENTS_OPEN: &str = "kindred_frontend_incidents_open";
 pub const PAIRING_STEPS: &str = "kindred_frontend_pairing_steps_total";
 pub const PAIRING_FAILURES: &str = "kindred_frontend_pairing_failures_total";
+pub const PAIRING_UNFINISHED: &str = "kindred_frontend_pairing_unfinished_total";
+pub const ANOMALIES: &str = "kindred_frontend_anomalies";
 pub const PAIRING_DECLINED: &str = "kindred_frontend_pairing_declined_total";
 pub const PAIRING_STAGE_SECONDS: &str = "kindred_frontend_pairing_stage_seconds";
 pub const SIGN_OUTS: &str = "kindred_frontend_sign_outs_total";
@@ -42,14 +44,27 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (
         PAIRING_STEPS,
         "counter",
-        "step: opened, scanned, approved, linked, history_complete; region; platform; cohort",
+        "step: opened, scanned, approved, linked, history_begun, history_complete; region; platform; cohort",
         "Pairings that reached each step of the funnel",
     ),
     (
         PAIRING_FAILURES,
         "counter",
         "stage; reason; region; platform; cohort",
-        "Failed attempts to link, and failed handoffs",
+        "Failed attempts to link, and handoffs that stalled or failed",
+    ),
+    (
+        PAIRING_UNFINISHED,
+        "counter",
+        "stage: approve, history; reason; region; platform; cohort",
+        "Scanned tickets that were never approved, and links whose handoff did not begin",
+    ),
+    (
+        ANOMALIES,
+        "gauge",
+        "outcome: link_failed, scan_unfinished, denied, handoff_not_begun, handoff_stalled, handoff_failed, \
+         handoff_skipped, signed_out, renewal_refused, renewal_stopped",
+        "Groups of users in which an outcome is unusually frequent; two nodes report it, so take the maximum",
     ),
     (PAIRING_DECLINED, "counter", "stage; reason", "Attempts that the user or the account ended"),
     (

@@ -15,6 +15,7 @@ use crate::routing::metadata::Metadata;
 use crate::routing::version_checks::VersionChecks;
 use crate::session::activity::ActivityReporter;
 use crate::session::suspensions::Suspensions;
+use crate::status::cluster::ClusterHealth;
 use crate::status::monitor::Monitor;
 use crate::tokens::signing::TokenSigner;
 
@@ -26,6 +27,7 @@ pub(crate) struct Subsystems {
     pub(crate) admission: Arc<Admission>,
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) router: Arc<ShardRouter>,
+    pub(crate) health: Arc<ClusterHealth>,
     pub(crate) metadata: Arc<Metadata>,
     pub(crate) versions: Arc<VersionChecks>,
     pub(crate) accounts: Arc<AccountRouter>,
@@ -45,6 +47,7 @@ impl Subsystems {
         let admission = Arc::new(Admission::new(&shards, &limits.admission, &env));
         let monitor = Monitor::start(&shards, &env);
         let router = Arc::new(ShardRouter::new(&shards, &env, &admission));
+        let health = Arc::new(ClusterHealth::new(&env, &router, &monitor));
         let metadata = Arc::new(Metadata::new(&router));
         let versions = Arc::new(VersionChecks::new(shards.clone(), &metadata));
         let accounts = Arc::new(AccountRouter::new(&router, &versions));
@@ -59,6 +62,7 @@ impl Subsystems {
             admission,
             monitor,
             router,
+            health,
             metadata,
             versions,
             accounts,

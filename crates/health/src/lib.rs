@@ -1,15 +1,26 @@
-//! Pairing health and the statistics on it: the funnel, the diagnosis of a failure and the rollout guardrail.
+//! Pairing health and the statistics on it: whether users get what they came for, and if not, which users and why.
+//!
+//! ```text
+//!   recorder ─► snapshot ─► analysis ─┬─► anomalies ─► summary       trials ─► guardrail
+//!      ▼           ▲                  └─► diagnosis
+//!   history ── baseline
+//! ```
 //!
 //! Everything here is pure: time is an argument, and nothing does I/O. The crate must not know about shards, Raft or
-//! accounts. Start with [`snapshot`], which the other modules produce or read.
+//! accounts. Start with [`snapshot`], which the other modules produce or read, and [`outcome`].
 
+pub mod analysis;
+pub mod anomalies;
 pub mod diagnosis;
 pub mod guardrail;
+pub mod history;
 pub mod latency;
 pub mod limits;
 pub mod merge;
+pub mod outcome;
 pub mod proto;
 pub mod recorder;
 pub mod snapshot;
+pub mod sources;
 pub mod summary;
 pub mod trials;

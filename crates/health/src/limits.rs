@@ -5,14 +5,25 @@ pub const SHORT_INTERVAL_SECONDS: u32 = 10;
 pub const SHORT_WINDOW_SECONDS_MAX: u32 = 300;
 /// Resolution of longer windows.
 pub const LONG_INTERVAL_SECONDS: u32 = 60;
-/// Longest window of pairing health.
+/// Longest sliding window of pairing health.
 pub const WINDOW_SECONDS_MAX: u32 = 3_600;
 pub const WINDOW_SECONDS_DEFAULT: u32 = 300;
+/// The windows from which the present is judged, shortest first.
+pub const RECENT_WINDOWS: [u32; 4] = [SHORT_INTERVAL_SECONDS, 60, WINDOW_SECONDS_DEFAULT, 900];
 
 /// Segments that one node counts by name at a time. The rest are counted as `other`.
 pub const SEGMENTS_TRACKED_MAX: usize = 256;
+/// Combinations of a segment, a home region and an approver's app that one node counts by name at a time.
+pub const APPROVER_SEGMENTS_TRACKED_MAX: usize = 768;
 /// Named segments in a snapshot, which spans many intervals and nodes.
 pub const SNAPSHOT_SEGMENTS_MAX: usize = 512;
+pub const SNAPSHOT_APPROVER_SEGMENTS_MAX: usize = 1_536;
+/// Combinations of a reason and an app that are counted by name for each kind of session event.
+pub const SESSION_COUNTS_MAX: usize = 128;
+/// Anomalies, and operator actions, in a snapshot. Later ones are dropped.
+pub const SNAPSHOT_EVENTS_MAX: usize = 1_024;
+/// Accounts and addresses that are tracked for each count.
+pub const SOURCES_MAX: usize = 16;
 /// Length of a platform or app version.
 pub const LABEL_BYTES_MAX: usize = 64;
 
@@ -24,5 +35,24 @@ pub const GRACE_ERRORS_MAX: usize = 32_768;
 pub const REPEAT_MS: u64 = 1_000 * WINDOW_SECONDS_DEFAULT as u64;
 /// Keys in one set of recent attempts. Beyond that, the oldest are forgotten early.
 pub const RECENT_KEYS_MAX: usize = 65_536;
+/// Recent scans, and open handoffs, that one node follows for pairing health and for lookups.
+pub const FOLLOWED_MAX: usize = 65_536;
+
+/// Retention of health history.
+pub const HISTORY_KEPT_SECONDS: u32 = 8 * 86_400;
+/// Age up to which health history has a resolution of one minute.
+pub const HISTORY_DETAILED_SECONDS: u32 = 7_200;
+/// Resolution of older health history. Its charts keep their minutes.
+pub const HISTORY_INTERVAL_SECONDS: u32 = 900;
+/// Largest record of health history. The quietest segments are counted as `other` until it fits.
+pub const RECORD_BYTES_MAX: usize = 16 << 10;
+/// Other nodes that keep a copy of a node's health history.
+pub const HISTORY_COPIES: usize = 2;
+/// Most health history on one node, including copies, in memory and on disk.
+pub const HISTORY_BYTES_MAX: usize = 48 << 20;
+
+const RECORDS_MAX: u32 = HISTORY_KEPT_SECONDS / HISTORY_INTERVAL_SECONDS
+    + (HISTORY_DETAILED_SECONDS + HISTORY_INTERVAL_SECONDS) / LONG_INTERVAL_SECONDS;
+const _: () = assert!((1 + HISTORY_COPIES) * RECORDS_MAX as usize * RECORD_BYTES_MAX <= HISTORY_BYTES_MAX);
 
 const _: () = assert!(SEGMENTS_TRACKED_MAX <= SNAPSHOT_SEGMENTS_MAX && RETRY_GRACE_MS < REPEAT_MS);

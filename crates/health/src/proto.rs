@@ -2,10 +2,17 @@
 //!
 //! They never fail. An enum value that this release does not know becomes the type's "unknown", or is dropped.
 
+use std::collections::BTreeMap;
+
 use kindred_wire::pb::status::v1 as pb;
 
 use crate::diagnosis::{Advice, Cause, Diagnosis, Evidence, Report};
-use crate::snapshot::{Cohort, IncidentNotice, Interval, ReasonCount, Segment, Snapshot, Stage};
+use crate::outcome::Outcome;
+use crate::snapshot::{
+    Anomaly, Baseline, Cohort, IncidentNotice, Interval, OperatorAction, ReasonCount, Segment, SessionCount,
+    SessionEvent, Snapshot, Stage,
+};
+use crate::sources::Sources;
 
 fn convert_all<A: Into<B>, B>(items: Vec<A>) -> Vec<B> {
     items.into_iter().map(Into::into).collect()
@@ -37,31 +44,126 @@ macro_rules! enums {
 enums! {
     Stage, Unknown => Unspecified, [Open, Scan, Approve, Link, History, Session];
     Cohort, None => Unspecified, [Candidate, Control];
+    SessionEvent, Renewed => Unspecified, [RenewalRefused, SignedOut];
+    Outcome, LinkFailed => LinkFailed, [
+        ScanUnfinished, Denied, HandoffNotBegun, HandoffStalled, HandoffFailed, HandoffSkipped, SignedOut,
+        RenewalRefused, RenewalStopped
+    ];
     Cause, Unknown => Unknown,
         [LocalClock, LocalNetwork, LocalState, AppVersion, Platform, Region, Rollout, Account, Server];
 }
 
-/// Converts structs whose fields have the same names and types.
+/// Converts structs whose fields have the same names. A plain field also has the same type. Any other is followed by
+/// the functions that encode and decode it.
 macro_rules! structs {
-    ($($name:ident { $($field:ident),* })*) => {$(
-        impl From<$name> for pb::$name {
+    ($($name:ident as $message:ident { $($plain:ident),* ; $($field:ident: $encode:expr, $decode:expr;)* })*) => {$(
+        impl From<$name> for pb::$message {
             fn from(value: $name) -> Self {
-                Self { $($field: value.$field),* }
+                Self { $($plain: value.$plain,)* $($field: $encode(value.$field),)* }
             }
         }
 
-        impl From<pb::$name> for $name {
-            fn from(value: pb::$name) -> Self {
-                Self { $($field: value.$field),* }
+        impl From<pb::$message> for $name {
+            fn from(value: pb::$message) -> Self {
+                Self { $($plain: value.$plain,)* $($field: $decode(value.$field),)* }
             }
         }
     )*};
 }
 
 structs! {
-    Interval { age_seconds, opened, linked, failed }
-    IncidentNotice { id, region, message }
-    Evidence { dimension, value, attempts, failures, other_attempts, other_failures, score }
+    Interval as Interval {
+        age_seconds, opened, linked, failed, unfinished, history_complete, history_failed, sign_outs;
+    }
+    IncidentNotice as IncidentNotice { id, region, message; }
+    OperatorAction as OperatorAction { wall_ms, operator, method, detail, outcome, count; }
+    Evidence as Evidence { dimension, value, attempts, failures, other_attempts, other_failures, score; }
+    ReasonCount as ReasonCount {
+        reason, count;
+        stage: encode_enum::<_, pb::Stage>, decode_enum::<_, pb::Stage>;
+        sources: encode_sources, Sources;
+    }
+    SessionCount as SessionCount {
+        reason, platform, app_version, count;
+        event: encode_enum::<_, pb::SessionEvent>, decode_enum::<_, pb::SessionEvent>;
+        sources: encode_sources, Sources;
+    }
+    Anomaly as Anomaly {
+        dimension, value, platform, reason, count, total, expected, window_seconds, first_seen_ms, last_seen_ms;
+        outcome: encode_enum::<_, pb::Outcome>, decode_enum::<_, pb::Outcome>;
+    }
+    Segment as Segment {
+        region, platform, app_version, policy_version, home_region, approver_platform, approver_app_version,
+        opened, opened_by_code, scanned, scans_due, approved, linked, history_begun, history_complete;
+        cohort: encode_enum::<_, pb::Cohort>, decode_enum::<_, pb::Cohort>;
+        failures: convert_all, convert_all;
+        declined: convert_all, convert_all;
+        unfinished: convert_all, convert_all;
+        latency: encode_latency, decode_latency;
+    }
+    Baseline as Baseline {
+        seconds;
+        segments: convert_all, convert_all;
+        sessions: convert_all, convert_all;
+        expected_renewals: convert_all, convert_all;
+    }
+    Snapshot as Snapshot {
+        taken_at_ms, window_seconds, nodes_reporting, nodes_missing, sign_outs, unavailable_regions;
+        segments: convert_all, convert_all;
+        approver_segments: convert_all, convert_all;
+        series: convert_all, convert_all;
+        incidents: convert_all, convert_all;
+        sessions: convert_all, convert_all;
+        anomalies: convert_all, convert_all;
+        operator_actions: convert_all, convert_all;
+        link_sources: encode_sources, Sources;
+        baseline: encode_baseline, decode_baseline;
+    }
+    Report as DiagnoseRequest {
+        error, region, platform, app_version, clock_offset_ms, policy_version, scope, home_region, approver_platform,
+        approver_app_version;
+        stage: encode_enum::<_, pb::Stage>, decode_enum::<_, pb::Stage>;
+    }
+    Diagnosis as DiagnoseReply {
+        subject, message, is_partial, device;
+        cause: encode_enum::<_, pb::Cause>, decode_enum::<_, pb::Cause>;
+        advice: encode_advice, decode_advice;
+        evidence: convert_all, convert_all;
+        incidents: convert_all, convert_all;
+    }
+}
+
+fn encode_enum<T, P: From<T> + Into<i32>>(value: T) -> i32 {
+    P::from(value).into()
+}
+
+fn decode_enum<T: From<P>, P: TryFrom<i32> + Default>(value: i32) -> T {
+    P::try_from(value).unwrap_or_default().into()
+}
+
+fn encode_sources(sources: Sources) -> BTreeMap<u32, u64> {
+    sources.0
+}
+
+fn encode_baseline(baseline: Baseline) -> Option<pb::Baseline> {
+    (baseline != Baseline::default()).then(|| baseline.into())
+}
+
+fn decode_baseline(baseline: Option<pb::Baseline>) -> Baseline {
+    baseline.unwrap_or_default().into()
+}
+
+fn encode_latency(latency: BTreeMap<Stage, Vec<u64>>) -> Vec<pb::StageLatency> {
+    let histogram = |(stage, buckets)| pb::StageLatency { stage: encode_enum::<Stage, pb::Stage>(stage), buckets };
+    latency.into_iter().map(histogram).collect()
+}
+
+fn decode_latency(latency: Vec<pb::StageLatency>) -> BTreeMap<Stage, Vec<u64>> {
+    latency.into_iter().map(|histogram| (histogram.stage().into(), histogram.buckets)).collect()
+}
+
+fn encode_advice(advice: Vec<Advice>) -> Vec<i32> {
+    advice.into_iter().map(encode_enum::<_, pb::Advice>).collect()
 }
 
 impl From<Advice> for pb::Advice {
@@ -77,8 +179,8 @@ impl From<Advice> for pb::Advice {
     }
 }
 
-fn decode_advice(advice: pb::Advice) -> Option<Advice> {
-    match advice {
+fn decode_advice(advice: Vec<i32>) -> Vec<Advice> {
+    let known = |value: i32| match pb::Advice::try_from(value).ok()? {
         pb::Advice::Unspecified => None,
         pb::Advice::KeepSession => Some(Advice::KeepSession),
         pb::Advice::Renew => Some(Advice::Renew),
@@ -86,149 +188,6 @@ fn decode_advice(advice: pb::Advice) -> Option<Advice> {
         pb::Advice::Wait => Some(Advice::Wait),
         pb::Advice::SwitchNetwork => Some(Advice::SwitchNetwork),
         pb::Advice::Relink => Some(Advice::Relink),
-    }
-}
-
-impl From<ReasonCount> for pb::ReasonCount {
-    fn from(value: ReasonCount) -> Self {
-        Self { stage: pb::Stage::from(value.stage).into(), reason: value.reason, count: value.count }
-    }
-}
-
-impl From<pb::ReasonCount> for ReasonCount {
-    fn from(value: pb::ReasonCount) -> Self {
-        Self { stage: value.stage().into(), reason: value.reason, count: value.count }
-    }
-}
-
-impl From<Segment> for pb::Segment {
-    fn from(value: Segment) -> Self {
-        let histogram =
-            |(stage, buckets): (Stage, Vec<u64>)| pb::StageLatency { stage: pb::Stage::from(stage).into(), buckets };
-        Self {
-            region: value.region,
-            platform: value.platform,
-            app_version: value.app_version,
-            policy_version: value.policy_version,
-            cohort: pb::Cohort::from(value.cohort).into(),
-            opened: value.opened,
-            scanned: value.scanned,
-            approved: value.approved,
-            linked: value.linked,
-            history_complete: value.history_complete,
-            failures: convert_all(value.failures),
-            declined: convert_all(value.declined),
-            latency: value.latency.into_iter().map(histogram).collect(),
-        }
-    }
-}
-
-impl From<pb::Segment> for Segment {
-    fn from(value: pb::Segment) -> Self {
-        Self {
-            cohort: value.cohort().into(),
-            region: value.region,
-            platform: value.platform,
-            app_version: value.app_version,
-            policy_version: value.policy_version,
-            opened: value.opened,
-            scanned: value.scanned,
-            approved: value.approved,
-            linked: value.linked,
-            history_complete: value.history_complete,
-            failures: convert_all(value.failures),
-            declined: convert_all(value.declined),
-            latency: value.latency.into_iter().map(|latency| (latency.stage().into(), latency.buckets)).collect(),
-        }
-    }
-}
-
-impl From<Snapshot> for pb::Snapshot {
-    fn from(value: Snapshot) -> Self {
-        Self {
-            taken_at_ms: value.taken_at_ms,
-            window_seconds: value.window_seconds,
-            nodes_reporting: value.nodes_reporting,
-            nodes_missing: value.nodes_missing,
-            segments: convert_all(value.segments),
-            sign_outs: value.sign_outs,
-            series: convert_all(value.series),
-            incidents: convert_all(value.incidents),
-            unavailable_regions: value.unavailable_regions,
-        }
-    }
-}
-
-impl From<pb::Snapshot> for Snapshot {
-    fn from(value: pb::Snapshot) -> Self {
-        Self {
-            taken_at_ms: value.taken_at_ms,
-            window_seconds: value.window_seconds,
-            nodes_reporting: value.nodes_reporting,
-            nodes_missing: value.nodes_missing,
-            segments: convert_all(value.segments),
-            sign_outs: value.sign_outs,
-            series: convert_all(value.series),
-            incidents: convert_all(value.incidents),
-            unavailable_regions: value.unavailable_regions,
-        }
-    }
-}
-
-impl From<Report> for pb::DiagnoseRequest {
-    fn from(value: Report) -> Self {
-        Self {
-            stage: pb::Stage::from(value.stage).into(),
-            error: value.error,
-            region: value.region,
-            platform: value.platform,
-            app_version: value.app_version,
-            clock_offset_ms: value.clock_offset_ms,
-            policy_version: value.policy_version,
-            scope: value.scope,
-        }
-    }
-}
-
-impl From<pb::DiagnoseRequest> for Report {
-    fn from(value: pb::DiagnoseRequest) -> Self {
-        Self {
-            stage: value.stage().into(),
-            error: value.error,
-            region: value.region,
-            platform: value.platform,
-            app_version: value.app_version,
-            clock_offset_ms: value.clock_offset_ms,
-            policy_version: value.policy_version,
-            scope: value.scope,
-        }
-    }
-}
-
-impl From<Diagnosis> for pb::DiagnoseReply {
-    fn from(value: Diagnosis) -> Self {
-        Self {
-            cause: pb::Cause::from(value.cause).into(),
-            subject: value.subject,
-            advice: value.advice.into_iter().map(|advice| pb::Advice::from(advice).into()).collect(),
-            message: value.message,
-            evidence: convert_all(value.evidence),
-            incidents: convert_all(value.incidents),
-            is_partial: value.is_partial,
-        }
-    }
-}
-
-impl From<pb::DiagnoseReply> for Diagnosis {
-    fn from(value: pb::DiagnoseReply) -> Self {
-        Self {
-            cause: value.cause().into(),
-            advice: value.advice().filter_map(decode_advice).collect(),
-            subject: value.subject,
-            message: value.message,
-            evidence: convert_all(value.evidence),
-            incidents: convert_all(value.incidents),
-            is_partial: value.is_partial,
-        }
-    }
+    };
+    advice.into_iter().filter_map(known).collect()
 }

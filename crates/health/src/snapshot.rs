@@ -4,6 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
+use crate::outcome::Outcome;
+use crate::sources::Sources;
+
 /// A step of linking a device.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
@@ -46,9 +49,44 @@ pub struct Snapshot {
     pub incidents: Vec<IncidentNotice>,
     /// Regions that have a shard without a leader.
     pub unavailable_regions: Vec<String>,
+    /// The counts of `segments`, split further by the account's home region and the approver's app.
+    pub approver_segments: Vec<Segment>,
+    /// Ordered by event, reason and app.
+    pub sessions: Vec<SessionCount>,
+    pub link_sources: Sources,
+    pub baseline: Baseline,
+    pub anomalies: Vec<Anomaly>,
+    /// Oldest first.
+    pub operator_actions: Vec<OperatorAction>,
 }
 
-/// The pairings that share a region, platform, app version and policy cohort.
+impl Snapshot {
+    /// The segments with every dimension that the snapshot has.
+    pub fn finest_segments(&self) -> &[Segment] {
+        if self.approver_segments.is_empty() { &self.segments } else { &self.approver_segments }
+    }
+}
+
+/// The recent past, which shows what is usual.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Baseline {
+    /// The time that it covers.
+    pub seconds: u64,
+    pub segments: Vec<Segment>,
+    pub sessions: Vec<SessionCount>,
+    /// For the last 15 minutes.
+    pub expected_renewals: Vec<SessionCount>,
+}
+
+impl Baseline {
+    /// Whether it is long enough to excuse a rate. A shorter one may consist of the very outage that is being judged.
+    pub fn is_established(&self) -> bool {
+        self.seconds >= 3_600
+    }
+}
+
+/// The pairings that share a region, platform, app version and policy cohort, and possibly an approver's app.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Segment {
@@ -67,6 +105,17 @@ pub struct Segment {
     pub declined: Vec<ReasonCount>,
     /// Histograms by stage. Bucket `i` holds the durations up to 2^i ms that no earlier bucket holds.
     pub latency: BTreeMap<Stage, Vec<u64>>,
+    /// Empty if it is not known, as are the approver's platform and version.
+    pub home_region: String,
+    pub approver_platform: String,
+    pub approver_app_version: String,
+    /// Approvals and handoffs that never came, although nothing was refused.
+    pub unfinished: Vec<ReasonCount>,
+    /// Scanned tickets whose deadline has passed, however they ended.
+    pub scans_due: u64,
+    pub history_begun: u64,
+    /// Part of `opened`.
+    pub opened_by_code: u64,
 }
 
 /// Ranks a group of attempts: a failure rate that it very probably reaches, as the lower end of the 95 % Wilson
@@ -87,13 +136,18 @@ pub fn failure_score(failed: u64, attempts: u64) -> f64 {
 impl Segment {
     /// Failed attempts to link. A failed history handoff is not one, because its link succeeded.
     pub fn failed(&self) -> u64 {
-        let failures = self.failures.iter().filter(|failure| failure.stage != Stage::History);
-        failures.fold(0, |sum, failure| sum.saturating_add(failure.count))
+        Outcome::LinkFailed.count(self)
     }
 
     /// Attempts that linked or failed. Abandoned and declined tickets do not count.
     pub fn attempts(&self) -> u64 {
         self.linked.saturating_add(self.failed())
+    }
+
+    /// Ranks groups by all outcomes. Each counts in proportion to the rate that is normal for it.
+    pub fn trouble(&self) -> f64 {
+        let score = |it: Outcome| failure_score(it.count(self), it.total(self)) / it.normal_rate_max();
+        Outcome::OF_PAIRINGS.into_iter().filter(|outcome| *outcome != Outcome::HandoffNotBegun).map(score).sum()
     }
 }
 
@@ -102,16 +156,87 @@ pub struct ReasonCount {
     pub stage: Stage,
     pub reason: String,
     pub count: u64,
+    #[serde(default, skip_serializing_if = "Sources::is_empty")]
+    pub sources: Sources,
+}
+
+impl ReasonCount {
+    pub fn new(stage: Stage, reason: &str, count: u64) -> Self {
+        Self { stage, reason: reason.to_owned(), count, sources: Sources::default() }
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SessionEvent {
+    #[default]
+    Renewed,
+    RenewalRefused,
+    SignedOut,
+}
+
+/// The session events that share a reason and the app of the device that acted.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct SessionCount {
+    pub event: SessionEvent,
+    pub reason: String,
+    pub platform: String,
+    pub app_version: String,
+    pub count: u64,
+    #[serde(skip_serializing_if = "Sources::is_empty")]
+    pub sources: Sources,
+}
+
+/// An outcome that is unusually frequent in one group of users.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Anomaly {
+    pub outcome: Outcome,
+    /// As in [`crate::diagnosis::Evidence`].
+    pub dimension: String,
+    pub value: String,
+    /// The platform of the app that the group is limited to, if any.
+    pub platform: String,
+    /// The most frequent one.
+    pub reason: String,
+    pub count: u64,
+    /// 0 for sign-outs and refused renewals, which are not a share of anything.
+    pub total: u64,
+    /// The count that would be usual.
+    pub expected: u64,
+    pub window_seconds: u32,
+    pub first_seen_ms: u64,
+    pub last_seen_ms: u64,
+}
+
+/// Identical calls of an operator within a minute.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct OperatorAction {
+    pub wall_ms: u64,
+    pub operator: String,
+    pub method: String,
+    pub detail: String,
+    pub outcome: String,
+    pub count: u64,
 }
 
 /// Totals of all segments for a part of the window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Interval {
     /// Time from the end of the interval to the end of the window.
     pub age_seconds: u32,
     pub opened: u64,
     pub linked: u64,
     pub failed: u64,
+    /// Scanned tickets that were denied or never approved.
+    pub unfinished: u64,
+    pub history_complete: u64,
+    /// Handoffs that stalled or failed.
+    pub history_failed: u64,
+    pub sign_outs: u64,
 }
 
 /// The public part of an open incident.

@@ -2,19 +2,24 @@
 //!
 //! **Invariant:** the message has no text that a client supplied. It names only regions and common platforms.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
+use crate::analysis::{Analysis, poisson_gain};
+use crate::limits::WINDOW_SECONDS_DEFAULT;
+use crate::outcome::Outcome;
 use crate::recorder::{OTHER, UNKNOWN, common_platform};
-use crate::snapshot::{Segment, Snapshot};
+use crate::snapshot::Anomaly;
 
 /// Attempts below which a failure rate says nothing.
 pub const ATTEMPTS_MIN: u64 = 10;
 /// Failures below which the service counts as working, whatever the rate.
 const FAILURES_MIN: u64 = 3;
 const DEGRADED_RATE: f64 = 0.05;
+/// The log-likelihood with which that rate must stand out from half of it.
+const DEGRADED_GAIN_MIN: f64 = 4.5;
 const OUTAGE_RATE: f64 = 0.5;
-/// A region or platform is named if this share of its attempts fails, and that is twice the rate of the others.
-const AFFECTED_RATE: f64 = 0.2;
+/// Attempts with which a window is long enough for the failure rate. With fewer, the summary looks further back.
+const ENOUGH_ATTEMPTS: u64 = 100;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
@@ -31,58 +36,47 @@ pub struct Summary {
     pub message: String,
 }
 
-#[derive(Clone, Copy, Default)]
-struct Tally {
-    attempts: u64,
-    failed: u64,
-}
-
-impl Tally {
-    fn plus(self, segment: &Segment) -> Self {
-        let attempts = self.attempts.saturating_add(segment.attempts());
-        Self { attempts, failed: self.failed.saturating_add(segment.failed()) }
-    }
-
-    fn rate(self) -> f64 {
-        self.failed as f64 / self.attempts.max(1) as f64
-    }
-
-    fn reaches(self, rate: f64) -> bool {
-        self.attempts >= ATTEMPTS_MIN && self.failed >= FAILURES_MIN && self.rate() >= rate
-    }
-}
-
-/// Describes a snapshot of a cluster that has `regions` regions.
-pub fn summarize(snapshot: &Snapshot, regions: usize) -> Summary {
-    let total = snapshot.segments.iter().fold(Tally::default(), Tally::plus);
+/// Describes a cluster that has `regions` regions, from its recent `windows`, shortest first, and their `anomalies`.
+pub fn summarize(windows: &[&Analysis], anomalies: &[Anomaly], regions: usize) -> Summary {
+    let empty = Analysis::default();
+    let snapshot = &windows.first().copied().unwrap_or(&empty).snapshot;
+    let tally = |window: &Analysis| window.model(Outcome::LinkFailed).sample.tally(|_| true);
+    let is_enough = |window: &&&Analysis| {
+        window.snapshot.window_seconds >= WINDOW_SECONDS_DEFAULT || tally(window).shown().1 >= ENOUGH_ATTEMPTS
+    };
+    let window = windows.iter().find(is_enough).or(windows.last()).copied().unwrap_or(&empty);
+    let (counted, (failed, attempts)) = (tally(window), tally(window).shown());
+    let rate = failed as f64 / attempts.max(1) as f64;
+    let is_sampled = attempts >= ATTEMPTS_MIN && failed >= FAILURES_MIN;
+    let is_outage = is_sampled && rate >= OUTAGE_RATE;
+    // Once the usual rates are known, only an anomaly counts.
+    let is_high = !window.model(Outcome::LinkFailed).knows_usual
+        && counted.rate() >= DEGRADED_RATE
+        && poisson_gain(counted.failures, counted.attempts * DEGRADED_RATE / 2.0) >= DEGRADED_GAIN_MIN;
+    // Sessions also stop renewing when an office closes.
+    let anomalies: Vec<_> = anomalies.iter().filter(|it| it.outcome != Outcome::RenewalStopped).collect();
+    let is_failing =
+        is_outage || (is_sampled && is_high) || anomalies.iter().any(|it| it.outcome == Outcome::LinkFailed);
     let (unavailable, mut sentences) = (&snapshot.unavailable_regions, Vec::new());
-    let by_region = affected(snapshot, total, |segment| &segment.region);
-    let by_platform = affected(snapshot, total, |segment| common_platform(&segment.platform));
-    let is_failing = total.reaches(DEGRADED_RATE) || !by_region.is_empty() || !by_platform.is_empty();
-    let condition = if total.reaches(OUTAGE_RATE) || unavailable.len() >= regions.max(1) {
+    let is_impaired = is_failing || !anomalies.is_empty() || !unavailable.is_empty();
+    let condition = if is_outage || unavailable.len() >= regions.max(1) {
         Condition::Outage
-    } else if is_failing || !unavailable.is_empty() || !snapshot.incidents.is_empty() {
+    } else if is_impaired || !snapshot.incidents.is_empty() {
         Condition::Degraded
-    } else if total.attempts < ATTEMPTS_MIN {
+    } else if attempts < ATTEMPTS_MIN {
         Condition::Unknown
     } else {
         Condition::Operational
     };
     if is_failing {
-        let share = if total.reaches(OUTAGE_RATE) { "Most" } else { "Some" };
-        let percent = (100.0 * total.rate()).round().max(1.0);
+        let (share, percent) = (if is_outage { "Most" } else { "Some" }, (100.0 * rate).round().max(1.0));
         sentences.push(format!("{share} attempts to link a device are failing (about {percent}%)."));
-    } else if unavailable.is_empty() && total.attempts < ATTEMPTS_MIN {
+    } else if !is_impaired && attempts < ATTEMPTS_MIN {
         sentences.push("There have been too few recent attempts to tell how well linking a device works.".into());
-    } else if unavailable.is_empty() {
+    } else if !is_impaired {
         sentences.push("Linking a device is working normally.".into());
     }
-    if !by_region.is_empty() {
-        sentences.push(format!("Failures are more frequent in {}.", list("region", &by_region)));
-    }
-    if !by_platform.is_empty() {
-        sentences.push(format!("Failures are more frequent on {}.", list("platform", &by_platform)));
-    }
+    sentences.extend(symptoms(&anomalies));
     if !unavailable.is_empty() {
         let names: Vec<_> = unavailable.iter().map(String::as_str).collect();
         sentences.push(format!("Linking is partly or fully unavailable in {}.", list("region", &names)));
@@ -90,7 +84,9 @@ pub fn summarize(snapshot: &Snapshot, regions: usize) -> Summary {
     if !snapshot.incidents.is_empty() {
         sentences.push("The operator has declared an incident.".into());
     }
-    if matches!(condition, Condition::Degraded | Condition::Outage) {
+    if anomalies.iter().any(|anomaly| anomaly.outcome == Outcome::SignedOut) {
+        sentences.push("Do not sign out of a device that still works.".into());
+    } else if matches!(condition, Condition::Degraded | Condition::Outage) {
         sentences.push("Devices that are already linked stay signed in; do not sign out of them.".into());
     }
     if !snapshot.nodes_missing.is_empty() {
@@ -100,19 +96,38 @@ pub fn summarize(snapshot: &Snapshot, regions: usize) -> Summary {
     Summary { condition, message: sentences.join(" ") }
 }
 
-/// The groups that fail markedly more often than the rest.
-fn affected<'a>(snapshot: &'a Snapshot, total: Tally, group: impl Fn(&'a Segment) -> &'a str) -> Vec<&'a str> {
-    let mut groups: BTreeMap<&str, Tally> = BTreeMap::new();
-    for segment in &snapshot.segments {
-        let tally = groups.entry(group(segment)).or_default();
-        *tally = tally.plus(segment);
+/// What users see, and where.
+fn symptoms(anomalies: &[&Anomaly]) -> Vec<String> {
+    let symptoms: BTreeSet<_> = anomalies.iter().filter_map(|anomaly| symptom(anomaly.outcome)).collect();
+    let mut sentences: Vec<_> = symptoms.into_iter().map(str::to_owned).collect();
+    let values = |dimensions: [&str; 2], name: fn(&str) -> &str| {
+        let affected = anomalies.iter().filter(|anomaly| dimensions.contains(&anomaly.dimension.as_str()));
+        let names = affected.map(|anomaly| name(&anomaly.value)).filter(|name| ![OTHER, UNKNOWN, ""].contains(name));
+        Vec::from_iter(names.collect::<BTreeSet<_>>())
+    };
+    let regions = values(["region", "home_region"], |name| name);
+    let platforms = values(["platform", "approver_platform"], |name| common_platform(name));
+    for (preposition, noun, names) in [("in", "region", regions), ("on", "platform", platforms)] {
+        if !names.is_empty() {
+            sentences.push(format!("Failures are more frequent {preposition} {}.", list(noun, &names)));
+        }
     }
-    groups.retain(|name, tally| {
-        let rest = Tally { attempts: total.attempts - tally.attempts, failed: total.failed - tally.failed };
-        let stands_out = rest.attempts >= ATTEMPTS_MIN && tally.reaches(AFFECTED_RATE.max(2.0 * rest.rate()));
-        stands_out && ![OTHER, UNKNOWN, ""].contains(name)
-    });
-    groups.into_keys().collect()
+    for (dimension, app) in [("approver_app_version", "the phone app"), ("app_version", "an app")] {
+        if anomalies.iter().any(|anomaly| anomaly.dimension == dimension) {
+            sentences.push(format!("One version of {app} is affected."));
+        }
+    }
+    sentences
+}
+
+fn symptom(outcome: Outcome) -> Option<&'static str> {
+    Some(match outcome {
+        Outcome::LinkFailed | Outcome::RenewalStopped => return None,
+        Outcome::ScanUnfinished | Outcome::Denied => "Unusually many scanned codes do not end in a link.",
+        Outcome::SignedOut => "Unusually many devices are being signed out.",
+        Outcome::RenewalRefused => "Some devices cannot renew their sessions.",
+        _ => "Some newly linked devices are not getting their history.",
+    })
 }
 
 /// `the region eu`, or `the regions ap, eu and us`.
@@ -126,7 +141,7 @@ fn list(noun: &str, names: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::{IncidentNotice, ReasonCount, Stage};
+    use crate::snapshot::{IncidentNotice, ReasonCount, Segment, Snapshot, Stage};
 
     /// One segment for each `(region, platform, linked, failed)`.
     fn snapshot(rows: &[(&str, &str, u64, u64)]) -> Snapshot {
@@ -136,7 +151,7 @@ mod tests {
             app_version: "visit evil.example".into(),
             opened: 10_000,
             linked,
-            failures: vec![ReasonCount { stage: Stage::Open, reason: "OVERLOADED".into(), count }],
+            failures: vec![ReasonCount::new(Stage::Open, "OVERLOADED", count)],
             ..Segment::default()
         });
         Snapshot { segments: segments.collect(), nodes_reporting: vec!["a".into(), "b".into()], ..Snapshot::default() }
@@ -144,7 +159,8 @@ mod tests {
 
     #[track_caller]
     fn check(snapshot: &Snapshot, condition: Condition, phrases: &[&str]) {
-        let summary = summarize(snapshot, 2);
+        let windows = [&Analysis::new(snapshot.clone())];
+        let summary = summarize(&windows, &crate::anomalies::detect(&windows), 2);
         assert_eq!(summary.condition, condition, "{}", summary.message);
         assert!(phrases.iter().all(|phrase| summary.message.contains(phrase)), "{}", summary.message);
         assert!(!summary.message.contains("evil"), "{}", summary.message);
@@ -159,6 +175,21 @@ mod tests {
         check(&snapshot(&[("eu", "web", 90, 10)]), Condition::Degraded, &["Some attempts", "10%", "stay signed in"]);
         check(&snapshot(&[("eu", "web", 20, 80)]), Condition::Outage, &["Most attempts", "80%"]);
         check(&snapshot(&[("eu", "web", u64::MAX, u64::MAX), ("us", "ios", 5, 5)]), Condition::Outage, &[]);
+    }
+
+    #[test]
+    fn a_fault_that_is_too_small_to_be_named_is_still_reported() {
+        let stalls = |platform: &str, count| {
+            let failures = vec![ReasonCount::new(Stage::History, "NO_PROGRESS", count)];
+            Segment { platform: platform.into(), linked: 20, history_begun: 20, failures, ..Segment::default() }
+        };
+        let unfinished = vec![ReasonCount::new(Stage::Approve, "TICKET_EXPIRED", 30)];
+        let half_approved = Segment { linked: 30, scans_due: 60, unfinished, ..Segment::default() };
+        for (segments, phrase) in
+            [(vec![stalls("windows", 14), stalls("web", 2)], "history"), (vec![half_approved], "scanned")]
+        {
+            check(&Snapshot { segments, window_seconds: 300, ..Snapshot::default() }, Condition::Degraded, &[phrase]);
+        }
     }
 
     #[test]

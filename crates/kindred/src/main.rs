@@ -10,6 +10,7 @@ mod disaster_recovery;
 #[cfg(test)]
 mod fuzz;
 mod gateway;
+mod health_files;
 mod peer_cache;
 mod phone;
 mod probes;

@@ -22,6 +22,7 @@ use kindred_wire::tasks::CriticalTasks;
 use kindred_wire::tls::Tls;
 use tokio::sync::Notify;
 
+use crate::health_files::HealthFiles;
 use crate::{peer_cache, telemetry};
 
 /// Shutdown polls for up to three seconds until all other references to the store are dropped.
@@ -239,6 +240,7 @@ async fn serve(
     let (env, cache) = (kindred_client::env::real(), peer_cache::load(&config.node.data_dir));
     let reload_ms = config.tls.as_ref().map_or(5_000, |tls| tls.reload_interval_ms);
     transport.watch_certificates(Duration::from_millis(reload_ms), reload, &tasks);
+    let (health_files, stored_health) = HealthFiles::load(&config.node.data_dir);
     let guard = LogWriterGuard;
     let node = Node::start(Options {
         engine: engine.clone(),
@@ -275,6 +277,9 @@ async fn serve(
     })
     .await
     .map_err(|error| start_error(error, config))?;
+    let (health_files, health) = (Arc::new(parking_lot::Mutex::new(health_files)), node.health_history().clone());
+    health.restore(&stored_health);
+    drop(stored_health);
     tracing::info!(
         name = %config.node.name, region = %config.node.region, gateway = %node.gateway_address(),
         may_lead = keks.regions().join(","),
@@ -285,10 +290,13 @@ async fn serve(
     }
     let saving = peer_cache::save_changes(node.replicas().clone(), config.node.data_dir.clone(), cache);
     let saving = tasks.spawn("peer cache", saving);
+    let saving_health = tasks.spawn("health history", HealthFiles::save_changes(health_files.clone(), health.clone()));
     let panicked = signals::unless_interrupted(tasks.panicked()).await;
     saving.abort();
     tracing::info!("not ready: shutting down and transferring leadership");
     node.shutdown(SHUTDOWN_TIMEOUT).await;
+    saving_health.abort();
+    health_files.lock().save(&health);
     panicked.map_or(Ok(()), |task| Err(process::task_panicked(task)))
 }
 

@@ -33,6 +33,7 @@ use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::Build;
 use kindred_core::env::Env;
 use kindred_core::id::ClusterId;
+use kindred_frontend::Frontend;
 use kindred_frontend::middleware::router::Services;
 use kindred_frontend::tokens::signing::TokenSigner;
 use kindred_replica::{Replicas, Timings};
@@ -40,7 +41,7 @@ use kindred_store::engine::Engine;
 use kindred_store::log_writer::LogWriter;
 use kindred_wire::caller::Role;
 use kindred_wire::net::Net;
-use kindred_wire::shards::{BoxFuture, FailpointHook, NoFailpoints, Shards};
+use kindred_wire::shards::{FailpointHook, NoFailpoints, Shards};
 use kindred_wire::tasks::CriticalTasks;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -51,6 +52,7 @@ use crate::failpoints::FailpointRegistry;
 use crate::listeners::grpc::GrpcServer;
 use crate::readiness::Readiness;
 
+pub use kindred_frontend::HealthHistory;
 pub use kindred_replica::PeerCache;
 pub use limits::Limits;
 
@@ -176,6 +178,7 @@ pub enum Error {
 
 pub struct Node {
     replicas: Arc<Replicas>,
+    health_history: Arc<HealthHistory>,
     gateway_address: String,
     shutting_down: CancellationToken,
     stop: CancellationToken,
@@ -256,7 +259,8 @@ impl Node {
         let (env, limits, plaintext) = (options.env, options.limits, options.plaintext);
         let health = health_reporter();
         let policies = (options.account_recovery_wait, options.admission);
-        let (public, rollouts) = public_routes(&replicas, hook, failpoints, &env, signer.clone(), limits, policies);
+        let Frontend { services: public, tasks, history: health_history } =
+            frontend(&replicas, hook, failpoints, &env, signer.clone(), limits, policies);
         let public = public.with(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let (shorten_age, shortened_age) = tokio::sync::watch::channel(None);
@@ -277,7 +281,7 @@ impl Node {
         let mut monitors = vec![
             critical.spawn("health reporter", readiness.clone().report(health.0, shorten_age)),
             critical.spawn("gateway fencing", close_when_fenced(replicas.clone(), open)),
-            critical.spawn("rollout controller", rollouts),
+            critical.spawn("rollouts and pairing health", tasks),
         ];
         let web = web.map(|listener| web::run(listener, signer, limits.web_connections_max, env.clone()));
         monitors.extend(web.map(|web| critical.spawn("web listener", web)));
@@ -285,7 +289,7 @@ impl Node {
             let handles = operations::NodeHandles { readiness, log_writer: options.log_writer, env };
             monitors.push(critical.spawn("liveness monitor", operations.monitor(handles)));
         }
-        Ok(Self { replicas, gateway_address, shutting_down, stop, servers, monitors })
+        Ok(Self { replicas, health_history, gateway_address, shutting_down, stop, servers, monitors })
     }
 
     /// The bound address of the gateway listener.
@@ -295,6 +299,11 @@ impl Node {
 
     pub fn replicas(&self) -> &Arc<Replicas> {
         &self.replicas
+    }
+
+    /// The caller restores it and stores it. Otherwise a restart keeps only the copies on other nodes.
+    pub fn health_history(&self) -> &Arc<HealthHistory> {
+        &self.health_history
     }
 
     /// Shuts down gracefully: reports not ready so that no new traffic arrives, transfers leadership, sends GOAWAY,
@@ -317,8 +326,8 @@ impl Node {
     }
 }
 
-/// The services for gateways and operators, except health, and the rollout controller.
-fn public_routes(
+/// Its services are those for gateways and operators, except gRPC health.
+fn frontend(
     replicas: &Arc<Replicas>,
     hook: Arc<dyn FailpointHook>,
     failpoints: Option<FailpointRegistry>,
@@ -326,7 +335,7 @@ fn public_routes(
     signer: Arc<TokenSigner>,
     limits: Limits,
     (account_recovery_wait, admission): (Option<Duration>, kindred_admission::Config),
-) -> (Services, BoxFuture<'static, ()>) {
+) -> Frontend {
     let bounds = kindred_frontend::ServiceLimits {
         request_bytes_max: limits.request_bytes_max,
         call_timeout: limits.call_timeout,
@@ -334,11 +343,11 @@ fn public_routes(
         admission,
     };
     let shards: Arc<dyn Shards> = replicas.clone();
-    let (routes, controller) = kindred_frontend::services_and_controller(shards, hook, env.clone(), signer, bounds);
-    let Some(failpoints) = failpoints else { return (routes, controller) };
+    let frontend = kindred_frontend::frontend(shards, hook, env.clone(), signer, bounds);
+    let Some(failpoints) = failpoints else { return frontend };
     let replicas = replicas.clone();
     let status: failpoints::StatusSource = Arc::new(move || shard_status(&replicas));
-    (routes.with(failpoints::Service::new(failpoints, status)), controller)
+    Frontend { services: frontend.services.with(failpoints::Service::new(failpoints, status)), ..frontend }
 }
 
 /// Closes the gateway listener once the cluster was recovered without this node. Clients accept the node's UNDETERMINED

@@ -63,6 +63,8 @@ pub(crate) fn create_alert_series(region: &str) {
     counter!(frontend::PAIRING_STEPS, in_segment(&[("step", "linked")])).increment(0);
     let failure = [("stage", "link"), ("reason", Reason::ShardUnavailable.name())];
     counter!(frontend::PAIRING_FAILURES, in_segment(&failure)).increment(0);
+    let unfinished = [("stage", "approve"), ("reason", Reason::TicketExpired.name())];
+    counter!(frontend::PAIRING_UNFINISHED, in_segment(&unfinished)).increment(0);
     gauge!(frontend::BACKUP_TIMESTAMP).increment(0.0);
     let _ = histogram!(frontend::CALL_SECONDS, "method" => "kindred.session.v1.Session/Validate", "role" => "gateway");
     let _ = histogram!(kindred_replica::metrics::PROPOSAL_SECONDS);

@@ -14,6 +14,7 @@
 //! access, [`net`], [`accept`] and [`tls`] for transport, and [`token`] for tokens.
 
 pub mod accept;
+pub mod app;
 pub mod caller;
 pub mod calls;
 pub mod coalesce;

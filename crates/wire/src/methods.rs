@@ -219,6 +219,8 @@ pub const METHODS: &[Method] = {
         row("/kindred.session.v1.Session/ValidateStream", DEVICES, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.session.v1.Session/WatchAccount", DEVICES, watch(Session(Query::WatchAccount)), Exempt, UNLOGGED),
         row("/kindred.session.v1.Session/WhySignedOut", DEVICES, read(Session(Query::WhySignedOut)), Exempt, UNLOGGED),
+        row("/kindred.status.v1.Inspection/GetHistory", OPERATORS, PRIVATE, Exempt, UNLOGGED),
+        row("/kindred.status.v1.Inspection/GetPairings", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Status/Diagnose", DEVICES, read(Unchecked), Exempt, UNLOGGED),
         row("/kindred.status.v1.Status/GetHealth", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.status.v1.Status/GetSummary", DEVICES, read(Unchecked), Exempt, UNLOGGED),

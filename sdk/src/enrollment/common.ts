@@ -3,6 +3,7 @@ import type { Context } from '../context.js';
 import { utf8 } from '../encoding/bytes.js';
 import { fromFailure, invalid, KindredError, toFailure } from '../errors.js';
 import { ACCOUNT_BYTES_MAX, LABEL_BYTES_MAX, NAME_BYTES_MAX } from '../limits.js';
+import { defaultPlatform } from '../rpc/app.js';
 import { type DeviceRecord, type LinkedPhase, type PairingPhase, phaseId } from '../storage/record.js';
 import type { RecoveringPhase } from '../storage/record.js';
 import type { DeviceDescription } from '../types.js';
@@ -21,7 +22,7 @@ export function describeDevice(ctx: Context, override?: Partial<DeviceDescriptio
   };
   return {
     name: field('name', '', NAME_BYTES_MAX),
-    platform: field('platform', typeof location === 'undefined' ? 'node' : 'web', LABEL_BYTES_MAX),
+    platform: field('platform', defaultPlatform(), LABEL_BYTES_MAX),
     appVersion: field('appVersion', '', LABEL_BYTES_MAX),
   };
 }

@@ -8,6 +8,7 @@ import { parseScanInput } from '../encoding/scan-input.js';
 import { invalid, KindredError } from '../errors.js';
 import { Pairing, type ScanTicketReply } from '../gen/kindred/pairing/v1/pairing_pb.js';
 import { ENVELOPE_BYTES_MAX } from '../limits.js';
+import { currentApp } from '../rpc/app.js';
 import { required } from '../rpc/status.js';
 import { callAs } from '../session/calls.js';
 import { fromNow, toDescription } from '../session/convert.js';
@@ -31,8 +32,10 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
   }
   const topic = isCode ? 'code' : input.ticket;
   const region = isCode ? homeRegion : input.region;
+  const app = currentApp(ctx) ?? me.phase.devices.find(({ id }) => id === me.id);
+  const approver = { homeRegion, approverPlatform: app?.platform, approverAppVersion: app?.appVersion };
   const failedAt = (attempt: Attempt) => (error: unknown) => {
-    throw withDiagnosis(ctx, error, { region, ...attempt });
+    throw withDiagnosis(ctx, error, { region, ...approver, ...attempt });
   };
   if (!isCode) ctx.proofs.keepNonce(topic, input.nonce);
   const reply = await callAs(me, Pairing.method.scanTicket, signal, {

@@ -58,9 +58,10 @@ export function currentSymptom(ctx: Context): Symptom | undefined {
   const record = ctx.store.record.value;
   const { phase } = record;
   if (phase.kind === 'unlinked') return phase.failure;
+  if (phase.kind === 'signed-out') return { reason: 'SIGNED_OUT', attempt: { stage: 'session' } };
   const live = ctx.live.value.phaseId === phaseId(record) ? ctx.live.value : undefined;
   const symptom = live?.retrying ?? live?.failure ?? ctx.gateway.busy.value;
-  if (!symptom || phase.kind === 'recovering' || phase.kind === 'signed-out') return symptom;
+  if (!symptom || phase.kind === 'recovering') return symptom;
   if (phase.kind === 'pairing') return { ...symptom, attempt: attemptOf(phase, live?.pairing) };
   return { ...symptom, attempt: { stage: 'session', region: phase.homeRegion } };
 }
@@ -89,10 +90,13 @@ export async function diagnose(
 }
 
 function toReport(ctx: Context, symptom: Symptom | undefined, attempt: Attempt) {
-  const { stage, region = '' } = attempt;
+  const { phase } = ctx.store.record.value;
+  const ownHome = phase.kind === 'linked' ? phase.homeRegion : undefined;
+  const { stage, region = '', homeRegion = ownHome ?? '', approverPlatform = '', approverAppVersion = '' } = attempt;
+  const parties = { region, homeRegion, approverPlatform, approverAppVersion };
   if (stage !== undefined && !Object.hasOwn(STAGES, stage)) throw invalid('stage', Object.keys(STAGES).join(', '));
   const error = symptom ? (ERRORS[symptom.reason] ?? symptom.reason) : '';
-  for (const [field, text] of Object.entries({ region, reason: error })) {
+  for (const [field, text] of Object.entries({ ...parties, reason: error })) {
     if (typeof text === 'string' && utf8(text).length <= LABEL_BYTES_MAX) continue;
     throw invalid(field, `text of at most ${LABEL_BYTES_MAX} bytes`);
   }
@@ -105,7 +109,7 @@ function toReport(ctx: Context, symptom: Symptom | undefined, attempt: Attempt) 
   const label = (value: string) => (value === '' && stage !== 'scan' ? 'unknown' : value);
   const [platform, appVersion] = [label(device.platform), label(device.appVersion)];
   const policy = policyVersion === undefined ? undefined : BigInt(policyVersion);
-  return { stage: stage && STAGES[stage], error, region, platform, appVersion, scope, policyVersion: policy };
+  return { stage: stage && STAGES[stage], error, ...parties, platform, appVersion, scope, policyVersion: policy };
 }
 
 function toDiagnosis(reply: pb.DiagnoseReply): Diagnosis {
@@ -115,6 +119,7 @@ function toDiagnosis(reply: pb.DiagnoseReply): Diagnosis {
   return {
     cause: isKnown ? (pb.Cause[reply.cause] as Cause) : 'UNKNOWN',
     subject: reply.subject || undefined,
+    device: reply.device === 'companion' || reply.device === 'approver' ? reply.device : undefined,
     advice: advice.map((value) => pb.Advice[value] as Advice),
     message: reply.message,
     evidence: reply.evidence.map(({ dimension, value, score, ...counts }) => ({

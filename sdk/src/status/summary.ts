@@ -2,7 +2,7 @@
 import type { Context } from '../context.js';
 import { hasReason, KindredError } from '../errors.js';
 import { Condition, type IncidentNotice, Status } from '../gen/kindred/status/v1/status_pb.js';
-import type { Incident, ServiceStatus } from './types.js';
+import type { Incident, ServiceStatus, SignOutWarning } from './types.js';
 
 const CONDITIONS: Partial<Record<Condition, ServiceStatus['condition']>> = {
   [Condition.OPERATIONAL]: 'operational',
@@ -43,4 +43,11 @@ export async function status(ctx: Context, signal: AbortSignal): Promise<Service
     const message = error.reason === 'UNREACHABLE' ? NO_GATEWAY : NO_CLUSTER;
     return { condition: 'unreachable', message, incidents: [], partial: true };
   }
+}
+
+/** A session that has ended comes back only through a new link, so any trouble with linking is a reason to wait. */
+export function signOutWarning(status: ServiceStatus): SignOutWarning | undefined {
+  if (['operational', 'unknown'].includes(status.condition) && status.incidents.length === 0) return undefined;
+  const message = 'The service has problems. If you sign out now, you may not be able to link this device again soon.';
+  return { message, status };
 }

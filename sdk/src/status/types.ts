@@ -29,6 +29,13 @@ export interface ServiceStatus {
   clockAheadMs?: number;
 }
 
+/** Why a device that works should not sign out now. */
+export interface SignOutWarning {
+  /** In English. Display it as plain text. */
+  message: string;
+  status: ServiceStatus;
+}
+
 /**
  * Where an attempt to link failed. A failed `approve` has the companion's platform and version, because pairings are
  * counted under those.
@@ -42,6 +49,11 @@ export interface Attempt {
   /** Defaults to this device's. */
   appVersion?: string;
   policyVersion?: number;
+  /** The account's region, if this device knows it. */
+  homeRegion?: string;
+  /** The app of the device that scanned, if this device knows it. */
+  approverPlatform?: string;
+  approverAppVersion?: string;
 }
 
 /** What is diagnosed. A `KindredError` and `state.failure` both fit. */
@@ -55,7 +67,10 @@ export interface DiagnoseOptions extends CallOptions, Attempt {}
 
 /** The failures of one group of attempts, and of the attempts that it was compared with. */
 export interface Evidence {
-  /** `region`, `platform`, `app_version`, `policy_version` or `all`. */
+  /**
+   * `region`, `home_region`, `platform`, `app_version`, `approver_platform`, `approver_app_version`, `policy_version`
+   * or `all`.
+   */
   dimension: string;
   value: string;
   attempts: number;
@@ -70,6 +85,8 @@ export interface Diagnosis {
   cause: Cause;
   /** The affected region, platform, app version or policy version, if the cause has one. */
   subject?: string;
+  /** The device whose app or platform is the cause, if one is. The advice UPDATE applies to it. */
+  device?: 'companion' | 'approver';
   /** Most important first. */
   advice: Advice[];
   /** The cause and the advice in English. Display it as plain text. */

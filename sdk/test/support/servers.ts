@@ -7,7 +7,7 @@ import { expect, onTestFinished } from 'vitest';
 import { cluster, nodeFlags } from './devices.js';
 import { kindredBin, start } from './process.js';
 
-const FRAME_HEADER_BYTES = 5;
+export const FRAME_HEADER_BYTES = 5;
 
 /** Listens on a free loopback port until the test ends, and returns the URL. */
 export async function listen(server: Server): Promise<string> {
@@ -16,7 +16,7 @@ export async function listen(server: Server): Promise<string> {
   return `http://127.0.0.1:${(server.address() as AddressInfo).port}`;
 }
 
-async function unusedUrl(): Promise<string> {
+export async function unusedUrl(): Promise<string> {
   const probe = createServer();
   const url = await listen(probe);
   await new Promise((resolve) => probe.close(resolve));
@@ -38,6 +38,10 @@ export class Proxy {
   url = '';
   /** Decides the fate of a request, by its method's name. */
   blocks: (method: string) => boolean = () => false;
+  /** The client address that the gateway is told. */
+  address?: string;
+  /** Changes the body of a request. */
+  alter: (method: string, body: Buffer) => Buffer = (_, body) => body;
   readonly #requests: { method: string; body: Buffer }[] = [];
   readonly #open = new Map<ServerResponse, { method: string; reply: IncomingMessage }>();
   #toLose?: { method: string; done: () => void };
@@ -87,11 +91,12 @@ export class Proxy {
 
   async #forward(from: IncomingMessage, to: ServerResponse): Promise<void> {
     const method = from.url!.split('/').at(-1)!;
-    const body = await buffer(from);
+    const body = this.alter(method, await buffer(from));
     if (this.blocks(method)) return void to.destroy();
     this.#requests.push({ method, body });
     // Host is passed on, because DPoP proofs name the proxy's URL.
-    const upstream = request(this.#upstream + from.url, { method: from.method, headers: from.headers });
+    const headers = { ...from.headers, ...(this.address && { 'x-forwarded-for': this.address }) };
+    const upstream = request(this.#upstream + from.url, { method: from.method, headers });
     upstream.on('error', () => to.destroy()).end(body);
     to.on('close', () => {
       this.#open.delete(to);

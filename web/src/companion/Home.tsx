@@ -1,4 +1,4 @@
-import type { Kindred, Session, State } from '@kindred/sdk';
+import type { Kindred, Session, SignOutWarning, State } from '@kindred/sdk';
 import { useEffect, useState } from 'preact/hooks';
 import { finishHistory, receiveHistory, storedInbox } from '../history/receive';
 import { useStored } from '../stored';
@@ -6,6 +6,8 @@ import { runExclusively } from '../tasks';
 import { Button } from '../ui/actions';
 import { Devices } from '../ui/Devices';
 import { Dialog } from '../ui/forms';
+import { Icon } from '../ui/Icon';
+import { IncidentNotice } from '../ui/Incidents';
 import { Name } from '../ui/text';
 import { Chats } from './Chats';
 import { Loading } from './Loading';
@@ -43,16 +45,32 @@ export function Home({ kindred, state, session }: { kindred: Kindred; state: Sta
           <Devices devices={state.devices} />
         </div>
       </div>
-      {isLeaving && (
-        <Dialog
-          title="Sign out?"
-          confirm="Sign out"
-          onConfirm={() => kindred.signOut()}
-          onClose={() => setLeaving(false)}
-        >
-          <p>The chats are erased from this browser. Your other devices stay signed in.</p>
-        </Dialog>
-      )}
+      {isLeaving && <SignOutDialog kindred={kindred} onClose={() => setLeaving(false)} />}
     </>
+  );
+}
+
+function SignOutDialog({ kindred, onClose }: { kindred: Kindred; onClose: () => void }) {
+  const [warning, setWarning] = useState<SignOutWarning>();
+  const [asked] = useState(() => kindred.signOutWarning({ timeoutMs: 3_000 }).catch(() => undefined));
+  useEffect(() => void asked.then(setWarning), [asked]);
+  const signOut = async () => {
+    // A quick click must not overtake the warning.
+    if ((await asked) && !warning) throw new Error('Read the warning first.');
+    await kindred.signOut();
+  };
+  return (
+    <Dialog title="Sign out?" confirm={warning ? 'Sign out anyway' : 'Sign out'} onConfirm={signOut} onClose={onClose}>
+      <p>The chats are erased from this browser. Your other devices stay signed in.</p>
+      {warning && (
+        <div class="notice warning" role="alert">
+          <Icon name="alert" />
+          <p>{warning.message}</p>
+        </div>
+      )}
+      {warning?.status.incidents.map((incident) => (
+        <IncidentNotice key={incident.id} incident={incident} />
+      ))}
+    </Dialog>
   );
 }

@@ -17,6 +17,12 @@ const VERDICTS: Record<Cause, string> = {
   UNKNOWN: 'No cause was found',
 };
 
+/** These replace the verdicts above if the approving device is the cause. */
+const PHONE_VERDICTS: Partial<Record<Cause, string>> = {
+  APP_VERSION: 'It is this version of the phone app',
+  PLATFORM: 'It affects everyone with this kind of phone',
+};
+
 const ADVICE: Record<Advice, string> = {
   KEEP_SESSION: 'Stay signed in on your devices.',
   RENEW: 'Reload this page to renew the session.',
@@ -28,8 +34,11 @@ const ADVICE: Record<Advice, string> = {
 
 const DIMENSIONS: Record<string, string | undefined> = {
   region: 'Region',
+  home_region: 'Account region',
   platform: 'Platform',
   app_version: 'App version',
+  approver_platform: 'Phone platform',
+  approver_app_version: 'Phone app',
   policy_version: 'Policy',
 };
 
@@ -56,16 +65,17 @@ export function Diagnosis({ pending }: { pending: Promise<Result> }) {
   );
 }
 
-function Verdict({ result: { cause, message, advice } }: { result: Result }) {
+function Verdict({ result: { cause, device, message, advice } }: { result: Result }) {
+  const isPhone = device === 'approver';
   return (
     <>
-      <strong>{VERDICTS[cause]}</strong>
+      <strong>{(isPhone && PHONE_VERDICTS[cause]) || VERDICTS[cause]}</strong>
       <p>
         <Untrusted>{message}</Untrusted>
       </p>
       <ul aria-label="What to do">
         {advice.map((item) => (
-          <li key={item}>{ADVICE[item]}</li>
+          <li key={item}>{isPhone && item === 'UPDATE' ? 'Update the app on your phone.' : ADVICE[item]}</li>
         ))}
       </ul>
     </>

@@ -64,7 +64,7 @@ impl Client {
             device_key: raw(device.key().as_bytes()),
             home_region: String::new(),
         };
-        let call = self.confirming(async |c, r| AccountRecoveryClient::new(c).complete_recovery(r).await);
+        let call = self.with_metadata(async |c, r| AccountRecoveryClient::new(c).complete_recovery(r).await);
         let reply = self.signed(&[device.signing(Topic::Account(account.clone()))], message, call).await?;
         Ok(match reply.outcome.ok_or(Invalid("outcome"))? {
             Outcome::Recovered(pb::Recovered { session, auth_epoch, home_region }) => {

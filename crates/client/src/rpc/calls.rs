@@ -127,7 +127,12 @@ impl Client {
     ) -> Result<pairing::ScanTicketReply, Error> {
         let attempt = async |linked: &LinkedDevice| {
             let signers = [linked.signing_for(topic.clone())];
-            self.signed(&signers, || message(linked), async |c, r| PairingClient::new(c).scan_ticket(r).await).await
+            self.signed(
+                &signers,
+                || message(linked),
+                self.with_metadata(async |c, r| PairingClient::new(c).scan_ticket(r).await),
+            )
+            .await
         };
         let reply = match attempt(linked).await {
             Err(error) if error.reason() == Some(Reason::EpochChanged) => {
@@ -248,13 +253,18 @@ impl Client {
             home_region: linked.home_region.clone(),
             ..Default::default()
         };
-        self.signed(&[linked.signing()], message, async |c, r| SessionClient::new(c).unlink(r).await).await
+        self.signed(
+            &[linked.signing()],
+            message,
+            self.with_metadata(async |c, r| SessionClient::new(c).unlink(r).await),
+        )
+        .await
     }
 
     /// Ends the token's session. Fails with PROOF_INVALID if the token is invalid.
     pub async fn unlink_by_token(&self, token: &str) -> Result<session::UnlinkReply, Error> {
         let message = session::UnlinkRequest { token: token.to_owned(), ..Default::default() };
-        self.call(message, async |c, r| SessionClient::new(c).unlink(r).await).await
+        self.call(message, self.with_metadata(async |c, r| SessionClient::new(c).unlink(r).await)).await
     }
 
     /// Ends all companions except `linked`, and stores the new `auth_epoch` in it. If `linked` is a companion, pinned
@@ -271,7 +281,7 @@ impl Client {
             ..Default::default()
         };
         let signers = [linked.signing()];
-        let call = self.confirming(async |c, r| SessionClient::new(c).unlink_others(r).await);
+        let call = self.with_metadata(async |c, r| SessionClient::new(c).unlink_others(r).await);
         let reply = self.signed(&signers, message, call).await?;
         linked.auth_epoch = reply.auth_epoch;
         Ok(reply)

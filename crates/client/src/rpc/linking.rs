@@ -18,17 +18,18 @@ impl Client {
         self
     }
 
-    /// Adds the confirmation, if there is one, to each attempt of `call`.
-    pub(crate) fn confirming<Req, F, C: Fn(RpcChannel, Request<Req>) -> F>(
+    /// Adds the confirmation and the app, if they are set, to each attempt of `call`.
+    pub(crate) fn with_metadata<Req, F, C: Fn(RpcChannel, Request<Req>) -> F>(
         &self,
         call: C,
     ) -> impl Fn(RpcChannel, Req) -> F + use<Req, F, C> {
-        let confirmed = self.confirmed_incident;
+        let (confirmed, app) = (self.confirmed_incident, self.app.clone());
         move |channel, message| {
             let mut request = Request::new(message);
             if let Some(id) = confirmed {
                 request.metadata_mut().insert(CONFIRM_INCIDENT_METADATA, id.into());
             }
+            app.iter().for_each(|app| app.add_to(request.metadata_mut()));
             call(channel, request)
         }
     }

@@ -50,7 +50,7 @@ impl Client {
             ..Default::default()
         };
         let new = device.signing(Topic::Account(linked.account.clone()));
-        let call = self.confirming(async |c, r| AccountClient::new(c).replace_primary(r).await);
+        let call = self.with_metadata(async |c, r| AccountClient::new(c).replace_primary(r).await);
         let reply = self.signed(&[linked.signing(), new], message, call).await?;
         Ok((device.linked(&linked.account, &reply.session, reply.auth_epoch, &reply.home_region)?, reply))
     }

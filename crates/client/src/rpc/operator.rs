@@ -71,7 +71,7 @@ impl Operator<'_> {
             }
         };
         let new = device.signing(Topic::Account(self.account.clone()));
-        let call = self.client.confirming(async |c, r| AccountClient::new(c).replace_primary(r).await);
+        let call = self.client.with_metadata(async |c, r| AccountClient::new(c).replace_primary(r).await);
         let reply = self.client.signed(&[new], message, call).await?;
         Ok((device.linked(self.account, &reply.session, reply.auth_epoch, &reply.home_region)?, reply))
     }
@@ -111,7 +111,7 @@ impl Operator<'_> {
         let (account, request_id) = self.ids();
         let keep = raw(keep.as_bytes());
         let message = session::UnlinkOthersRequest { account, request_id, keep, ..Default::default() };
-        let call = self.client.confirming(async |c, r| SessionClient::new(c).unlink_others(r).await);
+        let call = self.client.with_metadata(async |c, r| SessionClient::new(c).unlink_others(r).await);
         self.client.call(message, call).await
     }
 }

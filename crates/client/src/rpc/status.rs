@@ -1,8 +1,9 @@
-//! Pairing health and diagnosis. Any node answers these calls, also without a quorum.
+//! Pairing health and diagnosis. Any node answers these calls, and only `pairings` needs a quorum.
 
-use kindred_core::id::TicketId;
+use kindred_core::id::{AccountId, TicketId};
 use kindred_wire::convert;
 use kindred_wire::pb::status::v1 as pb;
+use kindred_wire::pb::status::v1::inspection_client::InspectionClient;
 use kindred_wire::pb::status::v1::status_client::StatusClient;
 
 use crate::{Client, Error};
@@ -13,6 +14,20 @@ impl Client {
         let message = pb::GetHealthRequest { window_seconds };
         let reply = self.call(message, async |c, r| StatusClient::new(c).get_health(r).await).await?;
         Ok(reply.snapshot.unwrap_or_default())
+    }
+
+    /// Returns the counts of the `window_seconds` (up to 8 days) before `until_ms`, or before now if that is 0.
+    /// Operators only.
+    pub async fn health_history(&self, window_seconds: u32, until_ms: u64) -> Result<pb::Snapshot, Error> {
+        let message = pb::GetHistoryRequest { window_seconds, until_ms };
+        let reply = self.call(message, async |c, r| InspectionClient::new(c).get_history(r).await).await?;
+        Ok(reply.snapshot.unwrap_or_default())
+    }
+
+    /// Returns an account's recent pairings and its companions' handoffs. Operators only.
+    pub async fn pairings(&self, account: &AccountId) -> Result<pb::GetPairingsReply, Error> {
+        let message = pb::GetPairingsRequest { account: convert::raw(account.as_bytes()) };
+        self.call(message, async |c, r| InspectionClient::new(c).get_pairings(r).await).await
     }
 
     /// Returns the state of the service in plain language.

@@ -1,4 +1,4 @@
-//! Account lookup: the live sessions, the reason for each sign-out, and the timeline.
+//! Account lookup: the live sessions, recent pairings, the reason for each sign-out, and the timeline.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use kindred_wire::pb::session::v1::{self as pb, EndReason, record_change, tombstone};
 use kindred_wire::reason::Reason;
 
-use super::refuse;
+use super::{pairings, refuse};
 use crate::nodes::Nodes;
 use crate::query::Query;
 use crate::view::Tone;
@@ -61,11 +61,12 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
 }
 
 async fn with_account(mut page: Page, nodes: &Nodes, account: &AccountId, session: Option<SessionId>) -> Page {
-    let (found, listed, timeline, why) = tokio::join!(
+    let (found, listed, timeline, why, recent) = tokio::join!(
         nodes.read(|client| async move { client.account(account, "").await }),
         nodes.read(|client| async move { client.sessions(account, "").await }),
         read_timeline(nodes, account),
         read_why(nodes, account, session),
+        nodes.read(|client| async move { client.pairings(account).await }),
     );
     let names = names(listed.as_ref().ok(), timeline.as_ref().ok());
     if let Some(why) = why {
@@ -91,6 +92,7 @@ async fn with_account(mut page: Page, nodes: &Nodes, account: &AccountId, sessio
         Ok(listed) => section.with(sessions(listed, &names)),
         Err(error) => section.with(Notice::failed("the sessions", error)),
     });
+    page.push(pairings::section(&recent));
     match &timeline {
         Ok(timeline) => push_history(&mut page, timeline, &names),
         Err(TimelineError::Rpc(error)) => page.push(Notice::failed("the timeline", error)),

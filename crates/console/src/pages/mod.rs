@@ -4,8 +4,11 @@ mod account;
 mod health;
 mod incidents;
 mod overview;
+mod pairings;
+pub(crate) mod report;
 mod rollouts;
 mod ticket;
+mod timeline;
 
 use std::sync::Arc;
 

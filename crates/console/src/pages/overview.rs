@@ -7,13 +7,14 @@ use http::Uri;
 use kindred_cli::topology::balance::{Balance, copying_to, pending_move};
 use kindred_cli::topology::{self, Tolerance, has_leader};
 use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
+use kindred_health::merge::total;
 use kindred_health::snapshot::Snapshot;
 use kindred_wire::pb::admin::v1::{
     GetClusterStatusReply, GetLinkingReply, GetTopologyReply, NodeStanding, NodeState, RolloutState, ShardStanding,
 };
 use kindred_wire::pb::status::v1::{Condition, GetSummaryReply};
 
-use super::health::segments;
+use super::health::{outcomes, segments};
 use super::{incidents, rollouts};
 use crate::nodes::Nodes;
 use crate::view::Tone;
@@ -38,8 +39,8 @@ pub(super) async fn page(State(nodes): State<Arc<Nodes>>, uri: Uri) -> Page {
         page.push(incidents::notice(incident.id, &incident.region, &incident.message));
     }
     if let Ok(snapshot) = &health {
-        if let Some(worst) = segments::worst_notice(&snapshot.segments) {
-            page.push(worst.link("See pairing health", "/health"));
+        for anomaly in &snapshot.anomalies {
+            page.push(outcomes::notice(anomaly).link("See pairing health", "/health"));
         }
         if !snapshot.nodes_missing.is_empty() {
             page.push(Notice::nodes_missing(&snapshot.nodes_missing));
@@ -63,7 +64,7 @@ fn condition(summary: GetSummaryReply) -> Notice {
 }
 
 fn success_figure(snapshot: &Snapshot) -> Figure {
-    let all = segments::total(&snapshot.segments);
+    let all = total(&snapshot.segments);
     let window = duration(u64::from(snapshot.window_seconds) * 1000);
     let note = format!("{} in {window}", count(all.attempts(), "attempt"));
     Figure::new("Link success", &percent(all.linked, all.attempts()), &note, segments::tone(&all))

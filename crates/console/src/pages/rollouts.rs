@@ -6,8 +6,11 @@ use std::sync::Arc;
 use axum::extract::State;
 use http::Uri;
 use kindred_core::limits::{CODE_TICKET_TTL_MS, CODE_TRIES_MAX, QR_TICKET_TTL_MS};
+use kindred_health::guardrail::REFUSED_SHARE_MAX;
+use kindred_health::outcome::Outcome;
 use kindred_wire::pb::admin::v1::{LinkingPolicy, Rollout, RolloutProgress, RolloutStage, RolloutState, StepUp};
 
+use super::health::outcomes::title;
 use super::{author, incidents};
 use crate::nodes::Nodes;
 use crate::view::Tone;
@@ -60,7 +63,7 @@ pub(super) fn state(rollout: &Rollout) -> (Tone, &'static str) {
     }
 }
 
-fn rollout_section(rollout: &Rollout, progress: Option<&RolloutProgress>) -> Section {
+pub(super) fn rollout_section(rollout: &Rollout, progress: Option<&RolloutProgress>) -> Section {
     let (plan, (tone, state)) = (rollout.plan.clone().unwrap_or_default(), state(rollout));
     let mut section = Section::new(&format!("Rollout of policy v{}", version(rollout))).badge(tone, state);
     if let Some(last) = rollout.events.last().filter(|_| matches!(tone, Tone::Warning | Tone::Bad)) {
@@ -75,7 +78,7 @@ fn rollout_section(rollout: &Rollout, progress: Option<&RolloutProgress>) -> Sec
     }
     let mut policy = rules(&plan.policy.clone().unwrap_or_default());
     if !plan.expected_reasons.is_empty() {
-        policy = policy.with("Ignored by the guardrail", Cell::code(plan.expected_reasons.join(", ")));
+        policy = policy.with("Expected refusals", Cell::code(plan.expected_reasons.join(", ")));
     }
     let events = rollout.events.iter().rev().map(|event| {
         [Cell::time(event.wall_ms), Cell::name(&event.action), Cell::text(author(event)), Cell::text(&event.note)]
@@ -121,17 +124,32 @@ fn with_progress(mut section: Section, progress: &RolloutProgress) -> Section {
     let reached = if threshold > 1.0 { evidence.max(1.0).ln() / threshold.ln() } else { 0.0 };
     let value = if evidence < 1e6 { format!("{evidence:.1}") } else { format!("{evidence:.1e}") };
     let guardrail = Bar::new("Guardrail", &format!("{value} of {threshold:.0}"), reached, Tone::Warning)
-        .note("Evidence that the candidate fails more often (e-value, log scale). A full bar rolls back.");
-    let bars = [
+        .note("Evidence that the candidate does more harm (e-value, log scale). A full bar rolls back.");
+    let mut bars = vec![
         arm("Candidate failure rate", progress.candidate_failures, progress.candidate_attempts),
         arm("Control failure rate", progress.control_failures, progress.control_attempts),
-        guardrail,
     ];
+    if progress.expected_refusals > 0 {
+        let (devices, limit) = (count(progress.expected_refusals, "device"), 100.0 * REFUSED_SHARE_MAX);
+        let value = format!("{:.1}%", 100.0 * progress.refused_share);
+        let bar = Bar::new("Expected refusals", &value, progress.refused_share, Tone::Warning);
+        bars.push(bar.note(&format!("{devices} in the candidate cohort. The guardrail allows {limit:.0}%.")));
+    }
+    bars.push(guardrail);
+    let outcomes = progress.outcomes.iter().map(|it| {
+        let rate = |count, total| Cell::text(percent(count, total)).note(format!("{count} of {total}"));
+        let name = Cell::name(Outcome::from_name(&it.outcome).map_or_else(|| it.outcome.clone(), title));
+        [name, rate(it.candidate_count, it.candidate_total), rate(it.control_count, it.control_total)]
+    });
+    let outcomes = Table::new("Other outcomes", ["Other outcome", ">Candidate", ">Control"], outcomes);
     section = section.with(Heading { text: "Candidate against control in this stage" });
     if !progress.nodes_missing.is_empty() {
         section = section.with(Notice::nodes_missing(&progress.nodes_missing));
     }
-    section.with(Bars::new(bars)).with(Facts::default().with("Waiting for", Cell::text(&progress.waiting_for)))
+    section
+        .with(Bars::new(bars))
+        .with(outcomes)
+        .with(Facts::default().with("Waiting for", Cell::text(&progress.waiting_for)))
 }
 
 fn rules(policy: &LinkingPolicy) -> Facts {

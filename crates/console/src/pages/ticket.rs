@@ -4,10 +4,12 @@ use std::sync::Arc;
 
 use axum::extract::State;
 use http::{StatusCode, Uri};
+use kindred_cli::output::timestamp;
 use kindred_client::Qr;
 use kindred_core::id::{AccountId, TicketId};
 use kindred_wire::pasted;
-use kindred_wire::pb::status::v1::{Cohort, GetTicketReply};
+use kindred_wire::pb::handoff::v1::State as HandoffState;
+use kindred_wire::pb::status::v1::{Cohort, GetTicketReply, HandoffSummary, Stage};
 use kindred_wire::reason::Reason;
 
 use super::{account, refuse};
@@ -63,19 +65,38 @@ fn parse(input: &str) -> Result<TicketId, &'static str> {
     }
 }
 
+/// The ticket's state in a few words, and the number of steps done. A ticket that ended does not say how far it got.
+pub(super) fn verdict(reply: &GetTicketReply) -> (Tone, &'static str, Option<usize>) {
+    let refused = reply.last_refusal.as_ref().map(|refusal| refusal.stage());
+    let is_stalled = reply.handoff.as_ref().is_some_and(|it| it.is_stalled && has_begun(it));
+    match (reply.state.as_str(), refused) {
+        ("OPEN", Some(Stage::Scan)) => (Tone::Bad, "The scan was refused", Some(1)),
+        ("OPEN", _) => (Tone::Neutral, "Waiting to be scanned", Some(1)),
+        ("SCANNED", Some(_)) => (Tone::Bad, "The approval was refused", Some(2)),
+        ("SCANNED", None) => (Tone::Warning, "Waiting for approval", Some(2)),
+        ("APPROVED", _) => (Tone::Warning, "Waiting for the link to commit", Some(3)),
+        ("LINKED", _) if is_stalled => (Tone::Warning, "The device was linked, but its history is stalled", Some(4)),
+        ("LINKED", _) => (Tone::Good, "The device was linked", Some(4)),
+        ("REFUSED" | "LOCKED", _) | ("EXPIRED", Some(_)) => (Tone::Bad, "The pairing failed", None),
+        _ => (Tone::Neutral, "The pairing ended without a link", None),
+    }
+}
+
+fn has_begun(handoff: &HandoffSummary) -> bool {
+    handoff.status.as_ref().is_some_and(|status| status.state() != HandoffState::NotStarted)
+}
+
+/// The session that scanned the ticket, and its app at that time.
+pub(super) fn scanner(reply: &GetTicketReply) -> Cell {
+    let app = reply.approver_device.as_ref().map(|device| format!("{} {}", device.platform, device.app_version));
+    Cell::id(&reply.approver).note(app.unwrap_or_default())
+}
+
 fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
     if reply.is_stale {
         page.push(Notice::stale(&format!("shard {}", reply.shard)));
     }
-    // A ticket that ended does not say how far it got.
-    let (tone, title, done) = match reply.state.as_str() {
-        "OPEN" => (Tone::Neutral, "Waiting to be scanned", Some(1)),
-        "SCANNED" => (Tone::Warning, "Waiting for approval", Some(2)),
-        "APPROVED" => (Tone::Warning, "Waiting for the link to commit", Some(3)),
-        "LINKED" => (Tone::Good, "The device was linked", Some(4)),
-        "REFUSED" | "LOCKED" => (Tone::Bad, "The pairing failed", None),
-        _ => (Tone::Neutral, "The pairing ended without a link", None),
-    };
+    let (tone, title, done) = verdict(reply);
     let mut section = Section::new("Pairing").badge(tone, &reply.state.to_lowercase());
     if let Some(done) = done {
         section = section.with(Steps::new(&STEPS, done));
@@ -89,10 +110,14 @@ fn push_ticket(page: &mut Page, ticket: &TicketId, reply: &GetTicketReply) {
     };
     let owner = AccountId::new(&reply.account);
     let owner = owner.map_or_else(|| Cell::text(""), |id| Cell::text(&id).link(account::href(&id)));
+    let refusal = reply.last_refusal.clone().unwrap_or_default();
+    let refused_at = if refusal.wall_ms == 0 { String::new() } else { timestamp(refusal.wall_ms) };
     let facts = Facts::default()
         .with("Device", account::device(reply.device.as_ref()))
         .with("Location", Cell::text(&reply.location))
         .with("Account", owner)
+        .with("Scanned by", scanner(reply))
+        .with("Last refusal", Cell::code(refusal.reason).note(refused_at))
         .with("Method", Cell::text(if reply.method == "CODE" { "typed code" } else { reply.method.as_str() }))
         .with("Opened", Cell::text(format!("{} ago", duration(reply.age_ms))))
         .with("Expires in", Cell::text(if reply.ttl_ms > 0 { duration(reply.ttl_ms) } else { String::new() }))

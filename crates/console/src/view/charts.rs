@@ -2,10 +2,9 @@
 
 use askama::Template;
 use kindred_cli::output::thousands;
-use kindred_health::snapshot::Interval;
 
 use super::Tone;
-use super::text::{count, duration, share};
+use super::text::share;
 use crate::limits::ROWS_MAX;
 
 /// Formats a share of a chart's width or height. A share above zero stays visible.
@@ -83,17 +82,17 @@ impl FunnelStep {
     }
 }
 
-struct Rect {
-    x: String,
-    y: String,
-    width: String,
-    height: String,
-    class: &'static str,
+pub(super) struct Rect {
+    pub(super) x: String,
+    pub(super) y: String,
+    pub(super) width: String,
+    pub(super) height: String,
+    pub(super) class: &'static str,
 }
 
 impl Rect {
     /// A column that stands on `base`. All arguments are shares of the chart.
-    fn column(class: &'static str, (x, width): (f64, f64), base: f64, height: f64) -> Self {
+    pub(super) fn column(class: &'static str, (x, width): (f64, f64), base: f64, height: f64) -> Self {
         let y = position(1.0 - base - height);
         Self { x: position(x), y, width: position(width), height: position(height), class }
     }
@@ -123,72 +122,5 @@ impl SmallFunnel {
             });
         }
         Self { description: words.join(", "), rects }
-    }
-}
-
-struct TrendColumn {
-    description: String,
-    rects: Vec<Rect>,
-}
-
-/// Links and failures over time, stacked in front of the tickets opened.
-#[derive(Template)]
-#[template(path = "trend.html")]
-pub(crate) struct Trend {
-    description: String,
-    columns: Vec<TrendColumn>,
-    top: String,
-    interval: String,
-    window: String,
-}
-
-impl Trend {
-    pub(crate) fn new(series: &[Interval], window_seconds: u32) -> Self {
-        let series = &series[series.len().saturating_sub(ROWS_MAX)..];
-        let gaps = series.windows(2).map(|pair| pair[0].age_seconds.abs_diff(pair[1].age_seconds));
-        // The newest interval may be shorter than the others.
-        let step = u64::from(gaps.max().unwrap_or(window_seconds));
-        let height = |point: &Interval| point.opened.max(point.linked.saturating_add(point.failed));
-        let top = series.iter().map(height).max().unwrap_or_default().max(1);
-        let width = 1.0 / series.len().max(1) as f64;
-        let column = |(index, point): (usize, &Interval)| {
-            let place = ((index as f64 + 0.1) * width, width * 0.8);
-            let (linked, failed) = (share(point.linked, top), share(point.failed, top));
-            let age = duration(u64::from(point.age_seconds) * 1000);
-            let when = if point.age_seconds == 0 { "Now".to_owned() } else { format!("{age} ago") };
-            let Interval { opened, linked: links, failed: failures, .. } = point;
-            TrendColumn {
-                description: format!("{when}: {opened} opened, {links} linked, {failures} failed"),
-                rects: vec![
-                    Rect::column("opened", place, 0.0, share(point.opened, top)),
-                    Rect::column("linked", place, 0.0, linked),
-                    Rect::column("failed", place, linked, failed),
-                ],
-            }
-        };
-        let total = |of: fn(&Interval) -> u64| series.iter().map(of).fold(0, u64::saturating_add);
-        let (links, failures) = (count(total(|at| at.linked), "link"), count(total(|at| at.failed), "failure"));
-        Self {
-            description: format!("{links} and {failures} over time"),
-            columns: series.iter().enumerate().map(column).collect(),
-            top: thousands(top),
-            interval: duration(step * 1000),
-            window: duration(u64::from(window_seconds) * 1000),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn failures_are_stacked_on_links() {
-        let point = |age_seconds, linked, failed| Interval { age_seconds, opened: 5, linked, failed };
-        let trend = Trend::new(&[point(10, 0, 0), point(0, 6, 2)], 20);
-        let geometry: Vec<_> = trend.columns[1].rects.iter().map(|rect| [&*rect.x, &*rect.y, &*rect.height]).collect();
-        assert_eq!(geometry[1..], [["55.00%", "25.00%", "75.00%"], ["55.00%", "0.00%", "25.00%"]]);
-        assert_eq!((&*trend.top, &*trend.interval), ("8", "10 s"));
-        assert!(!Trend::new(&[], 0).to_string().contains("NaN"));
     }
 }

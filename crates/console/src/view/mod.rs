@@ -5,6 +5,7 @@ pub(crate) mod charts;
 pub(crate) mod page;
 pub(crate) mod table;
 pub(crate) mod text;
+pub(crate) mod trend;
 
 /// How good or bad something is. It is a CSS class, and never the only sign of the state.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -31,6 +31,8 @@ pub(crate) struct Page {
     refresh_seconds: u32,
     /// HTML from other templates.
     blocks: Vec<String>,
+    /// The style sheet of a page that is a file of its own.
+    inline_style: &'static str,
     pub(crate) status: StatusCode,
 }
 
@@ -51,14 +53,23 @@ impl Page {
         Self { refresh, refresh_seconds, ..Self::new(title, uri) }
     }
 
+    /// A page that refers to nothing outside itself.
+    pub(crate) fn standalone(title: &str, inline_style: &'static str) -> Self {
+        Self { title: title.to_owned(), inline_style, ..Self::default() }
+    }
+
     pub(crate) fn push(&mut self, block: impl Template) {
         self.blocks.push(html(&block));
+    }
+
+    pub(crate) fn to_html(&self) -> String {
+        reveal(&html(self))
     }
 }
 
 impl IntoResponse for Page {
     fn into_response(self) -> Response {
-        (self.status, Html(reveal(&html(&self)))).into_response()
+        (self.status, Html(self.to_html())).into_response()
     }
 }
 

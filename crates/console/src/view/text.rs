@@ -4,6 +4,8 @@ use std::fmt::Write as _;
 
 use kindred_cli::output::thousands;
 
+const DAY_MS: u64 = 86_400_000;
+
 /// Replaces control and bidirectional formatting characters with their code points, so that a device name cannot
 /// reorder or hide the text around it.
 pub(crate) fn reveal(text: &str) -> String {
@@ -45,6 +47,9 @@ pub(crate) fn count(number: u64, noun: &str) -> String {
 pub(crate) fn duration(ms: u64) -> String {
     if ms < 1000 {
         return format!("{ms} ms");
+    }
+    if ms >= 2 * DAY_MS && ms.is_multiple_of(DAY_MS) {
+        return format!("{} days", ms / DAY_MS);
     }
     let text = kindred_cli::output::duration(ms).replace(".0 s", " s");
     text.trim_end_matches(" 0 s").trim_end_matches(" 0 min").to_owned()

@@ -15,7 +15,7 @@ mod validation;
 pub use app_version::AppVersion;
 pub use event::{Event, EventKind};
 pub use incident::Incident;
-pub use policy::{LinkingPolicy, PolicyRefusal};
+pub use policy::{LinkingPolicy, PolicyRefusal, missed_minimum};
 pub use rollout::{Plan, Rollout, RolloutState, Stage, bucket};
 pub use step::{LinkingStep, RolloutAction, StepContext};
 pub use validation::{LinkingError, duration};

@@ -53,6 +53,16 @@ pub enum PolicyRefusal {
     MethodNotAllowed { allowed_methods: Vec<&'static str> },
 }
 
+/// Returns the minimum version that an app misses, if any.
+pub fn missed_minimum<'a>(
+    min_app_versions: impl IntoIterator<Item = (&'a String, &'a String)>,
+    platform: &str,
+    app_version: &str,
+) -> Option<&'a String> {
+    let (_, minimum) = min_app_versions.into_iter().find(|(name, _)| name.eq_ignore_ascii_case(platform))?;
+    (!is_ordered(minimum, app_version)).then_some(minimum)
+}
+
 impl LinkingPolicy {
     /// The names of the allowed methods: `qr`, `code` or both.
     pub fn methods(&self) -> Vec<&'static str> {
@@ -64,11 +74,7 @@ impl LinkingPolicy {
 
     /// The terms of a ticket that `device` opens under this policy.
     pub fn terms(&self, method: &Method, device: &Device, trial: Option<Trial>) -> Result<TicketTerms, PolicyRefusal> {
-        let minimum =
-            self.min_app_versions.iter().find(|(platform, _)| platform.eq_ignore_ascii_case(&device.platform));
-        if let Some((_, minimum)) = minimum
-            && !is_ordered(minimum, &device.app_version)
-        {
+        if let Some(minimum) = missed_minimum(&self.min_app_versions, &device.platform, &device.app_version) {
             return Err(PolicyRefusal::ClientOutdated { min_app_version: minimum.clone() });
         }
         let (is_allowed, ttl_ms) = match method {

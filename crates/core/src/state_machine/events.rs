@@ -4,15 +4,44 @@
 //! none, and neither has a record that a migration or import copies.
 
 use crate::handoff::{Handoff, State};
-use crate::id::{AccountId, PublicKey, SessionId, TicketId};
+use crate::id::{AccountId, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
 use crate::linking::terms::TicketTerms;
-use crate::model::{Device, EndReason, Rejection, Ticket, TicketState};
+use crate::model::{Account, Actor, Device, EndReason, Method, Rejection, SetChange, Ticket, TicketState};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     Ticket(Box<TicketEvent>),
+    /// A session has been linked, and may now get its history.
+    Linked(Box<Companion>),
+    HandoffBegan {
+        companion: Box<Companion>,
+        is_first: bool,
+    },
     HandoffEnded(Box<HandoffEnd>),
-    SignedOut(EndReason),
+    SignedOut(Box<SignOut>),
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Companion {
+    pub account: AccountId,
+    pub session: SessionId,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct SignOut {
+    pub account: AccountId,
+    pub reason: EndReason,
+    pub command: RequestId,
+    /// The device that ended the session, as it was linked. `None` if no device of the account did.
+    pub actor: Option<Device>,
+}
+
+/// The device that scanned a ticket.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Approver {
+    pub account: AccountId,
+    pub home: RegionIndex,
+    pub session: SessionId,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -22,13 +51,18 @@ pub struct TicketEvent {
     /// Without its display name.
     pub device: Device,
     pub terms: Option<TicketTerms>,
+    pub approver: Option<Approver>,
+    /// Time until the ticket's deadline.
+    pub ttl_ms: u64,
     pub step: TicketStep,
 }
 
 /// Durations are in shard time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TicketStep {
-    Opened,
+    Opened {
+        is_code: bool,
+    },
     Scanned {
         account: AccountId,
         since_open_ms: u64,
@@ -39,7 +73,9 @@ pub enum TicketStep {
     Linked {
         since_open_ms: u64,
     },
-    /// Denied, cancelled, locked, or approved and then not linked. A ticket that was abandoned has no such step.
+    /// Scanned, and not approved by the deadline.
+    Unapproved,
+    /// Denied, cancelled, locked, or approved and then not linked. A ticket that nobody scanned expires without a step.
     Ended {
         reason: Rejection,
         was_scanned: bool,
@@ -49,8 +85,7 @@ pub enum TicketStep {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HandoffEnd {
-    pub account: AccountId,
-    pub companion: SessionId,
+    pub companion: Companion,
     pub state: State,
     /// Time since the attempt began, or 0 if it had ended before.
     pub took_ms: u64,
@@ -70,38 +105,69 @@ pub(crate) fn of_ticket(before: &TicketState, ticket: &Ticket, now_ms: u64) -> i
     let (was_scanned, was_approved) = (*before != S::Open, approval.is_some() || matches!(before, S::Approved { .. }));
     let ended = |reason| Some(TicketStep::Ended { reason, was_scanned, was_approved });
     let step = match &ticket.state {
-        S::Open if ticket.version == 1 => Some(TicketStep::Opened),
+        S::Open if ticket.version == 1 => Some(TicketStep::Opened { is_code: ticket.method != Method::Qr }),
         S::Scanned(scan) if !was_scanned => Some(TicketStep::Scanned { account: scan.account.clone(), since_open_ms }),
         S::Linked { .. } => Some(TicketStep::Linked { since_open_ms }),
         S::Refused { reason, .. } if was_approved => ended(reason.clone()),
         S::Expired if was_approved => ended(Rejection::TicketExpired),
+        S::Expired if was_scanned => Some(TicketStep::Unapproved),
         S::Denied => ended(Rejection::TicketDenied),
         S::Cancelled => ended(Rejection::TicketCancelled),
         S::Locked => ended(Rejection::TicketLocked),
         S::Open | S::Scanned(_) | S::Approved { .. } | S::Refused { .. } | S::Expired => None,
     };
+    let approver = [&ticket.state, before].into_iter().find_map(|state| match state {
+        S::Scanned(scan) | S::Approved { scan, .. } => {
+            Some(Approver { account: scan.account.clone(), home: scan.home, session: scan.approver })
+        }
+        _ => None,
+    });
     approval.into_iter().chain(step).map(move |step| {
-        let Device { platform, app_version, .. } = &ticket.requester.device;
         Event::Ticket(Box::new(TicketEvent {
             ticket: ticket.id,
             device_key: ticket.device_key,
-            device: Device { platform: platform.clone(), app_version: app_version.clone(), display_name: Vec::new() },
+            device: unnamed(&ticket.requester.device),
             terms: ticket.terms.clone(),
+            approver: approver.clone(),
+            ttl_ms: ticket.deadline_ms.saturating_sub(now_ms),
             step,
         }))
     })
 }
 
-/// The event of a handoff whose record changes from `stored` to `next`, if that ends it.
+fn unnamed(Device { platform, app_version, .. }: &Device) -> Device {
+    Device { platform: platform.clone(), app_version: app_version.clone(), display_name: Vec::new() }
+}
+
+/// The events of a change to the sessions of the account that was `before`.
+pub(crate) fn of_change(before: &Account, change: &SetChange) -> impl Iterator<Item = Event> {
+    let linked = change.added.iter().filter(|session| session.linked_by.is_some());
+    let linked =
+        linked.map(|session| Event::Linked(Box::new(Companion { account: before.id.clone(), session: session.id })));
+    linked.chain(change.ended.iter().map(|tombstone| {
+        let actor = before.sessions.iter().find(|session| tombstone.actor == Actor::Session(session.id));
+        Event::SignedOut(Box::new(SignOut {
+            account: before.id.clone(),
+            reason: tombstone.reason,
+            command: tombstone.command,
+            actor: actor.map(|session| unnamed(&session.device)),
+        }))
+    }))
+}
+
+/// The event of a handoff whose record changes from `stored` to `next`, if that begins or ends an attempt.
 pub(crate) fn of_handoff(
     account: &AccountId,
     stored: Option<&Handoff>,
     next: Option<&Handoff>,
     now_ms: u64,
 ) -> Option<Event> {
-    let next = next.filter(|next| !next.is_open() && stored.is_none_or(|stored| stored.state != next.state))?;
+    let next = next.filter(|next| stored.is_none_or(|it| (&it.state, it.attempt) != (&next.state, next.attempt)))?;
+    let companion = Companion { account: account.clone(), session: next.companion };
+    if next.is_open() {
+        return Some(Event::HandoffBegan { companion: Box::new(companion), is_first: stored.is_none() });
+    }
     let open = stored.filter(|stored| stored.is_open());
     let took_ms = open.map_or(0, |open| now_ms.saturating_add(open.timeouts.total_ms).saturating_sub(open.due_ms));
-    let end = HandoffEnd { account: account.clone(), companion: next.companion, state: next.state.clone(), took_ms };
-    Some(Event::HandoffEnded(Box::new(end)))
+    Some(Event::HandoffEnded(Box::new(HandoffEnd { companion, state: next.state.clone(), took_ms })))
 }

@@ -14,6 +14,7 @@ mod buffer;
 mod reading;
 mod reports;
 mod status;
+pub(crate) mod summary;
 mod watch;
 
 use std::sync::Arc;

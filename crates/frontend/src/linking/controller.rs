@@ -9,6 +9,8 @@ use std::time::Duration;
 use kindred_core::cluster::registry::RegistryStep;
 use kindred_core::linking::{EventKind, Linking, LinkingStep};
 use kindred_core::state_machine::command::Command;
+use kindred_health::guardrail::{Breach, REFUSED_SHARE_MAX};
+use kindred_health::outcome::Outcome;
 use kindred_wire::pb::admin::v1::RolloutProgress;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::Failure;
@@ -26,12 +28,12 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub(crate) struct RolloutController {
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
-    health: ClusterHealth,
+    health: Arc<ClusterHealth>,
 }
 
 impl RolloutController {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), health: ClusterHealth::new(shared) }
+        Self { router: shared.router.clone(), metadata: shared.metadata.clone(), health: shared.health.clone() }
     }
 
     pub(crate) async fn run(self) {
@@ -59,17 +61,17 @@ impl RolloutController {
         let (linking, now_ms) = self.metadata.linking(Consistency::Linearizable).await?;
         let Some((progress, decision)) = assess_rollout(&self.health, &linking, now_ms).await else { return Ok(()) };
         let Some((rollout, stage)) = linking.rollout().map(|now| (now.version(), now.stage)) else { return Ok(()) };
-        let figures = figures(stage, &progress);
+        let figures = figures(stage, &progress, decision);
         let (step, action) = match decision {
             Decision::Wait => return Ok(()),
             Decision::Advance => (LinkingStep::Advance { rollout, stage, note: figures.clone() }, "advance"),
-            Decision::RollBack => (LinkingStep::Abort { rollout, stage, note: figures.clone() }, "rollback"),
+            Decision::RollBack(_) => (LinkingStep::Abort { rollout, stage, note: figures.clone() }, "rollback"),
         };
         let command = Command::Registry(RegistryStep::Linking(step));
         let committed = self.router.submit(self.metadata.shard()?, cluster_submission(command)).await?;
         committed.reply.map_err(|rejection| Failure::from(&rejection))?;
         ::metrics::counter!(metrics::ROLLOUT_STEPS, "action" => action).increment(1);
-        if matches!(decision, Decision::RollBack) {
+        if matches!(decision, Decision::RollBack(_)) {
             tracing::warn!(policy_version = rollout, figures, "guardrail breached; rolled back the linking policy");
         } else {
             tracing::info!(policy_version = rollout, figures, "rollout stage passed");
@@ -79,17 +81,33 @@ impl RolloutController {
 }
 
 /// The note of an automatic step.
-fn figures(stage: u8, progress: &RolloutProgress) -> String {
+fn figures(stage: u8, progress: &RolloutProgress, decision: Decision) -> String {
+    let stage = u32::from(stage) + 1;
+    let (failures, attempts) = (progress.candidate_failures, progress.candidate_attempts);
+    let failed =
+        || (format!("{failures} of {attempts} attempts failed"), progress.control_failures, progress.control_attempts);
+    let (candidate, control, control_total) = match decision {
+        Decision::RollBack(Breach::Refusals) => {
+            let (refused, share) = (progress.expected_refusals, 100.0 * progress.refused_share);
+            let limit = 100.0 * REFUSED_SHARE_MAX;
+            return format!(
+                "stage {stage}: the new policy refused {refused} devices for an expected reason, which is {share:.0}% \
+                 of them; the limit is {limit:.0}% on each platform"
+            );
+        }
+        Decision::RollBack(Breach::Harm(outcome)) if outcome != Outcome::LinkFailed => {
+            progress.outcomes.iter().find(|it| it.outcome == outcome.name()).map_or_else(failed, |it| {
+                let text = format!("{} {} of {}", it.candidate_count, outcome.title(), it.candidate_total);
+                (text, it.control_count, it.control_total)
+            })
+        }
+        _ => failed(),
+    };
     let number = |value: f64| if value < 1e6 { format!("{value:.1}") } else { format!("{value:.1e}") };
+    let (e_value, threshold) = (number(progress.e_value), number(progress.e_value_threshold));
     format!(
-        "stage {}: {} of {} attempts failed with the new policy, {} of {} in the control; e-value {}, threshold {}",
-        u32::from(stage) + 1,
-        progress.candidate_failures,
-        progress.candidate_attempts,
-        progress.control_failures,
-        progress.control_attempts,
-        number(progress.e_value),
-        number(progress.e_value_threshold),
+        "stage {stage}: {candidate} with the new policy, {control} of {control_total} in the control; \
+         e-value {e_value}, threshold {threshold}"
     )
 }
 
@@ -106,6 +124,7 @@ fn export_gauges(linking: &Linking) {
 #[cfg(test)]
 mod tests {
     use kindred_core::linking::limits::TEXT_BYTES_MAX;
+    use kindred_wire::pb::admin::v1::OutcomeComparison;
 
     use super::*;
 
@@ -119,8 +138,19 @@ mod tests {
             control_failures: u64::MAX,
             e_value: f64::MAX,
             e_value_threshold: 999_999.0,
+            expected_refusals: u64::MAX,
+            refused_share: 1.0,
+            outcomes: vec![OutcomeComparison {
+                outcome: Outcome::ScanUnfinished.name().into(),
+                candidate_count: u64::MAX,
+                candidate_total: u64::MAX,
+                control_count: u64::MAX,
+                control_total: u64::MAX,
+            }],
             ..RolloutProgress::default()
         };
-        assert!(figures(u8::MAX, &progress).len() <= TEXT_BYTES_MAX);
+        for breach in [Breach::Harm(Outcome::LinkFailed), Breach::Harm(Outcome::ScanUnfinished), Breach::Refusals] {
+            assert!(figures(u8::MAX, &progress, Decision::RollBack(breach)).len() <= TEXT_BYTES_MAX);
+        }
     }
 }

@@ -43,7 +43,7 @@ pub(crate) struct LinkingService {
     router: Arc<ShardRouter>,
     metadata: Arc<Metadata>,
     versions: Arc<VersionChecks>,
-    health: ClusterHealth,
+    health: Arc<ClusterHealth>,
 }
 
 #[tonic::async_trait]
@@ -135,7 +135,7 @@ impl LinkingService {
             router: shared.router.clone(),
             metadata: shared.metadata.clone(),
             versions: shared.versions.clone(),
-            health: ClusterHealth::new(shared),
+            health: shared.health.clone(),
         }
     }
 

@@ -1,17 +1,17 @@
 //! Measures the current stage of a rollout, for the controller and for operators.
 
 use kindred_core::linking::Linking;
-use kindred_health::guardrail;
-use kindred_health::guardrail::Counts;
-use kindred_health::trials::ArmCounts;
-use kindred_wire::pb::admin::v1::RolloutProgress;
+use kindred_health::guardrail::{Breach, Counts, StagePlan, assess};
+use kindred_health::outcome::Outcome;
+use kindred_wire::pb::admin::v1::{OutcomeComparison, RolloutProgress};
 
 use crate::status::cluster::ClusterHealth;
 
+#[derive(Clone, Copy)]
 pub(super) enum Decision {
     Wait,
     Advance,
-    RollBack,
+    RollBack(Breach),
 }
 
 /// Assesses the rollout in progress, if there is one. `now_ms` is the metadata shard's time.
@@ -23,17 +23,21 @@ pub(super) async fn assess_rollout(
     let rollout = linking.rollout()?;
     let stage = rollout.current_stage()?;
     let trial = health.trial_counts(rollout.version(), rollout.stage).await;
-    let (candidate_attempts, candidate_failures) = tally(&trial.candidate, &rollout.plan.expected_reasons);
-    let (control_attempts, control_failures) = tally(&trial.control, &rollout.plan.expected_reasons);
-    let counts = Counts { candidate_attempts, candidate_failures, control_attempts, control_failures };
-    let stages = u32::try_from(rollout.plan.stages.len()).unwrap_or(u32::MAX);
-    let verdict = guardrail::evaluate(counts, stage.percent, stages);
+    let plan = StagePlan {
+        percent: stage.percent,
+        stages: u32::try_from(rollout.plan.stages.len()).unwrap_or(u32::MAX),
+        expected_reasons: &rollout.plan.expected_reasons,
+        selects_old_versions: stage.max_app_version.is_some(),
+    };
+    let verdict = assess(&trial, &plan);
+    let [(_, links), others @ ..] = verdict.outcomes;
+    let Counts { candidate_attempts, candidate_failures, control_attempts, control_failures } = links;
     let missing = stage.min_attempts.saturating_sub(candidate_attempts);
     let more_attempts = || (missing > 0).then(|| format!("{missing} more attempts with the new policy"));
-    let (decision, waiting_for) = match linking.blocker(now_ms).or_else(more_attempts) {
-        _ if verdict.is_breached => (Decision::RollBack, "the automatic rollback".to_owned()),
-        Some(blocker) => (Decision::Wait, blocker),
-        None => (Decision::Advance, String::new()),
+    let (decision, waiting_for) = match (verdict.breach, linking.blocker(now_ms).or_else(more_attempts)) {
+        (Some(breach), _) => (Decision::RollBack(breach), "the automatic rollback".to_owned()),
+        (None, Some(blocker)) => (Decision::Wait, blocker),
+        (None, None) => (Decision::Advance, String::new()),
     };
     let progress = RolloutProgress {
         candidate_attempts,
@@ -45,13 +49,19 @@ pub(super) async fn assess_rollout(
         bake_left_ms: rollout.bake_left_ms(now_ms),
         waiting_for,
         nodes_missing: trial.nodes_missing,
+        expected_refusals: verdict.expected_refusals,
+        refused_share: verdict.refused_share,
+        outcomes: others.map(comparison).into(),
     };
     Some((progress, decision))
 }
 
-/// Attempts and failures. An expected failure counts as neither, or it would dilute the unexpected ones.
-fn tally(arm: &ArmCounts, expected_reasons: &[String]) -> (u64, u64) {
-    let unexpected = arm.failures.iter().filter(|(reason, _)| !expected_reasons.contains(reason));
-    let failures = unexpected.fold(0u64, |sum, (_, count)| sum.saturating_add(*count));
-    (arm.linked.saturating_add(failures), failures)
+fn comparison((outcome, counts): (Outcome, Counts)) -> OutcomeComparison {
+    OutcomeComparison {
+        outcome: outcome.name().to_owned(),
+        candidate_count: counts.candidate_failures,
+        candidate_total: counts.candidate_attempts,
+        control_count: counts.control_failures,
+        control_total: counts.control_attempts,
+    }
 }

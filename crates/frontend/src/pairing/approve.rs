@@ -25,7 +25,8 @@ use crate::metrics;
 use crate::request::reply::{NonceResult, invalid, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;
-use crate::status::calls::TrackedCall;
+use crate::status::counting::callers::Caller;
+use crate::status::counting::calls::TrackedCall;
 use crate::status::monitor::Monitor;
 use crate::subsystems::Subsystems;
 
@@ -62,8 +63,12 @@ impl ApprovalSaga {
         }
     }
 
-    pub(super) async fn approve(&self, request: pb::ApproveTicketRequest) -> NonceResult<pb::ApproveTicketReply> {
-        let call = TrackedCall::approve(&self.monitor, &request);
+    pub(super) async fn approve(
+        &self,
+        request: pb::ApproveTicketRequest,
+        caller: Caller,
+    ) -> NonceResult<pb::ApproveTicketReply> {
+        let call = TrackedCall::approve(&self.monitor, &request, caller);
         call.finish(self.run_approval(request).await)
     }
 

@@ -21,6 +21,7 @@ use tonic::{Status, Streaming};
 use super::approve::ApprovalSaga;
 use crate::metrics;
 use crate::request::reply::{NonceResult, invalid};
+use crate::status::counting::callers::Caller;
 
 /// Maximum approvals in flight per stream. At the limit, the stream stops reading requests.
 const IN_FLIGHT_MAX: usize = 1_024;
@@ -113,7 +114,9 @@ impl StreamState {
             self.in_flight_bytes += bytes;
             let (saga, number) = (self.saga.clone(), approval.number);
             self.answers.push(Box::pin(async move {
-                let result = saga.approve(approval.request.map(|request| *request).unwrap_or_default());
+                // The metadata of a stream is not that of any one device.
+                let result =
+                    saga.approve(approval.request.map(|request| *request).unwrap_or_default(), Caller::default());
                 // The cluster continues the saga after a timeout.
                 let timed_out = |_| Err(Failure::new(Reason::OutcomeUnknown));
                 let result = timeout_at(deadline, result).await.unwrap_or_else(timed_out);

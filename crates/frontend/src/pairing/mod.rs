@@ -30,7 +30,8 @@ use self::watch_ticket::TicketWatcher;
 use crate::admission::open::Origin;
 use crate::request::reply::{NonceResult, reply};
 use crate::request::submission::SignedRequest;
-use crate::status::calls::TrackedCall;
+use crate::status::counting::callers::Caller;
+use crate::status::counting::calls::TrackedCall;
 use crate::status::monitor::Monitor;
 use crate::subsystems::Subsystems;
 
@@ -77,7 +78,7 @@ impl pb::pairing_server::Pairing for PairingService {
     ) -> Result<Response<pb::ScanTicketReply>, Status> {
         let location =
             location::from_gateway(request.metadata()).map_err(|failure| self.annotator.annotate(failure))?;
-        let mut call = TrackedCall::scan(&self.monitor, request.get_ref());
+        let mut call = TrackedCall::scan(&self.monitor, request.get_ref(), Caller::of(request.metadata()));
         let result = self.scanner.scan(request.into_inner(), location, &mut call).await;
         self.pairing_reply(call.finish(result))
     }
@@ -86,7 +87,8 @@ impl pb::pairing_server::Pairing for PairingService {
         &self,
         request: Request<pb::ApproveTicketRequest>,
     ) -> Result<Response<pb::ApproveTicketReply>, Status> {
-        self.pairing_reply(self.saga.approve(request.into_inner()).await)
+        let caller = Caller::of(request.metadata());
+        self.pairing_reply(self.saga.approve(request.into_inner(), caller).await)
     }
 
     async fn approve_stream(

@@ -25,7 +25,7 @@ use crate::request::reply::{NonceResult, invalid, saturating_u32, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
-use crate::status::calls::TrackedCall;
+use crate::status::counting::calls::TrackedCall;
 use crate::subsystems::Subsystems;
 
 /// How long after an account migration the former home region is searched for a code. It covers a ticket's lifetime
@@ -105,6 +105,7 @@ impl Scanner {
         let Some(session) = found.sessions.iter().find(|s| s.id == approver) else {
             return Err(Box::pin(self.proofs.not_live_failure(home, &signed, METHOD_SCAN, &input.arguments())).await);
         };
+        call.set_approver(home, &session.device);
         // The ticket's leader verifies the proof. An earlier refusal describes the account, so it is checked here.
         let refuse =
             |failure| match self.proofs.is_valid(&session.device_key, METHOD_SCAN, &signed.proof, &input.arguments()) {

@@ -49,6 +49,8 @@ use crate::request::reply::{NonceResult, feed_position, invalid, reply, unexpect
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::routing::version_checks::VersionChecks;
+use crate::status::counting::sessions::SessionCall;
+use crate::status::monitor::Monitor;
 use crate::subsystems::Subsystems;
 use crate::tokens::signing::TokenSigner;
 
@@ -61,6 +63,7 @@ pub(crate) struct SessionService {
     versions: Arc<VersionChecks>,
     accounts: Arc<AccountRouter>,
     admission: Arc<Admission>,
+    monitor: Arc<Monitor>,
     signer: Arc<TokenSigner>,
     suspensions: Arc<Suspensions>,
     incidents: Incidents,
@@ -92,7 +95,10 @@ impl pb::session_server::Session for SessionService {
         &self,
         request: Request<pb::RenewTokenRequest>,
     ) -> Result<Response<pb::RenewTokenReply>, Status> {
-        reply(self.renewer.renew(request.into_inner()).await)
+        let call = SessionCall::new(&self.monitor, request.metadata(), request.get_ref().proof.as_ref());
+        let result = self.renewer.renew(request.into_inner()).await;
+        call.count_renewal(result.as_ref().map(|(reply, _)| reply));
+        reply(result)
     }
 
     async fn acquire_connection(
@@ -112,8 +118,9 @@ impl pb::session_server::Session for SessionService {
     }
 
     async fn unlink(&self, request: Request<pb::UnlinkRequest>) -> Result<Response<pb::UnlinkReply>, Status> {
-        let (_, extensions, request) = request.into_parts();
-        reply(self.unlink_one(&extensions, request).await)
+        let (metadata, extensions, request) = request.into_parts();
+        let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
+        self.unlink_reply(call, self.unlink_one(&extensions, request).await)
     }
 
     async fn unlink_others(
@@ -121,7 +128,8 @@ impl pb::session_server::Session for SessionService {
         request: Request<pb::UnlinkOthersRequest>,
     ) -> Result<Response<pb::UnlinkOthersReply>, Status> {
         let (metadata, extensions, request) = request.into_parts();
-        reply(self.unlink_all_others(&extensions, Confirmation::of(&metadata), request).await)
+        let call = SessionCall::new(&self.monitor, &metadata, request.proof.as_ref());
+        self.unlink_reply(call, self.unlink_all_others(&extensions, Confirmation::of(&metadata), request).await)
     }
 
     async fn pin(&self, request: Request<pb::PinRequest>) -> Result<Response<pb::PinReply>, Status> {
@@ -165,6 +173,7 @@ impl SessionService {
             versions: shared.versions.clone(),
             accounts: shared.accounts.clone(),
             admission: shared.admission.clone(),
+            monitor: shared.monitor.clone(),
             signer: shared.signer.clone(),
             suspensions: shared.suspensions.clone(),
             incidents: Incidents::new(shared),
@@ -175,6 +184,13 @@ impl SessionService {
             batches: Arc::new(BatchValidator::new(shared)),
             account_watcher: Arc::new(AccountWatcher::new(shared)),
         }
+    }
+
+    fn unlink_reply<T>(&self, call: SessionCall, result: NonceResult<T>) -> Result<Response<T>, Status> {
+        if result.is_ok() {
+            call.announce_unlink(|account| self.accounts.likely_shard(account, ""));
+        }
+        reply(result)
     }
 
     /// Operators are exempt, because they need listings most during an overload.

@@ -1,49 +1,76 @@
 //! Merges the counts of all nodes. A node that does not answer in time is named as missing, and never fails a call.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
 use futures::FutureExt as _;
-use futures::future::{BoxFuture, Shared, join_all};
+use futures::future::{BoxFuture, Shared, join, join_all};
 use kindred_core::env::Env;
 use kindred_core::id::RegionIndex;
-use kindred_health::limits::WINDOW_SECONDS_DEFAULT;
-use kindred_health::merge::merge;
-use kindred_health::snapshot::{IncidentNotice, Snapshot};
+use kindred_health::analysis::Analysis;
+use kindred_health::limits::RECENT_WINDOWS;
+use kindred_health::merge::{merge, merge_baselines};
+use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, ReasonCount, Segment, Snapshot, Stage};
+use kindred_health::sources::Sources;
 use kindred_health::trials::{ArmCounts, TrialCounts};
-use kindred_wire::routing::health::{Arm, ArmTotals, HealthObserver as _, HealthReply, HealthRequest};
+use kindred_health::{anomalies, history};
+use kindred_wire::routing::health::{
+    Arm, ArmTotals, HealthObserver as _, HealthReply, HealthRequest, Period, TicketNote,
+};
 use parking_lot::Mutex;
 
 use super::monitor::Monitor;
 use crate::routing::ShardRouter;
-use crate::subsystems::Subsystems;
 
-/// The windows that public calls use, shortest first.
-pub(super) const PUBLIC_WINDOWS: [u32; 4] = [10, 60, WINDOW_SECONDS_DEFAULT, 900];
-/// How long public calls share one fetch. It exceeds a peer's timeout, so each window has one fetch in flight.
-const CACHED_MS: u64 = 2_000;
+/// How long public calls share one fetch. It exceeds a peer's timeout, so only one fetch is in flight.
+const RECENT_CACHED_MS: u64 = 2_000;
+const BASELINE_CACHED_MS: u64 = 20_000;
 
-type Fetch = Shared<BoxFuture<'static, Arc<Snapshot>>>;
+type Fetch<T> = Shared<BoxFuture<'static, Arc<T>>>;
+
+/// The latest fetch of something, after the time at which it expires.
+type Cache<T> = Mutex<Option<(u64, Fetch<T>)>>;
+
+/// The [`RECENT_WINDOWS`], and what follows from them.
+#[derive(Default)]
+pub(super) struct Recent {
+    windows: Vec<Analysis>,
+    anomalies: OnceLock<Vec<Anomaly>>,
+}
+
+impl Recent {
+    pub(super) fn windows(&self) -> Vec<&Analysis> {
+        self.windows.iter().collect()
+    }
+
+    pub(super) fn anomalies(&self) -> &[Anomaly] {
+        self.anomalies.get_or_init(|| anomalies::detect(&self.windows()))
+    }
+}
 
 pub(crate) struct ClusterHealth {
     env: Env,
     router: Arc<ShardRouter>,
     monitor: Arc<Monitor>,
-    /// The latest fetch of each window, after the time at which it began.
-    cache: Mutex<BTreeMap<u32, (u64, Fetch)>>,
+    recent: Cache<Recent>,
+    baseline: Cache<Baseline>,
 }
 
 impl ClusterHealth {
-    pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self {
-            env: shared.env.clone(),
-            router: shared.router.clone(),
-            monitor: shared.monitor.clone(),
-            cache: Mutex::default(),
-        }
+    pub(crate) fn new(env: &Env, router: &Arc<ShardRouter>, monitor: &Arc<Monitor>) -> Self {
+        let (recent, baseline) = Default::default();
+        Self { env: env.clone(), router: router.clone(), monitor: monitor.clone(), recent, baseline }
     }
 
-    pub(super) async fn snapshot(&self, window_seconds: u32) -> Snapshot {
+    /// The counts of a window, with the baseline and the anomalies of the present.
+    pub(super) async fn full_snapshot(self: &Arc<Self>, window_seconds: u32) -> Snapshot {
+        let (snapshot, recent) = join(self.snapshot(window_seconds), self.recent()).await;
+        let baseline = recent.windows.first().map(|window| window.snapshot.baseline.clone()).unwrap_or_default();
+        Snapshot { baseline, anomalies: recent.anomalies().to_vec(), ..snapshot }
+    }
+
+    async fn snapshot(&self, window_seconds: u32) -> Snapshot {
         let (replies, nodes_missing) = self.ask_all(HealthRequest { window_seconds, ..Default::default() }).await;
         let nodes_reporting = replies.keys().cloned().collect();
         let counts = merge(replies.into_values().filter_map(|reply| reply.snapshot).map(Snapshot::from));
@@ -68,18 +95,59 @@ impl ClusterHealth {
         }
     }
 
-    /// A recent snapshot of one of the [`PUBLIC_WINDOWS`]. All clients ask at once during an outage.
-    pub(super) fn cached_snapshot(self: &Arc<Self>, window_seconds: u32) -> Fetch {
-        let (now_ms, mut cache) = (self.monitor.counts.now_ms(), self.cache.lock());
-        if let Some((_, fetch)) = cache.get(&window_seconds).filter(|(since_ms, _)| now_ms < since_ms + CACHED_MS) {
+    /// All clients ask at once during an outage, so they share the result.
+    pub(super) fn recent(self: &Arc<Self>) -> Fetch<Recent> {
+        let health = self.clone();
+        self.cached(&self.recent, RECENT_CACHED_MS, async move {
+            let snapshots = join_all(RECENT_WINDOWS.map(|window_seconds| health.snapshot(window_seconds)));
+            let (snapshots, baseline) = join(snapshots, health.baseline()).await;
+            let analyse = |snapshot| Analysis::new(Snapshot { baseline: Baseline::clone(&baseline), ..snapshot });
+            Recent { windows: snapshots.into_iter().map(analyse).collect(), anomalies: OnceLock::new() }
+        })
+    }
+
+    fn baseline(self: &Arc<Self>) -> Fetch<Baseline> {
+        let health = self.clone();
+        self.cached(&self.baseline, BASELINE_CACHED_MS, async move {
+            let (replies, _) = health.ask_all(HealthRequest { wants_baseline: true, ..Default::default() }).await;
+            merge_baselines(replies.into_values().filter_map(|reply| reply.baseline).map(Baseline::from))
+        })
+    }
+
+    fn cached<T: Default + Send + Sync + 'static>(
+        &self,
+        cache: &Cache<T>,
+        for_ms: u64,
+        fetch: impl Future<Output = T> + Send + 'static,
+    ) -> Fetch<T> {
+        let (now_ms, mut cache) = (self.monitor.counts.now_ms(), cache.lock());
+        if let Some((_, fetch)) = cache.as_ref().filter(|(expires_ms, _)| now_ms < *expires_ms) {
             return fetch.clone();
         }
         // In a task, so that the fetch completes even if its first caller leaves.
-        let health = self.clone();
-        let task = tokio::spawn(async move { Arc::new(health.snapshot(window_seconds).await) });
-        let fetch = task.map(Result::unwrap_or_default).boxed().shared();
-        cache.insert(window_seconds, (now_ms, fetch.clone()));
-        fetch
+        let fetch = tokio::spawn(fetch.map(Arc::new)).map(Result::unwrap_or_default).boxed().shared();
+        cache.insert((now_ms + for_ms, fetch)).1.clone()
+    }
+
+    /// The counts of a past period, including those of lost nodes of which a copy is left.
+    pub(super) async fn history(&self, period: Range<u64>) -> Snapshot {
+        let period = history::align(period, self.monitor.counts.now_ms());
+        let asked = Some(Period { from_ms: period.start, to_ms: period.end });
+        let request = HealthRequest { period: asked, wants_baseline: true, ..Default::default() };
+        let (mut replies, mut nodes_missing) = self.ask_all(request).await;
+        // Release 0.2.0 has no history, and is recognized by its lack of a baseline.
+        nodes_missing.extend(replies.extract_if(.., |_, reply| reply.baseline.is_none()).map(|(node, _)| node));
+        let mut nodes: BTreeSet<_> = replies.keys().cloned().collect();
+        let counts = history::combine(replies.into_values().flat_map(|it| it.history).map(Snapshot::from), &period);
+        nodes.extend(counts.nodes_reporting.iter().cloned());
+        nodes_missing.retain(|node| !nodes.contains(node));
+        Snapshot { nodes_reporting: nodes.into_iter().collect(), nodes_missing, ..counts }
+    }
+
+    /// What each node remembers of a ticket, or of an account's latest tickets. Either id may be empty.
+    pub(super) async fn ticket_notes(&self, ticket: &[u8], account: &[u8]) -> Vec<TicketNote> {
+        let request = HealthRequest { ticket: ticket.to_vec(), account: account.to_vec(), ..Default::default() };
+        self.ask_all(request).await.0.into_values().flat_map(|reply| reply.tickets).collect()
     }
 
     /// Returns the outcomes of a rollout stage since it began.
@@ -89,8 +157,7 @@ impl ClusterHealth {
         let mut counts = TrialCounts { nodes_missing, ..TrialCounts::default() };
         for reply in replies.into_values() {
             for (sum, totals) in [&mut counts.candidate, &mut counts.control].into_iter().zip(reply.arms) {
-                let ArmTotals { linked, failures } = totals;
-                sum.add(&ArmCounts { linked, failures });
+                sum.add(&arm_counts(totals));
             }
         }
         counts
@@ -120,4 +187,13 @@ impl ClusterHealth {
             .filter_map(|(_, region)| region)
             .collect()
     }
+}
+
+fn arm_counts(ArmTotals { linked, failures, counts, link_sources, platforms }: ArmTotals) -> ArmCounts {
+    // Release 0.2.0 does not say how many tickets were opened, nor at which stage one failed.
+    let failures = failures.iter().map(|(reason, count)| ReasonCount::new(Stage::Unknown, reason, *count)).collect();
+    let counts =
+        counts.map_or_else(|| Segment { opened: linked, linked, failures, ..Segment::default() }, Segment::from);
+    let platforms = platforms.into_iter().map(|(name, counts)| (name, counts.into())).collect();
+    ArmCounts { counts, link_sources: Sources(link_sources), platforms }
 }

@@ -5,21 +5,21 @@ use std::sync::{Arc, Weak};
 
 use kindred_health::diagnosis;
 use kindred_health::diagnosis::{Diagnosis, Report};
-use kindred_health::snapshot::Snapshot;
+use kindred_health::outcome::sum;
 use kindred_wire::status::Failure;
 use parking_lot::Mutex;
 
-use super::attempts;
+use super::cluster::Recent;
 use crate::admission::Admission;
 use crate::subsystems::Subsystems;
 
-/// More than a node may compute while one snapshot is cached.
+/// More than a node may compute while the windows are cached.
 const CACHED_MAX: usize = 256;
 
 pub(super) struct Diagnoses {
     admission: Arc<Admission>,
-    /// Recent results, oldest first. Each applies only to the snapshot that it was computed from.
-    cache: Mutex<VecDeque<(Weak<Snapshot>, Report, Diagnosis)>>,
+    /// Recent results, oldest first. Each applies only to the windows that it was computed from.
+    cache: Mutex<VecDeque<(Weak<Recent>, Report, Diagnosis)>>,
 }
 
 impl Diagnoses {
@@ -28,20 +28,22 @@ impl Diagnoses {
     }
 
     /// Fails with OVERLOADED if the result is not cached and the node has computed too many.
-    pub(super) fn diagnose(&self, snapshot: &Arc<Snapshot>, report: &Report) -> Result<Diagnosis, Failure> {
+    pub(super) fn diagnose(&self, recent: &Arc<Recent>, report: &Report) -> Result<Diagnosis, Failure> {
+        let windows = recent.windows();
+        let segments = windows.last().into_iter().flat_map(|longest| &longest.snapshot.segments);
         // With so few attempts there is next to nothing to compute.
-        if attempts(snapshot, |_| true) < diagnosis::ATTEMPTS_MIN {
-            return Ok(diagnosis::diagnose(snapshot, report));
+        if sum(segments.map(|segment| segment.attempts())) < diagnosis::ATTEMPTS_MIN {
+            return Ok(diagnosis::diagnose_recent(&windows, report));
         }
         // Every client measures a different offset, and a small one does not affect the result.
         let offset = report.clock_offset_ms.filter(|offset| offset.unsigned_abs() >= diagnosis::CLOCK_OFFSET_MS_MIN);
         let report = Report { clock_offset_ms: offset, ..report.clone() };
-        let (cache, source) = (&self.cache, Arc::downgrade(snapshot));
+        let (cache, source) = (&self.cache, Arc::downgrade(recent));
         if let Some((.., found)) = cache.lock().iter().find(|(from, of, _)| from.ptr_eq(&source) && *of == report) {
             return Ok(found.clone());
         }
         self.admission.admit_diagnosis()?;
-        let found = diagnosis::diagnose(snapshot, &report);
+        let found = diagnosis::diagnose_recent(&windows, &report);
         let mut cache = cache.lock();
         if cache.len() >= CACHED_MAX {
             cache.pop_front();

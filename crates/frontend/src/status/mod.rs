@@ -1,48 +1,39 @@
-//! The `kindred.status.v1.Status` service, and the counting behind it. See `docs/design/overload-and-rollouts.md`.
+//! The services of `kindred.status.v1`, and the counting behind them. See `docs/design/overload-and-rollouts.md`.
 //!
 //! ```text
-//!   applied entry ── opened, scanned, approved, linked, history, sign-out ──► the proposer's counts ─┐
-//!   refused call ─► classify ─► grace period, if retryable ─► one node per attempt ─► its counts ────┤
-//!   GetHealth, GetSummary, Diagnose, the guardrail ◄── merge ◄── every node that answers ◄───────────┘
+//!   calls, applied entries ─► counting ─► this node's counts ─► history ─► copies on two other nodes
+//!                                                │                 │
+//!   Status, Inspection, detector, guardrail ◄─ cluster ◄─ every node that answers
 //! ```
-//!
-//! **Invariant:** an attempt counts once, however often and through whichever nodes it is retried.
 
-pub(crate) mod calls;
-mod classify;
 pub(crate) mod cluster;
-mod counts;
+pub(crate) mod counting;
+pub(crate) mod detector;
 mod diagnoses;
-mod endings;
-mod events;
+pub(crate) mod history;
+mod lookups;
 pub(crate) mod monitor;
-mod ticket;
-mod ticket_reads;
 
 use std::sync::Arc;
 
 use kindred_core::env::Env;
-use kindred_health::diagnosis::{Cause, Diagnosis, Report};
-use kindred_health::limits::{LABEL_BYTES_MAX, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX};
+use kindred_health::diagnosis::Report;
+use kindred_health::limits::{
+    HISTORY_KEPT_SECONDS, LABEL_BYTES_MAX, SHORT_INTERVAL_SECONDS, WINDOW_SECONDS_DEFAULT, WINDOW_SECONDS_MAX,
+};
 use kindred_health::recorder::label;
-use kindred_health::snapshot::{Segment, Snapshot};
-use kindred_health::summary::Condition;
-use kindred_health::{diagnosis, summary};
+use kindred_health::summary::{self, Condition};
 use kindred_wire::convert;
 use kindred_wire::pb::status::v1 as pb;
-use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use tonic::{Request, Response, Status};
 
-use self::cluster::{ClusterHealth, PUBLIC_WINDOWS};
+use self::cluster::ClusterHealth;
 use self::diagnoses::Diagnoses;
-use self::ticket::describe_ticket;
+use self::lookups::Lookups;
 use crate::request::reply::invalid;
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
-
-/// Attempts with which a window is long enough. With fewer, a public call looks further back.
-const ENOUGH_ATTEMPTS: u64 = 100;
 
 type RpcResult<T> = Result<Response<T>, Status>;
 
@@ -51,6 +42,7 @@ pub(crate) struct StatusService {
     router: Arc<ShardRouter>,
     health: Arc<ClusterHealth>,
     diagnoses: Diagnoses,
+    lookups: Lookups,
 }
 
 #[tonic::async_trait]
@@ -61,17 +53,13 @@ impl pb::status_server::Status for StatusService {
             seconds @ SHORT_INTERVAL_SECONDS..=WINDOW_SECONDS_MAX => seconds,
             _ => return Err(invalid("window_seconds").into()),
         };
-        Ok(Response::new(pb::GetHealthReply { snapshot: Some(self.health.snapshot(window_seconds).await.into()) }))
+        Ok(Response::new(pb::GetHealthReply { snapshot: Some(self.health.full_snapshot(window_seconds).await.into()) }))
     }
 
     async fn get_summary(&self, _: Request<pb::GetSummaryRequest>) -> RpcResult<pb::GetSummaryReply> {
-        let mut snapshot = self.health.cached_snapshot(PUBLIC_WINDOWS[0]).await;
-        for window_seconds in PUBLIC_WINDOWS.into_iter().skip(1).filter(|seconds| *seconds <= WINDOW_SECONDS_DEFAULT) {
-            if attempts(&snapshot, |_| true) < ENOUGH_ATTEMPTS {
-                snapshot = self.health.cached_snapshot(window_seconds).await;
-            }
-        }
-        let summary = summary::summarize(&snapshot, self.router.shards().map().regions.len());
+        let recent = self.health.recent().await;
+        let (windows, regions) = (recent.windows(), self.router.shards().map().regions.len());
+        let (summary, latest) = (summary::summarize(&windows, recent.anomalies(), regions), windows.first());
         let condition = match summary.condition {
             Condition::Unknown => pb::Condition::Unspecified,
             Condition::Operational => pb::Condition::Operational,
@@ -81,8 +69,8 @@ impl pb::status_server::Status for StatusService {
         Ok(Response::new(pb::GetSummaryReply {
             condition: condition.into(),
             message: summary.message,
-            incidents: snapshot.incidents.iter().cloned().map(Into::into).collect(),
-            is_partial: !snapshot.nodes_missing.is_empty(),
+            incidents: latest.iter().flat_map(|it| &it.snapshot.incidents).cloned().map(Into::into).collect(),
+            is_partial: latest.is_none_or(|it| !it.snapshot.nodes_missing.is_empty()),
             server_time_ms: self.env.clock.wall_ms(),
         }))
     }
@@ -92,12 +80,12 @@ impl pb::status_server::Status for StatusService {
         if report.region.is_empty() {
             report.region = self.router.region_name(self.router.shards().region());
         }
-        Ok(Response::new(self.diagnose_recent(&report).await?.into()))
+        Ok(Response::new(self.diagnoses.diagnose(&self.health.recent().await, &report)?.into()))
     }
 
     async fn get_ticket(&self, request: Request<pb::GetTicketRequest>) -> RpcResult<pb::GetTicketReply> {
         let id = convert::ticket_id(&request.into_inner().ticket, "ticket").map_err(Failure::from)?;
-        Ok(Response::new(describe_ticket(&self.router, &id).await?))
+        Ok(Response::new(self.lookups.ticket(id).await?))
     }
 }
 
@@ -106,48 +94,45 @@ impl StatusService {
         Self {
             env: shared.env.clone(),
             router: shared.router.clone(),
-            health: Arc::new(ClusterHealth::new(shared)),
+            health: shared.health.clone(),
             diagnoses: Diagnoses::new(shared),
+            lookups: Lookups::new(shared),
         }
-    }
-
-    /// Diagnoses from the shortest window that shows a fault or has enough attempts like the client's. A fresh fault is
-    /// then not diluted by earlier successes, and a past one is forgotten as soon as there is newer evidence.
-    async fn diagnose_recent(&self, report: &Report) -> Result<Diagnosis, Failure> {
-        let [shorter @ .., longest] = PUBLIC_WINDOWS;
-        for window_seconds in shorter {
-            let snapshot = self.health.cached_snapshot(window_seconds).await;
-            let diagnosis = self.diagnoses.diagnose(&snapshot, report)?;
-            let total = attempts(&snapshot, |_| true);
-            let alike = attempts(&snapshot, |segment| is_like(segment, report));
-            // A rare or invented app version never has enough attempts, so the default window needs only the minimum.
-            let is_enough = (total >= ENOUGH_ATTEMPTS && alike >= diagnosis::GROUP_ATTEMPTS_MIN)
-                || (total >= diagnosis::ATTEMPTS_MIN && window_seconds >= WINDOW_SECONDS_DEFAULT);
-            let shows_fault = match diagnosis.cause {
-                // CLIENT_OUTDATED alone gives this cause, but more attempts may show that a rollout is behind it.
-                Cause::AppVersion => report.error != Reason::ClientOutdated.name(),
-                Cause::Platform | Cause::Region | Cause::Rollout | Cause::Server => true,
-                _ => false,
-            };
-            if is_enough || (shows_fault && total >= diagnosis::ATTEMPTS_MIN) {
-                return Ok(diagnosis);
-            }
-        }
-        self.diagnoses.diagnose(&self.health.cached_snapshot(longest).await, report)
     }
 }
 
-fn attempts(snapshot: &Snapshot, is_counted: impl Fn(&Segment) -> bool) -> u64 {
-    snapshot.segments.iter().filter(|segment| is_counted(segment)).map(Segment::attempts).fold(0, u64::saturating_add)
+pub(crate) struct InspectionService {
+    env: Env,
+    health: Arc<ClusterHealth>,
+    lookups: Lookups,
 }
 
-/// Whether the segment agrees with every dimension that the report states.
-fn is_like(segment: &Segment, report: &Report) -> bool {
-    let agrees = |stated: &str, found: &str| stated.is_empty() || stated.eq_ignore_ascii_case(found);
-    agrees(&report.region, &segment.region)
-        && agrees(&report.platform, &segment.platform)
-        && agrees(&report.app_version, &segment.app_version)
-        && report.policy_version.is_none_or(|version| version == segment.policy_version)
+#[tonic::async_trait]
+impl pb::inspection_server::Inspection for InspectionService {
+    async fn get_history(&self, request: Request<pb::GetHistoryRequest>) -> RpcResult<pb::GetHistoryReply> {
+        let pb::GetHistoryRequest { window_seconds, until_ms } = request.into_inner();
+        let window_seconds = match window_seconds {
+            0 => WINDOW_SECONDS_MAX,
+            1..=HISTORY_KEPT_SECONDS => window_seconds,
+            _ => return Err(invalid("window_seconds").expecting(format!("at most {HISTORY_KEPT_SECONDS}")).into()),
+        };
+        let now_ms = self.env.clock.wall_ms();
+        let until_ms = if until_ms == 0 { now_ms } else { until_ms };
+        let from_ms = until_ms.saturating_sub(1_000 * u64::from(window_seconds)).min(now_ms);
+        let snapshot = self.health.history(from_ms..until_ms.min(now_ms + 1)).await;
+        Ok(Response::new(pb::GetHistoryReply { snapshot: Some(snapshot.into()) }))
+    }
+
+    async fn get_pairings(&self, request: Request<pb::GetPairingsRequest>) -> RpcResult<pb::GetPairingsReply> {
+        let account = convert::account_id(&request.into_inner().account, "account").map_err(Failure::from)?;
+        Ok(Response::new(self.lookups.pairings(&account).await?))
+    }
+}
+
+impl InspectionService {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self { env: shared.env.clone(), health: shared.health.clone(), lookups: Lookups::new(shared) }
+    }
 }
 
 /// Sanitizes the report's strings as the recorder does, so that they match its segments.
@@ -159,6 +144,9 @@ fn decode_report(mut request: pb::DiagnoseRequest) -> Result<Report, Failure> {
         ("platform", &mut request.platform),
         ("app_version", &mut request.app_version),
         ("scope", &mut request.scope),
+        ("home_region", &mut request.home_region),
+        ("approver_platform", &mut request.approver_platform),
+        ("approver_app_version", &mut request.approver_app_version),
     ] {
         if text.len() > LABEL_BYTES_MAX {
             return Err(invalid(field).expecting(format!("at most {LABEL_BYTES_MAX} bytes")));

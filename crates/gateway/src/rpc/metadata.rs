@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 
+use kindred_wire::app::{APP_METADATA, App};
 use kindred_wire::caller::{
     CLIENT_ADDRESS_METADATA, CONFIRM_INCIDENT_METADATA, LOCATION_METADATA, TICKET_VERSION_METADATA,
 };
@@ -41,6 +42,9 @@ impl Call {
                 Failure::from(Invalid(TICKET_VERSION_METADATA)).expecting("a ticket's version, such as 1")
             })?;
             metadata.insert(TICKET_VERSION_METADATA, version.into());
+        }
+        if let Some(app) = self.headers.get(APP_METADATA).and_then(|value| App::parse(value.to_str().ok()?)) {
+            app.add_to(&mut metadata);
         }
         Ok(metadata)
     }

@@ -1,7 +1,7 @@
 //! Serves one call to an allowed method: applies the method's access rule, forwards it and relays the replies.
 //!
-//! **Invariant:** of the client's metadata, only the id of a confirmed incident and the version of a watched ticket
-//! reach a node, and its trace id if the gateway samples the call.
+//! **Invariant:** of the client's metadata, only its app, the id of a confirmed incident and the version of a watched
+//! ticket reach a node, and its trace id if the gateway samples the call.
 
 pub(crate) mod codec;
 mod metadata;

@@ -1,141 +1,230 @@
 //! Picks the fault that affects one client, or finds that the client's groups are healthy.
 
-use super::regression::{Fault, Regression};
-use super::sample::{Group, Sample, Tally};
-use super::{ATTEMPTS_MIN, Evidence, GROUP_ATTEMPTS_MIN, GROUP_FAILURES_MIN, Report};
+use super::{ATTEMPTS_MIN, Evidence, GROUP_ATTEMPTS_MIN, GROUP_FAILURES_MIN, Report, SAME_ERROR_SHARE_MIN};
+use crate::analysis::group::{Dimension, Group, Name, Names};
+use crate::analysis::regression::Fault;
+use crate::analysis::{Analysis, Model};
+use crate::outcome::Outcome;
+use crate::snapshot::Stage;
 
 /// The smallest effect that counts as a fault, however significant a smaller one is.
-const EFFECT_MIN: f64 = 0.05;
-/// The baseline failure rate from which the whole service is faulty.
-const SERVICE_RATE_MIN: f64 = 0.10;
-/// A group that fails more often than this is not healthy, even if no fault is established.
-const HEALTHY_RATE_MAX: f64 = 0.15;
+const EFFECT_MIN: f64 = 0.015;
+/// The same for the whole service, above its normal rate.
+const SERVICE_EFFECT_MIN: f64 = 0.005;
+/// The smallest probability of being in a faulty group that is taken into account.
+const EXPOSURE_MIN: f64 = 0.02;
 /// Fewest failures that put a group's health in doubt.
-const SUSPICIOUS_FAILURES_MIN: u64 = 3;
+const SUSPICIOUS_FAILURES_MIN: f64 = 3.0;
+/// The log-likelihood of an excess that does so. It is far from proof, which is not needed to withhold a verdict.
+const SUSPICIOUS_GAIN_MIN: f64 = 2.0;
+/// The excess over a normal rate at which the service is failing, even if no cause can be named.
+const FAILING_EXCESS: f64 = 0.15;
 /// Another cause is not ruled out if it scores less than this much lower.
 const RIVAL_MARGIN: f64 = 2.0;
 /// Fewest failures with which a cause is named although another is not ruled out.
-const CONTESTED_FAILURES_MIN: u64 = 20;
+const CONTESTED_FAILURES_MIN: f64 = 20.0;
 /// Added to each share of the client's error, because a client and the server may see one failure differently.
 const ERROR_SMOOTHING: f64 = 0.05;
 
-/// What the sample says about one client.
+/// What one outcome's model says about one client.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Finding<'a> {
+pub(super) enum Finding {
     Fault {
-        group: Group<'a>,
-        tally: Tally,
-        rival: Option<Group<'a>>,
+        group: Group,
+        rival: Option<Group>,
     },
+    /// One of the client's groups does measurably worse, but no cause is established.
+    Suspicious,
     Healthy,
-    /// One of the client's groups has too few attempts, or failures that no fault explains.
+    /// One of the client's groups has too few attempts.
     Inconclusive,
 }
 
-pub(super) struct Analysis<'a> {
-    pub sample: Sample<'a>,
-    regression: Regression<'a>,
-    client: Group<'a>,
+/// One client's view of one outcome in one window.
+#[derive(Clone, Copy)]
+pub(super) struct Attribution<'a> {
+    pub analysis: &'a Analysis,
+    pub model: &'a Model,
+    pub finding: Finding,
+    report: &'a Report,
+    client: Group,
+    error: Name,
 }
 
-impl<'a> Analysis<'a> {
-    pub fn new(sample: Sample<'a>, report: &'a Report) -> Self {
-        Self { regression: Regression::new(&sample), client: sample.locate(report), sample }
+impl<'a> Attribution<'a> {
+    pub fn new(analysis: &'a Analysis, outcome: Outcome, report: &'a Report) -> Self {
+        let (model, error) = (analysis.model(outcome), analysis.names.number(&report.error));
+        let client = Group::new(|dimension| {
+            let is_listed = |name: Name| model.sample.cells.iter().any(|cell| cell.key.get(dimension) == Some(name));
+            let stated = stated(report, dimension).filter(|text| !text.is_empty())?;
+            let name = analysis.names.number(&stated);
+            let is_counted = model.sample.cells.iter().any(|cell| cell.key.get(dimension).is_some());
+            let is_other = dimension != Dimension::Policy && !is_listed(name) && is_listed(Names::OTHER);
+            (is_counted || model.sample.cells.is_empty()).then_some(if is_other { Names::OTHER } else { name })
+        });
+        let this = Self { analysis, model, finding: Finding::Inconclusive, report, client, error };
+        Self { finding: this.find(), ..this }
     }
 
-    pub fn finding(&self) -> Finding<'a> {
-        if self.sample.tally(|_| true).attempts < ATTEMPTS_MIN {
-            return Finding::Inconclusive;
+    fn find(&self) -> Finding {
+        let Model { sample, regression, .. } = self.model;
+        if sample.tally(|_| true).attempts < ATTEMPTS_MIN as f64 {
+            return if self.is_mostly_failing() { Finding::Suspicious } else { Finding::Inconclusive };
         }
-        let Some(group) = self.likeliest_fault() else {
-            return if self.is_healthy() { Finding::Healthy } else { Finding::Inconclusive };
-        };
-        let tally = self.sample.tally(|key| group.contains(key));
-        let rival = self.regression.rival(&group).filter(|(_, margin)| *margin < RIVAL_MARGIN).map(|(rival, _)| rival);
+        let Some(group) = self.likeliest_fault() else { return self.health() };
+        let tally = sample.tally(|key| group.contains(key));
+        let rival = regression.rival(&group).filter(|(_, margin)| *margin < RIVAL_MARGIN).map(|(rival, _)| rival);
         let is_contested = rival.is_some() && tally.failures < CONTESTED_FAILURES_MIN;
-        let is_small = tally.attempts < GROUP_ATTEMPTS_MIN && tally.failures < GROUP_FAILURES_MIN;
+        let is_small = tally.attempts < GROUP_ATTEMPTS_MIN as f64 && tally.failures < GROUP_FAILURES_MIN as f64 - 0.5;
         if group.is_placeholder() || is_small || is_contested {
-            return Finding::Inconclusive;
+            return Finding::Suspicious;
         }
-        Finding::Fault { group, tally, rival }
+        Finding::Fault { group, rival }
     }
 
-    fn faults(&self) -> impl Iterator<Item = Fault<'a>> + '_ {
-        self.regression.faults().filter(|fault| fault.effect >= EFFECT_MIN)
+    /// Whether the whole service does far worse than any healthy one, whatever the cause.
+    pub fn is_mostly_failing(&self) -> bool {
+        let (failures, attempts) = self.model.sample.tally(|_| true).shown();
+        let rate_max = self.model.outcome.normal_rate_max() + FAILING_EXCESS;
+        failures >= GROUP_FAILURES_MIN && failures as f64 >= rate_max * attempts as f64
     }
 
-    fn is_unaffected(&self, key: &Group<'_>) -> bool {
+    /// Only the approver knows its own app.
+    pub fn is_asked_by_approver(&self) -> bool {
+        !self.report.approver_platform.is_empty()
+    }
+
+    fn faults(&self) -> impl Iterator<Item = Fault> + '_ {
+        self.model.regression.faults().filter(|fault| fault.effect >= EFFECT_MIN)
+    }
+
+    fn is_unaffected(&self, key: &Group) -> bool {
         !self.faults().any(|fault| fault.group.contains(key))
     }
 
+    /// The share of the selected failures that have the client's error.
+    pub fn same_error_share(&self, selects: impl Fn(&Group) -> bool) -> f64 {
+        self.model.sample.reasons(selects).get(&self.error).copied().unwrap_or_default()
+    }
+
+    fn is_error_vague(&self) -> bool {
+        ["", "TIMEOUT", "TICKET_EXPIRED", "SIGNED_OUT"]
+            .iter()
+            .any(|it| self.report.error.trim().eq_ignore_ascii_case(it))
+    }
+
     /// The probability that the client is in `group`. It is 0 or 1 unless the report leaves a dimension open.
-    fn exposure(&self, group: &Group<'_>) -> f64 {
+    fn exposure(&self, group: &Group) -> f64 {
         if group.contains(&self.client) {
             return 1.0;
         }
-        let peers = self.sample.tally(|key| self.client.contains(key));
-        let exposed = self.sample.tally(|key| self.client.contains(key) && group.contains(key));
-        exposed.attempts as f64 / peers.attempts.max(1) as f64
+        let peers = self.model.sample.tally(|key| self.client.contains(key));
+        let exposed = self.model.sample.tally(|key| self.client.contains(key) && group.contains(key));
+        exposed.attempts / peers.attempts.max(1.0)
     }
 
     /// The fault most likely to have given this client its error, by Bayes' rule.
-    fn likeliest_fault(&self) -> Option<Group<'a>> {
-        let weigh = |rate: f64, tally: Tally| rate * (tally.same_error_share() + ERROR_SMOOTHING);
-        let baseline = self.regression.baseline();
-        let background = weigh(baseline, self.sample.tally(|key| self.is_unaffected(key)));
+    fn likeliest_fault(&self) -> Option<Group> {
+        use Dimension::{ApproverPlatform, ApproverVersion, HomeRegion, Policy};
+        let regression = &self.model.regression;
+        let background = self.same_error_share(|key| self.is_unaffected(key)) + ERROR_SMOOTHING;
+        let usual = self.model.sample.tally(|key| self.is_unaffected(key)).rate();
         let faults = self.faults().filter_map(|Fault { group, effect }| {
-            let exposure = self.exposure(&group);
-            let weight = weigh(exposure * effect, self.sample.tally(|key| group.contains(key)));
-            (exposure >= 1.0 || weight > background).then_some((group, weight))
+            let (exposure, share) = (self.exposure(&group), self.same_error_share(|key| group.contains(key)));
+            let weight = exposure * effect * (share + ERROR_SMOOTHING);
+            let is_likely = weight > usual * background;
+            // A client that only waited, or was signed out, does not know how the server saw its attempt.
+            let fits = share >= SAME_ERROR_SHARE_MIN || self.is_error_vague();
+            let is_possible = match group.dimension() {
+                // A companion cannot know these, and it is not told to look elsewhere for that reason.
+                Some(ApproverPlatform | ApproverVersion | HomeRegion) if fits && self.report.stage != Stage::Open => {
+                    exposure >= EXPOSURE_MIN
+                }
+                Some(Policy) => is_likely && fits,
+                _ => is_likely,
+            };
+            (exposure >= 1.0 || is_possible).then_some((group, weight))
         });
-        let service = (baseline >= SERVICE_RATE_MIN).then_some((Group::default(), background));
+        let is_service = regression.service_effect() >= SERVICE_EFFECT_MIN;
+        let service = is_service.then_some((Group::default(), regression.shared_rate() * background));
         faults.chain(service).max_by(|a, b| a.1.total_cmp(&b.1)).map(|(group, _)| group)
     }
 
-    /// The whole service, and the client's group in each dimension that its report gives.
-    fn client_groups(&self) -> Vec<Group<'a>> {
-        let (Group { region, platform, version, policy, .. }, all) = (self.client, Group::default());
-        let policy = policy.filter(|_| self.sample.cells.iter().any(|cell| cell.key.policy == policy));
-        let groups =
-            [Group { region, ..all }, Group { platform, ..all }, Group { version, ..all }, Group { policy, ..all }];
-        groups.into_iter().filter(|group| *group != all).chain([all]).collect()
+    /// The client's group in each dimension that its report gives, and the whole service.
+    fn client_groups(&self) -> Vec<Group> {
+        use Dimension::{ApproverPlatform, ApproverVersion, HomeRegion, Platform, Policy, Region, Version};
+        let has_policy = self.model.sample.cells.iter().any(|cell| cell.key.get(Policy) == self.client.get(Policy));
+        let dimensions = [Region, HomeRegion, Platform, Version, ApproverPlatform, ApproverVersion];
+        let groups = dimensions.into_iter().chain(has_policy.then_some(Policy)).map(|it| self.client.project(&[it]));
+        groups.filter(|group| group.rank() > 0).chain([Group::default()]).collect()
     }
 
-    /// Whether the client's groups have enough attempts and few failures, leaving out other clients' faults.
-    fn is_healthy(&self) -> bool {
-        let tally = |group: &Group<'_>| self.sample.tally(|key| group.contains(key) && self.is_unaffected(key));
-        let is_suspicious =
-            |tally: Tally| tally.failures >= SUSPICIOUS_FAILURES_MIN && tally.failure_rate() > HEALTHY_RATE_MAX;
-        let mut tallies = self.client_groups().into_iter().map(|group| tally(&group));
-        tallies.all(|tally| tally.attempts >= GROUP_ATTEMPTS_MIN && !is_suspicious(tally))
+    /// Judges the client's groups, leaving out other clients' faults.
+    fn health(&self) -> Finding {
+        // The client may be in a faulty group of a dimension that its report leaves open.
+        let may_explain = |Fault { group, effect }| {
+            let exposure = self.exposure(&group);
+            exposure * effect >= EFFECT_MIN || (exposure >= EXPOSURE_MIN && self.is_error_vague())
+        };
+        if self.model.is_dominated() || self.faults().any(may_explain) {
+            return Finding::Suspicious;
+        }
+        let mut finding = Finding::Healthy;
+        for group in self.client_groups() {
+            let tally = self.model.sample.tally(|key| group.contains(key) && self.is_unaffected(key));
+            let excess = self.model.excess(&group, |key| self.is_unaffected(key));
+            let is_worse = excess.rate >= EFFECT_MIN.max(excess.expected / 5.0) && excess.gain >= SUSPICIOUS_GAIN_MIN;
+            if is_worse && tally.failures >= SUSPICIOUS_FAILURES_MIN {
+                return Finding::Suspicious;
+            }
+            if tally.attempts < GROUP_ATTEMPTS_MIN as f64 {
+                finding = Finding::Inconclusive;
+            }
+        }
+        finding
     }
 
     /// The figures of the faulty group and its rival, then of the client's other groups.
-    pub fn evidence(&self, finding: &Finding<'a>) -> Vec<Evidence> {
-        let mut groups: Vec<_> = match *finding {
-            Finding::Fault { group, rival, .. } => [group].into_iter().chain(rival).collect(),
-            Finding::Healthy | Finding::Inconclusive => Vec::new(),
+    pub fn evidence(&self) -> Vec<Evidence> {
+        let mut groups: Vec<_> = match self.finding {
+            Finding::Fault { group, rival } => [group].into_iter().chain(rival).collect(),
+            _ => Vec::new(),
         };
         for group in self.client_groups() {
-            if groups.iter().all(|listed| listed.cause() != group.cause()) {
+            if groups.iter().all(|listed| listed.dimension() != group.dimension()) {
                 groups.push(group);
             }
         }
         groups.iter().map(|group| self.figures(group)).collect()
     }
 
-    fn figures(&self, group: &Group<'a>) -> Evidence {
-        let inside = self.sample.tally(|key| group.contains(key));
-        let outside = self.sample.tally(|key| !group.contains(key));
-        let (dimension, value) = group.label();
+    fn figures(&self, group: &Group) -> Evidence {
+        let (failures, attempts) = self.model.sample.tally(|key| group.contains(key)).shown();
+        let (other_failures, other_attempts) = self.model.sample.tally(|key| !group.contains(key)).shown();
+        let (dimension, value) = self.analysis.names.label(group);
+        let unlisted = group.dimension().filter(|it| group.get(*it) == Some(Names::UNLISTED));
         Evidence {
             dimension: dimension.to_owned(),
-            value,
-            attempts: inside.attempts,
-            failures: inside.failures,
-            other_attempts: outside.attempts,
-            other_failures: outside.failures,
-            score: libm::round(self.regression.gain(group) * 10.0) / 10.0,
+            value: unlisted.and_then(|it| stated(self.report, it)).unwrap_or_else(|| value.to_owned()),
+            attempts,
+            failures,
+            other_attempts,
+            other_failures,
+            score: libm::round(self.model.regression.gain(group) * 10.0) / 10.0,
         }
     }
+}
+
+fn stated(report: &Report, dimension: Dimension) -> Option<String> {
+    let text = match dimension {
+        Dimension::Policy => return report.policy_version.map(|version| version.to_string()),
+        Dimension::Candidate => return None,
+        Dimension::Version => &report.app_version,
+        Dimension::ApproverVersion => &report.approver_app_version,
+        Dimension::Region => &report.region,
+        Dimension::HomeRegion => &report.home_region,
+        Dimension::Platform => &report.platform,
+        Dimension::ApproverPlatform => &report.approver_platform,
+    };
+    Some(text.trim().to_owned())
 }

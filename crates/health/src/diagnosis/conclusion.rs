@@ -1,30 +1,52 @@
 //! The possible conclusions, each with its cause, advice and wording. No message repeats text from a client.
 
 use super::Advice::{KeepSession, Relink, Renew, SwitchNetwork, Update, Wait};
+use super::attribution::Attribution;
 use super::errors::ErrorKind;
-use super::sample::{Group, Tally};
 use super::{Advice, Cause};
-use crate::snapshot::Stage;
+use crate::analysis::group::{Dimension, Group};
+use crate::analysis::{APPROVER, COMPANION};
+use crate::outcome::Outcome;
+use crate::snapshot::{Anomaly, Stage};
 
+const KEEP: &str = " Do not sign out of any device.";
+
+#[derive(Clone)]
 pub(super) struct Conclusion {
     pub cause: Cause,
     pub subject: String,
+    pub device: &'static str,
     pub advice: Vec<Advice>,
     pub message: String,
 }
 
 impl Conclusion {
     fn new(cause: Cause, advice: &[Advice], message: &str) -> Self {
-        let mut this = Self { cause, subject: String::new(), advice: advice.to_vec(), message: message.to_owned() };
+        let mut this =
+            Self { cause, subject: String::new(), device: "", advice: advice.to_vec(), message: message.to_owned() };
         if !advice.contains(&Relink) {
             this.advice.insert(0, KeepSession);
-            this.message.push_str(" Do not sign out of any device.");
+            this.message.push_str(KEEP);
         }
         this
     }
 
-    pub fn about(self, subject: &str) -> Self {
-        Self { subject: subject.to_owned(), ..self }
+    pub fn about(self, subject: &str, device: &'static str) -> Self {
+        Self { subject: subject.to_owned(), device, ..self }
+    }
+
+    /// Replaces a `local` cause, and keeps what is certain about the device.
+    pub fn despite(self, local: &Self, kind: ErrorKind) -> Self {
+        let first = match kind {
+            ErrorKind::SignedOut => "This device's session has ended, but linking it again may not work yet.",
+            ErrorKind::Storage => "This device cannot use its storage. Allow the app to store data.",
+            ErrorKind::Duplicate | ErrorKind::DeviceLimit | ErrorKind::AddressLimit => {
+                local.message.trim_end_matches(KEEP)
+            }
+            _ if local.cause == Cause::LocalClock => local.message.trim_end_matches(KEEP),
+            _ => return self,
+        };
+        Self { message: format!("{first} {}", self.message), ..self }
     }
 
     /// The conclusion from an error that names its own cause.
@@ -79,27 +101,64 @@ impl Conclusion {
         Self::new(Cause::Account, advice, message)
     }
 
-    pub fn fault(group: &Group<'_>, tally: Tally, rival: Option<Cause>, kind: ErrorKind, is_history: bool) -> Self {
-        let cause = group.cause();
+    pub fn fault(attribution: &Attribution<'_>, group: &Group, rival: Option<Group>, kind: ErrorKind) -> Self {
+        let (cause, device) = group.cause();
         let (advice, next_step): (&[Advice], _) = match cause {
+            Cause::AppVersion if device == APPROVER => (&[Update], "Update the app on the phone."),
+            Cause::AppVersion if attribution.is_asked_by_approver() => {
+                (&[Update], "Update the app on the device that is being linked.")
+            }
             Cause::AppVersion => (&[Update], "Update the app."),
             Cause::Rollout if kind == ErrorKind::Outdated => (&[Update, Wait], "Update the app, or try again later."),
             _ => (&[Wait], "Try again later."),
         };
-        let activity = if is_history { "Loading history" } else { "Linking" };
-        let (place, Tally { attempts, failures, .. }) = (place(cause), tally);
-        let doubt = rival.map(|rival| format!(" The figures also fit a problem {}.", self::place(rival)));
-        let message = format!(
-            "{activity} is failing {place}: {failures} of {attempts} recent attempts failed.{} {next_step}",
-            doubt.unwrap_or_default()
-        );
-        Self::new(cause, advice, &message).about(&group.label().1)
+        let (activity, counted) = match attribution.model.outcome {
+            Outcome::LinkFailed => ("Linking is failing", "attempts failed"),
+            Outcome::ScanUnfinished => ("Scanned codes are not completing", "scans were never approved"),
+            Outcome::Denied => ("Unusually many requests are denied", "scans were denied"),
+            Outcome::HandoffSkipped => ("Loading history is being skipped", "transfers were skipped"),
+            Outcome::HandoffNotBegun => ("Loading history does not begin", "links got none"),
+            Outcome::HandoffStalled => ("Loading history is stalling", "transfers stalled"),
+            _ => ("Loading history is failing", "transfers failed"),
+        };
+        let (failures, attempts) = attribution.model.sample.tally(|key| group.contains(key)).shown();
+        let place = |group: &Group| match group.dimension() {
+            Some(Dimension::Version) if attribution.is_asked_by_approver() => "with the other device's app version",
+            Some(Dimension::Platform) if attribution.is_asked_by_approver() => "on the other device's platform",
+            dimension => place(dimension),
+        };
+        let doubt = rival.map(|rival| format!(" The figures also fit a problem {}.", place(&rival)));
+        let (place, doubt) = (place(group), doubt.unwrap_or_default());
+        let message = format!("{activity} {place}: {failures} of {attempts} recent {counted}.{doubt} {next_step}");
+        Self::new(cause, advice, &message).about(attribution.analysis.names.label(group).1, device)
+    }
+
+    /// The client's session was signed out, or refused a token, together with many others.
+    pub fn wave(wave: &Anomaly) -> Self {
+        let is_sign_out = wave.outcome == Outcome::SignedOut;
+        let is_by_other = is_sign_out && wave.reason != "SELF_LOGOUT";
+        let (cause, advice, next_step): (_, &[Advice], _) = match wave.dimension.as_str() {
+            "app_version" if is_by_other => {
+                (Cause::AppVersion, &[Update, Wait], "One version of the phone app is doing it. Update that app first.")
+            }
+            "app_version" => (Cause::AppVersion, &[Update, Wait], "One app version is affected. Update the app."),
+            "platform" if wave.value != crate::recorder::OPERATOR => (Cause::Platform, &[Wait], "Try again later."),
+            _ => (Cause::Server, &[Wait], "Try again later."),
+        };
+        let what = if is_sign_out { "are being signed out" } else { "cannot renew their sessions" };
+        let this = Self::new(cause, advice, &format!("Unusually many devices {what}. {next_step}"));
+        if cause == Cause::Server {
+            this
+        } else {
+            this.about(&wave.value, if is_by_other { APPROVER } else { COMPANION })
+        }
     }
 
     /// A failure that the cluster itself reports, in `region` or, if that is empty, everywhere.
     pub fn outage(region: &str, what: &str) -> Self {
-        let cause = if region.is_empty() { Cause::Server } else { Cause::Region };
-        Self::new(cause, &[Wait], &format!("{what} {}. Try again later.", place(cause))).about(region)
+        let (cause, dimension) =
+            if region.is_empty() { (Cause::Server, None) } else { (Cause::Region, Some(Dimension::Region)) };
+        Self::new(cause, &[Wait], &format!("{what} {}. Try again later.", place(dimension))).about(region, "")
     }
 
     pub fn clock(offset_ms: i64, stage: Stage) -> Self {
@@ -137,13 +196,19 @@ impl Conclusion {
         Self::new(cause, advice, message)
     }
 
-    pub fn inconclusive(kind: ErrorKind) -> Self {
+    /// `is_suspicious` means that similar devices do worse, for no established cause.
+    pub fn inconclusive(kind: ErrorKind, is_suspicious: bool) -> Self {
         let (advice, next_step): (&[Advice], _) = match kind {
-            ErrorKind::Network => (&[Wait, SwitchNetwork], "Try again later, or use another network."),
+            ErrorKind::Network if !is_suspicious => {
+                (&[Wait, SwitchNetwork], "Try again later, or use another network.")
+            }
             _ => (&[Wait], "Try again later."),
         };
-        let message = format!("Too few similar devices have tried recently to tell what the cause is. {next_step}");
-        Self::new(Cause::Unknown, advice, &message)
+        let finding = match is_suspicious {
+            true => "Other devices may have the same problem, but its cause is not clear yet.",
+            false => "Too few similar devices have tried recently to tell what the cause is.",
+        };
+        Self::new(Cause::Unknown, advice, &format!("{finding} {next_step}"))
     }
 }
 
@@ -151,12 +216,15 @@ fn renewal(stage: Stage) -> &'static [Advice] {
     if stage == Stage::Session { &[Renew] } else { &[] }
 }
 
-fn place(cause: Cause) -> &'static str {
-    match cause {
-        Cause::AppVersion => "with this app version",
-        Cause::Platform => "on this platform",
-        Cause::Region => "in this region",
-        Cause::Rollout => "under a new linking policy",
-        _ => "across the service",
+fn place(dimension: Option<Dimension>) -> &'static str {
+    match dimension {
+        Some(Dimension::Version) => "with this app version",
+        Some(Dimension::ApproverVersion) => "with one version of the phone app",
+        Some(Dimension::Platform) => "on this platform",
+        Some(Dimension::ApproverPlatform) => "with one kind of phone",
+        Some(Dimension::Region) => "in this region",
+        Some(Dimension::HomeRegion) => "for the accounts of one region",
+        Some(Dimension::Policy | Dimension::Candidate) => "under a new linking policy",
+        None => "across the service",
     }
 }

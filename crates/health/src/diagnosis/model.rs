@@ -12,6 +12,7 @@ pub struct Report {
     /// The name of an error reason, or `TIMEOUT`, `NETWORK` or `STORAGE`.
     pub error: String,
     pub region: String,
+    /// The companion's, as is the version.
     pub platform: String,
     pub app_version: String,
     /// The client's clock minus the server's.
@@ -20,6 +21,10 @@ pub struct Report {
     pub policy_version: Option<u64>,
     /// From the refusal's metadata.
     pub scope: String,
+    /// The account's home region. The companion does not know it, nor the approver's app.
+    pub home_region: String,
+    pub approver_platform: String,
+    pub approver_app_version: String,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -62,12 +67,16 @@ pub struct Diagnosis {
     pub incidents: Vec<IncidentNotice>,
     /// Whether some nodes are missing from the snapshot.
     pub is_partial: bool,
+    /// `companion` or `approver`, if the cause is the app or the platform of that device.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub device: String,
 }
 
 /// The failures of one group of attempts, and of the attempts that it was compared with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Evidence {
-    /// `region`, `platform`, `app_version`, `policy_version` or `all`.
+    /// `region`, `home_region`, `platform`, `app_version`, `approver_platform`, `approver_app_version`,
+    /// `policy_version` or `all`.
     pub dimension: String,
     pub value: String,
     pub attempts: u64,

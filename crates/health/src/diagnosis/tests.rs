@@ -7,7 +7,8 @@ use super::Cause::{
     Account, AppVersion, LocalClock, LocalNetwork, LocalState, Platform, Region, Rollout, Server, Unknown,
 };
 use super::*;
-use crate::snapshot::{Cohort, ReasonCount, Segment};
+use crate::snapshot::{Baseline, Cohort, ReasonCount, Segment};
+use crate::sources::Sources;
 
 const REGIONS: [&str; 3] = ["eu", "us", "in"];
 const PLATFORMS: [&str; 3] = ["web", "android", "ios"];
@@ -36,7 +37,7 @@ fn fail(mut snapshot: Snapshot, reason: &str, share: f64, selects: impl Fn(&Segm
     for segment in snapshot.segments.iter_mut().filter(|segment| selects(segment)) {
         let count = (segment.linked as f64 * share).round() as u64;
         segment.linked -= count;
-        segment.failures.push(ReasonCount { stage: Stage::Approve, reason: reason.into(), count });
+        segment.failures.push(ReasonCount::new(Stage::Approve, reason, count));
     }
     snapshot
 }
@@ -110,8 +111,9 @@ fn of_two_faults_the_one_that_affects_the_client_is_named() {
 }
 
 #[test]
-fn small_differences_are_not_faults_however_large_the_sample() {
-    let snapshot = fail(service(1_000_000_000), "OVERLOADED", 0.03, |s| s.region == "in");
+fn a_fault_of_three_percent_is_named_but_a_difference_of_one_is_not() {
+    check(&faulty(0.03, |s| s.region == "in"), &report("NETWORK in web 1.0"), Region, "in");
+    let snapshot = fail(service(1_000_000_000), "OVERLOADED", 0.01, |s| s.region == "in");
     check(&snapshot, &report("NETWORK in web 1.0"), LocalNetwork, "");
     check(&snapshot, &report("OVERLOADED in web 1.0"), Unknown, "");
 }
@@ -134,7 +136,7 @@ fn a_rollout_that_the_guardrail_stopped_early_is_still_named() {
     let mut snapshot = service(100);
     snapshot.segments.retain(|segment| segment.cohort == Cohort::Control);
     let (count, like) = (crate::guardrail::CANDIDATE_FAILURES_MIN, snapshot.segments[0].clone());
-    let failures = vec![ReasonCount { stage: Stage::Open, reason: "CLIENT_OUTDATED".into(), count }];
+    let failures = vec![ReasonCount::new(Stage::Open, "CLIENT_OUTDATED", count)];
     snapshot.segments.push(Segment { policy_version: 2, cohort: Cohort::Candidate, linked: 0, failures, ..like });
     check(&snapshot, &report("CLIENT_OUTDATED eu web 1.0 2"), Rollout, "2");
 }
@@ -184,8 +186,8 @@ fn a_client_among_healthy_peers_has_a_local_cause() {
 }
 
 #[test]
-fn an_error_that_names_its_cause_needs_no_sample_and_ignores_other_faults() {
-    for snapshot in [Snapshot::default(), faulty(0.5, |s| s.region == "eu")] {
+fn an_error_that_names_its_cause_needs_no_sample_and_ignores_the_faults_of_others() {
+    for snapshot in [Snapshot::default(), faulty(0.5, |s| s.region == "us")] {
         let client =
             |error: &str, scope: &str| Report { scope: scope.into(), ..report(&format!("{error} eu web 2.0")) };
         check(&snapshot, &client("ACCOUNT_LOCKED", ""), Account, "");
@@ -205,7 +207,7 @@ fn history_reports_are_judged_by_handoffs() {
     for segment in &mut snapshot.segments {
         let count = if segment.platform == "web" { segment.linked / 2 } else { 0 };
         segment.history_complete = segment.linked - count;
-        segment.failures.push(ReasonCount { stage: Stage::History, reason: "STALLED".into(), count });
+        segment.failures.push(ReasonCount::new(Stage::History, "STALLED", count));
     }
     let history = |text| Report { stage: Stage::History, ..report(text) };
     assert!(check(&snapshot, &history("TIMEOUT eu web 2.0"), Platform, "web").message.starts_with("Loading history"));
@@ -216,7 +218,7 @@ fn history_reports_are_judged_by_handoffs() {
 #[test]
 fn placeholder_segments_are_never_named() {
     let add = |name: &str, reason: &str| {
-        let failures = vec![ReasonCount { stage: Stage::Scan, reason: reason.into(), count: 3_000 }];
+        let failures = vec![ReasonCount::new(Stage::Scan, reason, 3_000)];
         let (region, platform, app_version) = ("eu".into(), name.into(), name.into());
         let mut snapshot = service(1_000);
         snapshot.segments.push(Segment { region, platform, app_version, failures, ..Segment::default() });
@@ -242,7 +244,109 @@ fn the_cluster_state_is_reported() {
     let diagnosis = check(&snapshot, &report("SHARD_UNAVAILABLE eu web 2.0"), Region, "eu");
     assert_eq!((diagnosis.incidents, diagnosis.is_partial), (vec![notice(1, "eu")], true));
     check(&snapshot, &report("INCIDENT_FROZEN us web 2.0"), Region, "us");
-    check(&snapshot, &report("TIMEOUT in web 2.0"), LocalNetwork, "");
+    // The account may be at home in the region that is down.
+    check(&snapshot, &report("TIMEOUT in web 2.0"), Unknown, "");
+    let at_home = |region: &str| Report { home_region: region.into(), ..report("TIMEOUT in web 2.0") };
+    check(&snapshot, &at_home("eu"), Region, "eu");
+    check(&snapshot, &at_home("in"), LocalNetwork, "");
+}
+
+#[test]
+fn nothing_is_local_and_nobody_relinks_during_a_fault_or_an_incident() {
+    let incidents = vec![IncidentNotice { id: 1, region: "eu".into(), message: "m".into() }];
+    for snapshot in [faulty(0.5, |s| s.region == "eu"), Snapshot { incidents, ..service(1_000) }] {
+        let client = |error: &str| report(&format!("{error} eu web 2.0"));
+        for error in ["SIGNED_OUT", "STORAGE", "NETWORK", "PROOF_INVALID"] {
+            assert_eq!(check(&snapshot, &client(error), Region, "eu").advice, [KeepSession, Wait]);
+        }
+        let late = Report { clock_offset_ms: Some(-600_000), ..client("NONCE_STALE") };
+        assert!(check(&snapshot, &late, Region, "eu").message.contains("10 minutes slow"));
+        check(&snapshot, &client("ACCOUNT_LOCKED"), Account, "");
+    }
+}
+
+/// Gives each segment's links in equal parts to two versions of the phone app, and to two home regions.
+fn with_approvers(mut snapshot: Snapshot) -> Snapshot {
+    for segment in std::mem::take(&mut snapshot.segments) {
+        for (version, home) in [("8.0", "eu"), ("8.0", "ap"), ("8.1", "eu"), ("8.1", "ap")] {
+            let (approver_platform, approver_app_version, home_region) = ("ios".into(), version.into(), home.into());
+            let part = Segment { linked: segment.linked / 4, failures: Vec::new(), ..segment.clone() };
+            snapshot.segments.push(Segment { approver_platform, approver_app_version, home_region, ..part });
+        }
+        // Its failures came before the scan.
+        snapshot.segments.push(Segment { linked: 0, ..segment });
+    }
+    snapshot
+}
+
+#[test]
+fn the_approver_and_the_home_region_are_named_to_both_devices() {
+    let phone = |version: &str, home: &str| Report {
+        approver_platform: "ios".into(),
+        approver_app_version: version.into(),
+        home_region: home.into(),
+        ..report("TIMEOUT eu web 2.0")
+    };
+    let snapshot = fail(with_approvers(service(1_000)), "PROOF_INVALID", 0.9, |s| s.approver_app_version == "8.1");
+    for client in [phone("8.1", "eu"), report("TIMEOUT eu web 2.0")] {
+        let diagnosis = check(&snapshot, &client, AppVersion, "8.1");
+        assert!(diagnosis.device == "approver" && diagnosis.message.contains("Update the app on the phone"));
+    }
+    check(&snapshot, &phone("8.0", "eu"), LocalNetwork, "");
+
+    let is_hit = |s: &Segment| s.home_region == "ap";
+    let snapshot = fail(with_approvers(service(1_000)), "SHARD_UNAVAILABLE", 1.0, is_hit);
+    check(&snapshot, &phone("8.0", "ap"), Region, "ap");
+    check(&snapshot, &report("SHARD_UNAVAILABLE eu web 2.0"), Region, "ap");
+}
+
+#[test]
+fn a_platform_that_always_fails_more_often_has_no_fault_until_it_gets_worse() {
+    let usual = faulty(0.08, |s| s.platform == "web");
+    let baseline = Baseline { seconds: 86_400, segments: usual.segments.clone(), ..Baseline::default() };
+    let usual = Snapshot { baseline, ..usual };
+    check(&usual, &report("TIMEOUT eu web 2.0"), LocalNetwork, "");
+    check(&fail(usual, "OVERLOADED", 0.08, |s| s.platform == "web"), &report("TIMEOUT eu web 2.0"), Platform, "web");
+}
+
+#[test]
+fn one_source_cannot_get_a_version_blamed() {
+    let mut snapshot = service(1_000);
+    for segment in snapshot.segments.iter_mut().filter(|segment| segment.app_version == "2.0") {
+        let (count, sources) = (segment.linked / 2, Sources([(7, segment.linked / 2)].into()));
+        segment.failures.push(ReasonCount { sources, ..ReasonCount::new(Stage::Approve, "PROOF_INVALID", count) });
+    }
+    check(&snapshot, &report("TIMEOUT eu web 2.0"), LocalNetwork, "");
+    // An address that also has most of the links is a proxy.
+    snapshot.link_sources = Sources([(7, 9_000)].into());
+    check(&snapshot, &report("TIMEOUT eu web 2.0"), AppVersion, "2.0");
+}
+
+#[test]
+fn a_failing_service_is_never_called_healthy_even_if_no_cause_can_be_named() {
+    let one = |linked, failures| {
+        let segments = vec![Segment { platform: "web".into(), linked, failures: vec![failures], ..Segment::default() }];
+        Snapshot { segments, ..Snapshot::default() }
+    };
+    let failures = ReasonCount::new(Stage::Approve, "PROOF_INVALID", 20);
+    let of_one_source = ReasonCount { sources: Sources([(7, 20)].into()), ..failures.clone() };
+    for snapshot in [one(0, failures), one(30, of_one_source)] {
+        for error in ["SIGNED_OUT", "TIMEOUT"] {
+            assert_eq!(check(&snapshot, &report(error), Unknown, "").advice, [KeepSession, Wait]);
+        }
+    }
+}
+
+#[test]
+fn an_app_that_denies_every_scan_is_named_instead_of_the_owner() {
+    let segment = |version: &str, approved, denied| {
+        let declined = vec![ReasonCount::new(Stage::Approve, DENIED, denied)];
+        let (approver_platform, approver_app_version) = ("ios".into(), version.into());
+        Segment { approver_platform, approver_app_version, approved, declined, ..Segment::default() }
+    };
+    let with = |second| Snapshot { segments: vec![segment("8.0", 95, 5), second], ..Snapshot::default() };
+    check(&with(segment("8.1", 0, 30)), &report(DENIED), AppVersion, "8.1");
+    check(&with(segment("8.1", 28, 2)), &report(DENIED), Account, "");
 }
 
 #[test]
@@ -287,7 +391,7 @@ fn any_input_gives_finite_figures_and_safe_advice() {
             let [region, platform, app_version] = [(); 3].map(|()| NAMES[pick(6)].to_owned());
             let [linked, history_complete, count, policy_version] = [(); 4].map(|()| COUNTS[pick(6)]);
             let (stage, reason) = ([Stage::Open, Stage::History][pick(2)], ERRORS[pick(7)].to_owned());
-            let failures = vec![ReasonCount { stage, reason, count }; pick(3)];
+            let failures = vec![ReasonCount::new(stage, &reason, count); pick(3)];
             let segment = Segment { region, platform, app_version, policy_version, ..Segment::default() };
             snapshot.segments.push(Segment { linked, history_complete, failures, ..segment });
         }

@@ -4,8 +4,11 @@
 //! known probability, whatever the failure rate is at the time. The likelihood ratio against that is a
 //! supermartingale, and Ville's inequality bounds the chance that it ever reaches the threshold.
 
+mod stage;
 #[cfg(test)]
 mod tests;
+
+pub use stage::{Assessment, Breach, REFUSED_SHARE_MAX, StagePlan, assess};
 
 /// Highest probability that a healthy rollout is rolled back. Its stages share this equally.
 pub const FALSE_ROLLBACK_RATE_MAX: f64 = 0.01;

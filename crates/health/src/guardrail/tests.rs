@@ -5,6 +5,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use rand_distr::{Binomial, Distribution as _};
 
 use super::*;
+use crate::outcome::Outcome;
+use crate::recorder::Observation;
+use crate::snapshot::Stage;
+use crate::trials::{TrialCounts, TrialLedger};
 
 fn binomial(rng: &mut StdRng, trials: u64, chance: f64) -> u64 {
     Binomial::new(trials, chance).unwrap().sample(rng)
@@ -136,4 +140,80 @@ fn any_counts_give_a_finite_verdict() {
         let verdict = evaluate(counts((a, b), (c, d)), percent, stages);
         assert!(verdict.e_value.is_finite() && verdict.e_value >= 0.0 && verdict.threshold >= 100.0, "{verdict:?}");
     }
+}
+
+/// A stage that gives half of its devices the new policy. `user` says what happens to each, and to whose account.
+fn run_stage(expected: &[&str], is_old: bool, user: impl Fn(u32, bool) -> (u32, Vec<Observation>)) -> Assessment {
+    let mut ledger = TrialLedger::default();
+    for (number, is_candidate) in (0..200).map(|number| (number / 2, number % 2 == 0)) {
+        let (account, observations) = user(number, is_candidate);
+        let platform = if number < 30 { "web" } else { "windows" };
+        ledger.record(0, 0, ((1, 0, is_candidate), platform), &observations, &[account]);
+    }
+    let [candidate, control] = [true, false].map(|is_candidate| ledger.counts(0, (1, 0, is_candidate)));
+    let expected_reasons: Vec<_> = expected.iter().map(|reason| (*reason).to_owned()).collect();
+    let plan = StagePlan { percent: 50, stages: 2, expected_reasons: &expected_reasons, selects_old_versions: is_old };
+    assess(&TrialCounts { candidate, control, nodes_missing: Vec::new() }, &plan)
+}
+
+const LINKS: [Observation; 4] = [Observation::Opened, Observation::Approved, Observation::Linked, Observation::ScanDue];
+const OUTDATED: Observation = Observation::Failed(Stage::Open, "CLIENT_OUTDATED");
+
+#[test]
+fn expected_refusals_are_shown_and_capped() {
+    let refusing = |percent: u32, is_old, also: &[Observation]| {
+        run_stage(&["CLIENT_OUTDATED"], is_old, |number, is_candidate| {
+            match is_candidate && number % 10 < percent / 10 {
+                true => (number, [&[OUTDATED], also].concat()),
+                false => (number, LINKS.into()),
+            }
+        })
+    };
+    let intended = refusing(30, false, &[]);
+    assert_eq!((intended.expected_refusals, intended.refused_share, intended.breach), (30, 0.3, None));
+    assert_eq!(refusing(100, false, &[]).breach, Some(Breach::Refusals));
+    assert_eq!(refusing(100, true, &[]).breach, None, "the stage selects the old versions");
+    assert_eq!(refusing(100, false, &LINKS[1..]).breach, None, "the devices link in another way");
+
+    let on_web = run_stage(&["CLIENT_OUTDATED"], false, |number, is_candidate| match is_candidate && number < 30 {
+        true => (number, vec![OUTDATED]),
+        false => (number, LINKS.into()),
+    });
+    assert_eq!((on_web.refused_share, on_web.breach), (0.3, Some(Breach::Refusals)));
+    let diluted = refusing(100, false, &[Observation::Opened; 9]);
+    assert_eq!((diluted.refused_share, diluted.breach), (0.1, Some(Breach::Refusals)));
+}
+
+#[test]
+fn a_policy_that_makes_owners_deny_or_give_up_is_rolled_back() {
+    for (outcome, ending) in [
+        (Outcome::Denied, Observation::Declined(Stage::Approve, "TICKET_DENIED")),
+        (Outcome::ScanUnfinished, Observation::Unfinished(Stage::Approve, "TICKET_EXPIRED")),
+    ] {
+        let giving_up = |percent: u32| {
+            run_stage(&["TICKET_EXPIRED"], false, |number, is_candidate| {
+                match number < if is_candidate { percent } else { 10 } {
+                    true => (number, vec![Observation::Opened, Observation::ScanDue, ending]),
+                    false => (number, LINKS.into()),
+                }
+            })
+        };
+        assert_eq!([12, 70].map(|percent| giving_up(percent).breach), [None, Some(Breach::Harm(outcome))]);
+    }
+}
+
+#[test]
+fn one_source_neither_forces_a_rollback_nor_prevents_one() {
+    for expected in [&[][..], &["CLIENT_OUTDATED"]] {
+        let forced = run_stage(expected, false, |number, is_candidate| match is_candidate && number < 90 {
+            true => (7_000, vec![OUTDATED]),
+            false => (number, LINKS.into()),
+        });
+        assert_eq!(forced.breach, None, "{forced:?}");
+    }
+    let masked = run_stage(&[], false, |number, is_candidate| match number < 50 {
+        true => (if is_candidate { number } else { 7_000 }, vec![OUTDATED]),
+        false => (number, LINKS.into()),
+    });
+    assert_eq!(masked.breach, Some(Breach::Harm(Outcome::LinkFailed)));
 }

@@ -9,7 +9,6 @@ use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 use std::sync::Arc;
 
 use super::SegmentKey;
-use crate::limits::SEGMENTS_TRACKED_MAX;
 
 const ROWS: usize = 4;
 const COLUMNS: usize = 4_096;
@@ -22,7 +21,7 @@ pub(super) enum Admission {
     Untracked,
 }
 
-pub(super) struct HeavyHitters {
+pub(super) struct HeavyHitters<const TRACKED_MAX: usize> {
     sketch: Vec<u32>,
     /// The number of half-lives since time 0 at the last decay.
     epoch: u64,
@@ -33,13 +32,13 @@ pub(super) struct HeavyHitters {
     hand: usize,
 }
 
-impl Default for HeavyHitters {
+impl<const TRACKED_MAX: usize> Default for HeavyHitters<TRACKED_MAX> {
     fn default() -> Self {
         Self { sketch: vec![0; ROWS * COLUMNS], epoch: 0, tracked: BTreeMap::new(), ring: Vec::new(), hand: 0 }
     }
 }
 
-impl HeavyHitters {
+impl<const TRACKED_MAX: usize> HeavyHitters<TRACKED_MAX> {
     /// Adds `weight` to the segment's estimate and decides whether it is tracked.
     pub(super) fn offer(&mut self, now_ms: u64, key: &SegmentKey, weight: u32) -> Admission {
         self.decay(now_ms / HALF_LIFE_MS);
@@ -51,7 +50,7 @@ impl HeavyHitters {
         key.hash(&mut hasher);
         let hash = hasher.finish();
         let estimate = self.add(hash, weight);
-        if self.ring.len() < SEGMENTS_TRACKED_MAX {
+        if self.ring.len() < TRACKED_MAX {
             let added = self.track(key, hash);
             self.ring.push(added.clone());
             return Admission::Tracked(added);

@@ -1,4 +1,4 @@
-//! The identity of a segment. Two of its parts are strings that clients choose.
+//! The identity of a segment. Its platforms and versions are strings that clients choose.
 
 use crate::limits::LABEL_BYTES_MAX;
 use crate::snapshot::{Cohort, Segment};
@@ -7,6 +7,8 @@ use crate::snapshot::{Cohort, Segment};
 pub const OTHER: &str = "other";
 /// Stands for a platform or app version that is empty or could not be looked up.
 pub const UNKNOWN: &str = "unknown";
+/// Stands for the platform of an operator who ends a session.
+pub const OPERATOR: &str = "operator";
 /// The platforms that may appear in metric labels and in the public summary.
 const COMMON_PLATFORMS: [&str; 9] =
     ["android", "desktop", "ios", "ipados", "linux", "macos", UNKNOWN, "web", "windows"];
@@ -38,12 +40,32 @@ pub struct SegmentKey {
     app_version: String,
     policy_version: u64,
     cohort: Cohort,
+    /// Empty if it is not known, as is the approver's app.
+    home_region: String,
+    /// Platform and version.
+    approver: (String, String),
 }
 
 impl SegmentKey {
     pub fn new(region: &str, (platform, app_version): (&str, &str), policy_version: u64, cohort: Cohort) -> Self {
         let (platform, app_version) = (label(platform), label(app_version));
-        Self { region: region.to_owned(), platform, app_version, policy_version, cohort }
+        let (home_region, approver) = Default::default();
+        Self { region: region.to_owned(), platform, app_version, policy_version, cohort, home_region, approver }
+    }
+
+    /// Adds what is known of the approving side.
+    #[must_use]
+    pub fn with_approver(self, home_region: &str, app: Option<(&str, &str)>) -> Self {
+        let approver = app.map(|(platform, version)| (label(platform), label(version))).unwrap_or_default();
+        Self { home_region: home_region.to_owned(), approver, ..self }
+    }
+
+    pub(crate) fn without_approver(&self) -> Self {
+        self.clone().with_approver("", None)
+    }
+
+    pub(crate) fn has_approver(&self) -> bool {
+        !self.home_region.is_empty() || !self.approver.0.is_empty()
     }
 
     pub fn region(&self) -> &str {
@@ -59,17 +81,24 @@ impl SegmentKey {
     }
 
     pub(crate) fn of(segment: &Segment) -> Self {
-        Self::new(&segment.region, (&segment.platform, &segment.app_version), segment.policy_version, segment.cohort)
+        let Segment { region, platform, app_version, approver_platform, approver_app_version, .. } = segment;
+        let approver = (!approver_platform.is_empty()).then_some((&**approver_platform, &**approver_app_version));
+        Self::new(region, (platform, app_version), segment.policy_version, segment.cohort)
+            .with_approver(&segment.home_region, approver)
     }
 
     /// The segment that takes this one's counts beyond the limit. Clients cannot invent any part of it.
     pub(crate) fn overflow(&self) -> Self {
+        let approver = (!self.approver.0.is_empty()).then(|| (common_platform(&self.approver.0), OTHER));
         Self::new(&self.region, (common_platform(&self.platform), OTHER), self.policy_version, self.cohort)
+            .with_approver(&self.home_region, approver)
     }
 
     /// Puts this key's names on `counts`.
     pub(crate) fn name(self, counts: Segment) -> Segment {
-        let Self { region, platform, app_version, policy_version, cohort } = self;
+        let Self { region, platform, app_version, policy_version, cohort, home_region, approver } = self;
+        let (approver_platform, approver_app_version) = approver;
+        let counts = Segment { home_region, approver_platform, approver_app_version, ..counts };
         Segment { region, platform, app_version, policy_version, cohort, ..counts }
     }
 }

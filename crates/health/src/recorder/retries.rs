@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use crate::limits::{GRACE_ERRORS_MAX, RECENT_KEYS_MAX, RETRY_GRACE_MS};
+use crate::limits::{FOLLOWED_MAX, GRACE_ERRORS_MAX, RECENT_KEYS_MAX, RETRY_GRACE_MS};
 
 /// The keys that were inserted within a fixed time.
 pub struct RecentKeys {
@@ -40,6 +40,49 @@ impl RecentKeys {
         if let Some((_, key)) = self.expiries.pop_front() {
             self.keys.remove(&key);
         }
+    }
+}
+
+/// The values of the last [`FOLLOWED_MAX`] keys that were added.
+pub struct RecentValues<K, V> {
+    /// Each value after the number of its addition.
+    values: BTreeMap<K, (u64, V)>,
+    order: BTreeMap<u64, K>,
+}
+
+impl<K, V> Default for RecentValues<K, V> {
+    fn default() -> Self {
+        Self { values: BTreeMap::new(), order: BTreeMap::new() }
+    }
+}
+
+impl<K: Ord + Clone, V: Default> RecentValues<K, V> {
+    pub fn get(&self, key: &K) -> Option<&V> {
+        self.values.get(key).map(|(_, value)| value)
+    }
+
+    /// Adds the key if it is new.
+    pub fn entry(&mut self, key: K) -> &mut V {
+        let number = self.order.last_key_value().map_or(0, |(last, _)| last + 1);
+        if !self.values.contains_key(&key) {
+            self.order.insert(number, key.clone());
+            if self.order.len() > FOLLOWED_MAX
+                && let Some((_, oldest)) = self.order.pop_first()
+            {
+                self.values.remove(&oldest);
+            }
+        }
+        &mut self.values.entry(key).or_insert_with(|| (number, V::default())).1
+    }
+
+    pub fn remove(&mut self, key: &K) {
+        if let Some((number, _)) = self.values.remove(key) {
+            self.order.remove(&number);
+        }
+    }
+
+    pub fn newest_first(&self) -> impl Iterator<Item = &V> {
+        self.order.values().rev().filter_map(|key| self.get(key))
     }
 }
 

@@ -1,7 +1,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::retries::{GraceQueue, RecentKeys};
+use super::retries::{GraceQueue, RecentKeys, RecentValues};
 use super::*;
 use crate::limits::*;
 use crate::snapshot::Cohort;
@@ -13,9 +13,7 @@ fn key(platform: &str, app_version: &str) -> SegmentKey {
 }
 
 fn total(snapshot: &Snapshot) -> Segment {
-    let mut total = Segment::default();
-    snapshot.segments.iter().for_each(|segment| merge::add_counts(&mut total, segment));
-    total
+    merge::total(&snapshot.segments)
 }
 
 fn named(recorder: &Recorder, now_ms: u64, window_seconds: u32, app_version: &str) -> Segment {
@@ -123,7 +121,7 @@ fn merging_nodes_equals_counting_on_one() {
         for now_ms in (0..200_000).step_by(50) {
             let key = key(["web", "ios"][rng.random_range(0..2)], &rng.random_range(0..versions).to_string());
             let observations = [Observation::Opened, random_observation(&mut rng)];
-            observations.iter().for_each(|observation| observation.add_to(&mut expected));
+            observations.iter().for_each(|observation| observation.add_to(&mut expected, &[]));
             single.record(now_ms, &key, &observations);
             nodes[rng.random_range(0..3)].record(now_ms, &key, &observations);
         }
@@ -134,6 +132,34 @@ fn merging_nodes_equals_counting_on_one() {
         assert!(merged.segments.len() <= SNAPSHOT_SEGMENTS_MAX + 2, "seed {seed}");
         assert!(versions > SEGMENTS_TRACKED_MAX || merged.segments == single.segments, "seed {seed}");
     }
+}
+
+#[test]
+fn approvers_split_only_the_finer_list_and_a_flood_of_companions_leaves_them_named() {
+    let mut recorder = Recorder::default();
+    for number in 0..4_000 {
+        recorder.record(0, &key("web", &number.to_string()), &[FAILED, FAILED]);
+        let approver = key("ios", "1").with_approver("us", Some(("android", ["8.0", "8.1"][number % 2])));
+        recorder.record(0, &approver, &[Observation::Approved]);
+    }
+    assert_eq!(named(&recorder, 0, 10, "1").approved, 4_000);
+    let mut finest = recorder.windows().snapshot(0, 10).approver_segments;
+    finest.retain(|segment| segment.home_region == "us");
+    let rows: Vec<_> = finest.iter().map(|it| (it.approver_app_version.as_str(), it.approved)).collect();
+    assert_eq!(rows, [("8.0", 2_000), ("8.1", 2_000)]);
+}
+
+#[test]
+fn a_delayed_count_appears_when_it_is_due_and_a_saved_minute_comes_back() {
+    let mut recorder = Recorder::default();
+    recorder.record_after(0, 160_000, &key("web", "1"), &[Observation::ScanDue], &[]);
+    assert_eq!([159_000, 160_000, 240_000].map(|now_ms| named(&recorder, now_ms, 60, "1").scans_due), [0, 1, 0]);
+    assert_eq!([200_000, 200_000].map(|now_ms| recorder.take_changed_minutes(now_ms)), [vec![2], vec![]]);
+
+    let mut restarted = Recorder::default();
+    restarted.record(170_000, &key("web", "1"), &[Observation::ScanDue]);
+    restarted.restore(170_000, &recorder.windows().minute(2));
+    assert_eq!([300, 3_600].map(|window| named(&restarted, 170_000, window, "1").scans_due), [2, 2]);
 }
 
 #[test]
@@ -185,6 +211,15 @@ fn a_recent_key_is_new_again_after_its_time_or_at_the_limit() {
     assert_eq!([0, 50, 99, 100, 150].map(|now_ms| keys.insert(now_ms, 7)), [true, false, false, true, false]);
     assert!((0..RECENT_KEYS_MAX as u64).all(|key| keys.insert(150, 100 + key)));
     assert_eq!((keys.contains(150, 7), keys.contains(150, 100)), (false, true));
+}
+
+#[test]
+fn the_oldest_value_makes_room() {
+    let mut values = RecentValues::default();
+    (0..=FOLLOWED_MAX).chain([1]).for_each(|key| *values.entry(key) = key);
+    values.remove(&FOLLOWED_MAX);
+    assert_eq!((values.get(&0), values.newest_first().next()), (None, Some(&(FOLLOWED_MAX - 1))));
+    assert_eq!(values.newest_first().count(), FOLLOWED_MAX - 1);
 }
 
 #[test]

@@ -2,11 +2,16 @@
 //! describe outages that an operator would want explained.
 
 use kindred_health::diagnosis::{Cause, Report};
-use kindred_health::snapshot::{Snapshot, Stage};
+use kindred_health::merge::total;
+use kindred_health::outcome::Outcome;
+use kindred_health::snapshot::{Baseline, Segment, Snapshot, Stage};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 
-use crate::world::{Fault, Group, Scope, World, pick};
+use crate::world::{BACKGROUND_MAX, Fault, Group, STALLED, Scope, UNFINISHED, World, pick};
+
+/// Standard errors of excess below which a sample cannot tell a fault from chance: one-sided 1 % over 40 groups.
+const EVIDENT_Z_MIN: f64 = 3.5;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
@@ -20,17 +25,33 @@ pub enum Kind {
     NoFault,
     /// The client has its own problem while a fault affects others.
     Bystander,
+    /// One fault of 3 to 10 %.
+    SmallFault,
+    /// A phone platform or release is refused. In this kind and the next three, half of the faults are small.
+    PhoneFault,
+    /// The accounts of one region fail, in whichever region their tickets are.
+    HomeRegionFault,
+    UnfinishedScans,
+    Stalls,
+    /// The client has its own problem, on a platform that has always failed more often.
+    WorsePlatform,
     /// At most five attempts in all.
     TinySample,
 }
 
-pub const KINDS: [Kind; 7] = [
+pub const KINDS: [Kind; 13] = [
     Kind::OneFault,
     Kind::Confounded,
     Kind::TwoFaults,
     Kind::LowTraffic,
     Kind::NoFault,
     Kind::Bystander,
+    Kind::SmallFault,
+    Kind::PhoneFault,
+    Kind::HomeRegionFault,
+    Kind::UnfinishedScans,
+    Kind::Stalls,
+    Kind::WorsePlatform,
     Kind::TinySample,
 ];
 
@@ -45,12 +66,15 @@ pub struct Incident {
 pub fn generate(rng: &mut StdRng, kind: Kind) -> Incident {
     let mut world = World::random(rng);
     let mut faults = match kind {
-        Kind::NoFault => Vec::new(),
+        Kind::NoFault | Kind::WorsePlatform => Vec::new(),
+        Kind::PhoneFault | Kind::HomeRegionFault | Kind::UnfinishedScans | Kind::Stalls => {
+            vec![fault_of_any_party(rng, &mut world, kind)]
+        }
         Kind::Confounded => vec![confounded_fault(rng, &mut world)],
         Kind::Bystander => vec![partial_fault(rng, &mut world, 4)],
         // The second is never a rollout, so that the population is split at most once.
         Kind::TwoFaults => vec![partial_fault(rng, &mut world, 4), partial_fault(rng, &mut world, 3)],
-        Kind::OneFault | Kind::LowTraffic | Kind::TinySample => match rng.random_bool(0.2) {
+        Kind::OneFault | Kind::SmallFault | Kind::LowTraffic | Kind::TinySample => match rng.random_bool(0.2) {
             true => vec![fault(rng, Scope::Server)],
             false => vec![partial_fault(rng, &mut world, 4)],
         },
@@ -67,16 +91,80 @@ pub fn generate(rng: &mut StdRng, kind: Kind) -> Incident {
         }
         _ => log_uniform(rng, 2_000.0, 500_000.0),
     };
-    let snapshot = world.observe(rng, attempts, &faults);
-    let (report, truth) = match kind {
+    // The other kinds are judged without a past, as in a new cluster.
+    let is_subtle = (Kind::SmallFault..=Kind::Stalls).contains(&kind);
+    if kind == Kind::SmallFault || (is_subtle && rng.random_bool(0.5)) {
+        faults[0].loss = rng.random_range(0.03..0.1);
+    }
+    let (worse, excess) = (world.any_group(rng).platform, rng.random_range(0.03..0.1));
+    let is_worse = |group: &Group| kind == Kind::WorsePlatform && group.platform == worse;
+    world.groups.iter_mut().filter(|group| is_worse(group)).for_each(|group| group.background += excess);
+    let mut snapshot = world.observe(rng, attempts, &faults);
+    if kind == Kind::WorsePlatform || (is_subtle && rng.random_bool(0.8)) {
+        let segments = world.observe(rng, attempts * 288, &[]).segments;
+        snapshot.baseline = Baseline { seconds: 86_400, segments, ..Baseline::default() };
+    }
+    let (report, mut truth) = match kind {
         Kind::NoFault | Kind::Bystander => {
             let client = world.client(rng, |group| !faults.iter().any(|fault| fault.scope.covers(group)));
             local_report(rng, &client)
         }
+        Kind::WorsePlatform => {
+            let client = world.client(rng, is_worse);
+            (report(rng, &client, Stage::Open, "NETWORK"), vec![(Cause::LocalNetwork, None)])
+        }
         Kind::TinySample => (victim_report(rng, &world, &faults).0, vec![(Cause::Unknown, None)]),
         _ => victim_report(rng, &world, &faults),
     };
+    if is_subtle && !is_evident(&snapshot, &world, &faults[0]) {
+        truth.push((Cause::Unknown, None));
+    }
     Incident { snapshot, report, truth, faults }
+}
+
+/// Whether someone who knew where to look would see the fault in the sample.
+fn is_evident(snapshot: &Snapshot, world: &World, fault: &Fault) -> bool {
+    let is_covered = |it: &&Segment| {
+        let is_its = |group: &&Group| {
+            (group.region, group.platform, &group.version, group.cohort)
+                == (&it.region, &it.platform, &it.app_version, it.cohort)
+                && (group.home, group.phone.1) == (&it.home_region, &it.approver_app_version)
+        };
+        world.groups.iter().find(is_its).is_some_and(|group| fault.scope.covers(group))
+    };
+    let outcome = fault.outcome();
+    let rate =
+        |counts: &Segment| (outcome.count(counts) as f64 / outcome.total(counts) as f64, outcome.total(counts) as f64);
+    let (own, attempts) = rate(&total(snapshot.segments.iter().filter(is_covered)));
+    let (usual, others) = match fault.scope {
+        _ if snapshot.baseline.seconds > 0 => rate(&total(snapshot.baseline.segments.iter().filter(is_covered))),
+        // Without a past or a sibling, only a rate that no healthy world has is evidence.
+        Scope::Server => {
+            let index = [Outcome::ScanUnfinished, Outcome::HandoffStalled].iter().position(|it| *it == outcome);
+            (1.4 * BACKGROUND_MAX[index.map_or(0, |index| index + 1)], f64::INFINITY)
+        }
+        _ => rate(&total(snapshot.segments.iter().filter(|it| !is_covered(it)))),
+    };
+    // The arcsine transformation makes the variance independent of the rate, also for few failures.
+    2.0 * (own.sqrt().asin() - usual.sqrt().asin()) / (1.0 / attempts + 1.0 / others).sqrt() >= EVIDENT_Z_MIN
+}
+
+fn fault_of_any_party(rng: &mut StdRng, world: &mut World, kind: Kind) -> Fault {
+    if kind == Kind::HomeRegionFault {
+        world.split_by_home(rng.random_range(0.2..0.6));
+        let home = world.any_group(rng).home;
+        return Fault { stage: Stage::Scan, reason: "SHARD_UNAVAILABLE", ..fault(rng, Scope::Home(home)) };
+    }
+    world.split_by_phone(rng);
+    let Group { platform, version, phone, .. } = world.any_group(rng);
+    let of_phone = [Scope::PhonePlatform(phone.0), Scope::PhoneVersion(phone.1), Scope::PhoneVersion(phone.1)];
+    let scopes = [&of_phone[..], &[Scope::Platform(platform), Scope::Version(version), Scope::Server]].concat();
+    let (scope, (stage, reason)) = match kind {
+        Kind::PhoneFault => (pick(rng, &of_phone), (Stage::Approve, pick(rng, &["PROOF_INVALID", "APPROVAL_INVALID"]))),
+        Kind::Stalls => (pick(rng, &scopes), STALLED),
+        _ => (pick(rng, &scopes), UNFINISHED),
+    };
+    Fault { stage, reason, ..fault(rng, scope) }
 }
 
 fn log_uniform(rng: &mut StdRng, low: f64, high: f64) -> u64 {
@@ -89,8 +177,8 @@ fn fault(rng: &mut StdRng, scope: Scope) -> Fault {
     let app = [(Stage::Open, "PROOF_INVALID"), (Stage::Approve, "APPROVAL_INVALID"), (Stage::Scan, "TICKET_EXPIRED")];
     let policy = [(Stage::Scan, "TICKET_EXPIRED"), (Stage::Approve, "STEP_UP_REQUIRED")];
     let (stage, reason) = match scope {
-        Scope::Region(_) | Scope::Server => pick(rng, &infrastructure),
-        Scope::Platform(_) | Scope::Version(_) => pick(rng, &app),
+        Scope::Region(_) | Scope::Home(_) | Scope::Server => pick(rng, &infrastructure),
+        Scope::Platform(_) | Scope::Version(_) | Scope::PhonePlatform(_) | Scope::PhoneVersion(_) => pick(rng, &app),
         Scope::Rollout => pick(rng, &policy),
     };
     Fault { scope, loss: rng.random_range(0.15..1.0), stage, reason }
@@ -138,7 +226,7 @@ fn report(rng: &mut StdRng, client: &Group, stage: Stage, error: &str) -> Report
         app_version: client.version.clone(),
         clock_offset_ms: rng.random_bool(0.8).then(|| rng.random_range(-2_000..2_000)),
         policy_version: (is_refusal && rng.random_bool(0.7)).then(|| client.policy_version()),
-        scope: String::new(),
+        ..Report::default()
     }
 }
 
@@ -146,15 +234,23 @@ fn report(rng: &mut StdRng, client: &Group, stage: Stage, error: &str) -> Report
 fn victim_report(rng: &mut StdRng, world: &World, faults: &[Fault]) -> (Report, Vec<(Cause, Option<String>)>) {
     let fault = pick(rng, faults);
     let client = world.client(rng, |group| fault.scope.covers(group));
-    let error = if rng.random_bool(0.2) { "TIMEOUT" } else { fault.reason };
+    let error = if fault.stage == Stage::History || rng.random_bool(0.2) { "TIMEOUT" } else { fault.reason };
     let truth = faults.iter().filter(|fault| fault.scope.covers(&client)).map(|fault| match &fault.scope {
-        Scope::Region(region) => (Cause::Region, Some((*region).to_owned())),
-        Scope::Platform(platform) => (Cause::Platform, Some((*platform).to_owned())),
+        Scope::PhoneVersion(version) => (Cause::AppVersion, Some((*version).to_owned())),
+        Scope::Region(region) | Scope::Home(region) => (Cause::Region, Some((*region).to_owned())),
+        Scope::Platform(platform) | Scope::PhonePlatform(platform) => (Cause::Platform, Some((*platform).to_owned())),
         Scope::Version(version) => (Cause::AppVersion, Some(version.clone())),
         Scope::Rollout => (Cause::Rollout, Some(client.policy_version().to_string())),
         Scope::Server => (Cause::Server, None),
     });
-    (report(rng, &client, fault.stage, error), truth.collect())
+    let mut report = report(rng, &client, fault.stage, error);
+    // Only the phone knows its own app and the account's region.
+    if rng.random_bool(0.5) {
+        let [home_region, approver_platform, approver_app_version] =
+            [client.home, client.phone.0, client.phone.1].map(String::from);
+        report = Report { home_region, approver_platform, approver_app_version, ..report };
+    }
+    (report, truth.collect())
 }
 
 fn local_report(rng: &mut StdRng, client: &Group) -> (Report, Vec<(Cause, Option<String>)>) {

@@ -1,8 +1,9 @@
-//! Measures `diagnose` on generated incidents. `--nocapture` prints the results by kind of incident, and
-//! `KINDRED_TEST_SEED` selects other incidents.
+//! Measures `diagnose` on generated incidents, and the detection of anomalies in a simulated week. `--nocapture` prints
+//! the results, and `KINDRED_TEST_SEED` selects other incidents.
 #![allow(clippy::unwrap_used)]
 
 mod generator;
+mod week;
 mod world;
 
 use kindred_health::diagnosis::{Advice, Cause, diagnose};
@@ -21,9 +22,12 @@ struct Score {
     wrong: u32,
 }
 
+fn seed() -> u64 {
+    std::env::var("KINDRED_TEST_SEED").map_or(1, |seed| seed.parse().unwrap())
+}
+
 fn score(kind: Kind) -> Score {
-    let seed = std::env::var("KINDRED_TEST_SEED").map_or(1, |seed| seed.parse::<u64>().unwrap());
-    let (mut rng, mut score) = (StdRng::seed_from_u64(seed << 8 | kind as u64), Score::default());
+    let (mut rng, mut score) = (StdRng::seed_from_u64(seed() << 8 | kind as u64), Score::default());
     for _ in 0..INCIDENTS_PER_KIND {
         let incident = generate(&mut rng, kind);
         let found = diagnose(&incident.snapshot, &incident.report);
@@ -43,7 +47,7 @@ fn score(kind: Kind) -> Score {
 }
 
 #[test]
-fn at_least_95_percent_of_diagnoses_are_right() {
+fn at_least_95_percent_of_diagnoses_are_right_and_under_1_percent_are_wrong() {
     // Tiny samples are left out, so that their easy answers do not raise the share.
     let kinds = KINDS.into_iter().filter(|kind| *kind != Kind::TinySample);
     let scores: Vec<_> = kinds.map(|kind| (kind, score(kind))).collect();
@@ -53,6 +57,8 @@ fn at_least_95_percent_of_diagnoses_are_right() {
     let right: u32 = scores.iter().map(|(_, score)| score.right).sum();
     let total: u32 = scores.iter().map(|_| INCIDENTS_PER_KIND).sum();
     assert!(100 * right >= 95 * total, "{right} of {total} diagnoses are right");
+    let wrong: u32 = scores.iter().map(|(_, score)| score.wrong).sum();
+    assert!(100 * wrong < total, "{wrong} of {total} diagnoses name a wrong cause");
 }
 
 #[test]

@@ -1,5 +1,6 @@
 //! A random population of clients, faults that affect parts of it, and the snapshot that results.
 
+use kindred_health::outcome::Outcome;
 use kindred_health::snapshot::{Cohort, ReasonCount, Segment, Snapshot, Stage};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
@@ -7,6 +8,11 @@ use rand_distr::{Binomial, Distribution as _};
 
 const REGIONS: [&str; 5] = ["amsterdam", "boston", "chennai", "dakar", "edmonton"];
 const PLATFORMS: [&str; 5] = ["web", "windows", "macos", "android", "ipad"];
+const PHONES: [(&str, &str); 4] = [("ios", "8.0.0"), ("ios", "8.1.0"), ("android", "7.3.0"), ("android", "7.4.0")];
+/// The highest background rates of failed links, unfinished scans and stalled handoffs in any world.
+pub const BACKGROUND_MAX: [f64; 3] = [0.03, 0.3, 0.04];
+pub const UNFINISHED: (Stage, &str) = (Stage::Approve, "TICKET_EXPIRED");
+pub const STALLED: (Stage, &str) = (Stage::History, "COMPANION_STALLED");
 pub const ACTIVE_POLICY: u64 = 6;
 pub const NEW_POLICY: u64 = 7;
 
@@ -17,10 +23,16 @@ pub struct Group {
     pub platform: &'static str,
     pub version: String,
     pub cohort: Cohort,
+    /// The approver's platform and version. They are empty, like `home`, unless the world is split by them.
+    pub phone: (&'static str, &'static str),
+    pub home: &'static str,
     /// Relative amount of traffic.
     pub weight: f64,
     /// Probability that an attempt fails without any fault.
     pub background: f64,
+    /// The same for a scan that is never approved, and for a handoff that stalls.
+    pub unfinished: f64,
+    pub stalled: f64,
 }
 
 impl Group {
@@ -34,6 +46,9 @@ pub enum Scope {
     Region(&'static str),
     Platform(&'static str),
     Version(String),
+    Home(&'static str),
+    PhonePlatform(&'static str),
+    PhoneVersion(&'static str),
     Rollout,
     Server,
 }
@@ -44,6 +59,9 @@ impl Scope {
             Self::Region(region) => group.region == *region,
             Self::Platform(platform) => group.platform == *platform,
             Self::Version(version) => group.version == *version,
+            Self::Home(region) => group.home == *region,
+            Self::PhonePlatform(platform) => group.phone.0 == *platform,
+            Self::PhoneVersion(version) => group.phone.1 == *version,
             Self::Rollout => group.cohort == Cohort::Candidate,
             Self::Server => true,
         }
@@ -59,6 +77,16 @@ pub struct Fault {
     pub reason: &'static str,
 }
 
+impl Fault {
+    pub fn outcome(&self) -> Outcome {
+        match (self.stage, self.reason) {
+            UNFINISHED => Outcome::ScanUnfinished,
+            STALLED => Outcome::HandoffStalled,
+            _ => Outcome::LinkFailed,
+        }
+    }
+}
+
 pub fn pick<T: Clone>(rng: &mut StdRng, items: &[T]) -> T {
     items[rng.random_range(0..items.len())].clone()
 }
@@ -70,7 +98,7 @@ pub struct World {
 impl World {
     /// Regions, platforms and versions differ in size, and every group has its own background failure rate.
     pub fn random(rng: &mut StdRng) -> Self {
-        let background = rng.random_range(0.002..0.03);
+        let [background, unfinished, stalled] = BACKGROUND_MAX.map(|max| rng.random_range(max / 15.0..max));
         let regions: Vec<_> = REGIONS[..rng.random_range(2..=5)].iter().map(|r| (*r, size(rng))).collect();
         let mut groups = Vec::new();
         for (major, platform) in PLATFORMS[..rng.random_range(3..=5)].iter().enumerate() {
@@ -84,10 +112,33 @@ impl World {
                     cohort: Cohort::None,
                     weight: region_size * platform_size * version_size * rng.random_range(0.5..1.5),
                     background: background * rng.random_range(0.7..1.4),
+                    unfinished: unfinished * rng.random_range(0.9..1.1),
+                    stalled: stalled * rng.random_range(0.7..1.4),
+                    phone: ("", ""),
+                    home: "",
                 }));
             }
         }
         Self { groups }
+    }
+
+    pub fn split_by_phone(&mut self, rng: &mut StdRng) {
+        let phones = PHONES.map(|phone| (phone, size(rng)));
+        let split =
+            |group: &Group| phones.map(|(phone, size)| Group { phone, weight: group.weight * size, ..group.clone() });
+        self.groups = self.groups.iter().flat_map(split).collect();
+    }
+
+    /// Gives a share of each region's tickets to the accounts of the next region.
+    pub fn split_by_home(&mut self, share_abroad: f64) {
+        let regions: Vec<_> =
+            REGIONS.into_iter().filter(|it| self.groups.iter().any(|group| group.region == *it)).collect();
+        let split = |group: &Group| {
+            let next = regions.iter().cycle().skip_while(|it| **it != group.region).nth(1).unwrap();
+            let homes = [(group.region, 1.0 - share_abroad), (*next, share_abroad)];
+            homes.map(|(home, share)| Group { home, weight: group.weight * share, ..group.clone() })
+        };
+        self.groups = self.groups.iter().flat_map(split).collect();
     }
 
     pub fn any_group(&self, rng: &mut StdRng) -> Group {
@@ -145,7 +196,7 @@ fn size(rng: &mut StdRng) -> f64 {
     rng.random_range(1.0..4.0)
 }
 
-fn binomial(rng: &mut StdRng, trials: u64, probability: f64) -> u64 {
+pub fn binomial(rng: &mut StdRng, trials: u64, probability: f64) -> u64 {
     Binomial::new(trials, probability.clamp(0.0, 1.0)).unwrap().sample(rng)
 }
 
@@ -155,13 +206,19 @@ fn segment(rng: &mut StdRng, group: &Group, attempts: u64, faults: &[Fault]) -> 
         (group.background * 0.3, Stage::Approve, "OUTCOME_UNKNOWN"),
         (group.background * 0.2, Stage::Open, "SHARD_UNAVAILABLE"),
     ];
-    let faults = faults.iter().filter(|fault| fault.scope.covers(group));
-    let (mut linked, mut failures) = (attempts, Vec::new());
-    for (loss, stage, reason) in faults.map(|fault| (fault.loss, fault.stage, fault.reason)).chain(background) {
+    let faults_of = |outcome| faults.iter().filter(move |it| it.scope.covers(group) && it.outcome() == outcome);
+    let rate = |outcome, usual: f64| 1.0 - faults_of(outcome).fold(1.0 - usual, |left, it| left * (1.0 - it.loss));
+    let unfinished = binomial(rng, attempts, rate(Outcome::ScanUnfinished, group.unfinished));
+    let (mut linked, mut failures) = (attempts - unfinished, Vec::new());
+    for (loss, stage, reason) in
+        faults_of(Outcome::LinkFailed).map(|it| (it.loss, it.stage, it.reason)).chain(background)
+    {
         let count = binomial(rng, linked, loss);
         linked -= count;
-        failures.extend((count > 0).then(|| ReasonCount { stage, reason: reason.into(), count }));
+        failures.extend((count > 0).then(|| ReasonCount::new(stage, reason, count)));
     }
+    let stalled = binomial(rng, linked, rate(Outcome::HandoffStalled, group.stalled));
+    failures.extend((stalled > 0).then(|| ReasonCount::new(STALLED.0, STALLED.1, stalled)));
     let lost = |stage| failures.iter().filter(|failure| failure.stage == stage).map(|f| f.count).sum::<u64>();
     // Many tickets are shown and never scanned.
     let abandoned = binomial(rng, 2 * attempts, 0.4);
@@ -175,7 +232,13 @@ fn segment(rng: &mut StdRng, group: &Group, attempts: u64, faults: &[Fault]) -> 
         scanned: attempts - lost(Stage::Open) - lost(Stage::Scan),
         approved: linked + lost(Stage::Link),
         linked,
-        history_complete: linked,
+        history_begun: linked,
+        history_complete: linked - stalled,
+        scans_due: attempts - lost(Stage::Open) - lost(Stage::Scan),
+        unfinished: Vec::from_iter((unfinished > 0).then(|| ReasonCount::new(UNFINISHED.0, UNFINISHED.1, unfinished))),
+        home_region: group.home.into(),
+        approver_platform: group.phone.0.into(),
+        approver_app_version: group.phone.1.into(),
         failures,
         ..Segment::default()
     }

@@ -18,7 +18,7 @@ use kindred_wire::pb::session::v1::Tombstone;
 use kindred_wire::{pasted, token};
 use serde_json::json;
 
-use super::{account_list, account_migration, timeline};
+use super::{account_list, account_migration, pairings, timeline};
 use crate::session::manage::{Companions, IncidentConfirmation, open_new_primary, print_deletion, print_replacement};
 use crate::session::wait::Wait;
 use crate::session::why::{self, SessionSelector};
@@ -52,6 +52,8 @@ enum Command {
     /// Lists the latest 1,024 links and sign-outs, and the latest 64 other changes (locks, limits, pins, key rotations,
     /// idle warnings and imports), each with its cause.
     Timeline,
+    /// Show the account's recent attempts to link, with their last refusal, and its history handoffs.
+    Pairings,
     /// Explain why a session ended: who ended it, when, with which command, and what the user can do.
     Why(SessionSelector),
     /// Lock the account: refuse links and other changes, without ending any session.
@@ -185,6 +187,7 @@ pub(super) async fn run(client: &Client, args: Args, output: Output) -> anyhow::
             show(&account, &found, output)
         }
         Command::Timeline => timeline::run(client, &account, output).await,
+        Command::Pairings => pairings::run(client, &account, output).await,
         Command::Why(selector) => {
             let no_session = || Exit::usage("no session specified; pass a session id, --token or --device-key");
             why::explain(client, &account, "", selector.to_proto()?.ok_or_else(no_session)?, output).await

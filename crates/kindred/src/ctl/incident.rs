@@ -8,6 +8,7 @@ use kindred_core::linking::limits::{INCIDENT_TICKETS_PER_SECOND_DEFAULT, INCIDEN
 use kindred_wire::pb::admin::v1 as pb;
 use serde_json::{Value, json};
 
+use super::incident_report;
 use super::rollout::new_request_id;
 use super::rollout::show::{STALE_WARNING, author, event_json};
 
@@ -41,6 +42,11 @@ pub(super) enum Command {
     },
     /// List the open and recent incidents: their state, and who opened and closed them.
     List,
+    /// Write a self-contained HTML page about an incident or any period of the last 8 days.
+    ///
+    /// It has the timeline, the affected groups, charts, rollouts, operator actions, and the sessions that ended, by
+    /// reason. It names no account.
+    Report(incident_report::Args),
 }
 
 pub(super) async fn run(client: &Client, command: Command, output: Output) -> anyhow::Result<()> {
@@ -64,6 +70,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
             let text = format!("Incident {id} for {} is closed.", scope(&incident));
             output.print(&json!({ "incident": incident_json(&incident) }), text)
         }
+        Command::Report(args) => incident_report::run(client, args, output).await,
         Command::List => list(&client.get_linking().await.rpc_context("list")?, output),
     }
 }

@@ -10,15 +10,18 @@ pub(crate) mod file;
 mod idle;
 pub(crate) mod import;
 mod incident;
+mod incident_report;
 mod init;
 mod keys;
 mod nodes;
 mod observe;
 mod pairing_health;
+mod pairings;
 mod rollout;
 mod scale;
 mod settings;
 mod shards;
+mod sign_outs;
 mod status;
 mod timeline;
 mod upgrade;
@@ -54,13 +57,14 @@ enum Command {
     /// Without a quorum, the command shows the last state that a node knows, and `stale` is true.
     ///
     /// JSON has `status`, `problems`, `notices`, `stale`, `nodes`, `shards`, `tolerance`, `balance`, `transfer`,
-    /// `differing_settings`, `upgrade` and `linking`. Each problem or notice has `kind`, `level`, `message`,
-    /// `next_step`, `nodes` and `shards`.
+    /// `differing_settings`, `upgrade`, `linking` and `anomalies`. Each problem or notice has `kind`, `level`,
+    /// `message`, `next_step`, `nodes` and `shards`.
     ///
     /// The kinds of level `unhealthy` are no_quorum, leader_lacks_keys, no_members and stale. Those of `degraded` are
     /// node_unreachable, node_catching_up, nodes_missing, voters_missing, membership_changing, node_leaving, forming,
     /// short_of_disk and settings_differ. A healthy cluster can have the notices node_drained, timings_differ,
-    /// upgrade_pending, rebalancing, resharding, incident_open and rollout_halted.
+    /// upgrade_pending, rebalancing, resharding, incident_open, rollout_halted and users_affected. The last reports an
+    /// anomaly of pairing health, and like every notice it leaves the exit code 0.
     ///
     /// In `balance`, `partial` means that some shard is not on every node, and `balanced` that nothing is moving or
     /// planned. `moves` has the shards being copied, and `planned` those that are next. `transfer` is the split or
@@ -76,13 +80,20 @@ enum Command {
     ///
     /// Pass several nodes in --address, so that the pages keep working while one is down.
     Console(console::Args),
-    /// Show the pairing funnel, worst groups first.
+    /// Show what is unusual, the rate of each outcome, and the pairing funnel with the worst groups first.
     ///
-    /// It groups by region, platform, app version and policy, and exits with 0 however unhealthy the service is. JSON
-    /// output is the snapshot that `ctl diagnose --snapshot` reads.
+    /// It groups by region, home region, the companion's app, the approver's app and policy, and exits with 0 however
+    /// unhealthy the service is. JSON output is the snapshot that `ctl diagnose --snapshot` reads.
     Health(pairing_health::health::Args),
     /// Find the most likely cause of a client's failure. It asks the cluster, or works offline from a saved snapshot.
     Diagnose(pairing_health::diagnose::Args),
+    /// List the sessions that ended in a period, and their accounts. The default is the last hour.
+    ///
+    /// It reads every account, so it needs a quorum in every shard. Sign-outs are known for 90 days, but
+    /// not those of a deleted account, which `ctl health` counts. In JSON,
+    /// `sign_outs` has the first 100,000 that were found, `omitted` counts the others, and `skipped` the accounts that
+    /// are too large or unreadable.
+    SignOuts(sign_outs::Args),
     /// Save, list, verify or restore encrypted backups of the whole cluster.
     #[command(subcommand)]
     Backup(backup::Command),
@@ -107,7 +118,7 @@ enum Command {
     /// Roll out a new linking policy in stages, or roll one back.
     #[command(subcommand)]
     Rollout(rollout::Command),
-    /// Open, close or list incidents.
+    /// Open, close or list incidents, or write the report on one.
     #[command(subcommand)]
     Incident(incident::Command),
     /// List, rotate or retire the regions' token and ticket keys.
@@ -157,6 +168,7 @@ async fn dispatch(args: Args) -> anyhow::Result<()> {
         Command::Account(account) => account::run(&client, account, args.output).await,
         Command::Console(console) => console::run(&args.nodes, &console, args.output).await,
         Command::Health(health) => pairing_health::health::run(&client, &health, args.output).await,
+        Command::SignOuts(sign_outs) => sign_outs::run(&client, &sign_outs, args.output).await,
         Command::Export(export) => export::run(&client, &export, args.output).await,
         Command::Import(import) => import::run(&client, &import, args.output).await,
         Command::Idle(idle) => idle::run(&client, &idle, args.output).await,

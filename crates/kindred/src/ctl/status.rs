@@ -7,6 +7,7 @@ use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_cli::records::escaped;
 use kindred_cli::topology::status::{Level, Report};
 use kindred_core::limits::NODES_MAX;
+use kindred_health::limits::SHORT_INTERVAL_SECONDS;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::observe::{Observation, Observer};
@@ -66,8 +67,11 @@ pub(super) async fn run(nodes: &ClusterArgs, args: &Args, output: Output) -> any
 
 async fn read(observer: &Observer, args: &Args) -> anyhow::Result<Report> {
     let Observation { status, client } = observer.observe().await?;
-    let linking = timeout(LINKING_TIMEOUT, client.get_linking()).await.ok().and_then(Result::ok);
-    Ok(Report::new(&status, linking.as_ref(), args.nodes))
+    let health = timeout(LINKING_TIMEOUT, client.health(SHORT_INTERVAL_SECONDS));
+    let (linking, health) = tokio::join!(timeout(LINKING_TIMEOUT, client.get_linking()), health);
+    let anomalies = health.ok().and_then(Result::ok).into_iter().flat_map(|snapshot| snapshot.anomalies);
+    let report = Report::new(&status, linking.ok().and_then(Result::ok).as_ref(), args.nodes);
+    Ok(report.with_anomalies(anomalies.map(Into::into).collect()))
 }
 
 /// Whether the same call may succeed later.

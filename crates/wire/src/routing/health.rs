@@ -6,7 +6,8 @@ use std::sync::{Arc, OnceLock};
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::events::Event;
 
-use crate::pb::status::v1::Snapshot;
+use crate::app::App;
+use crate::pb::status::v1::{Baseline, Segment, Snapshot, TicketRefusal};
 
 /// Maximum size of a [`HealthRequest`] or [`HealthReply`].
 pub const HEALTH_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -36,6 +37,24 @@ pub struct HealthRequest {
     /// Retryable errors at the end of their grace period. Asks which of these attempts have moved on.
     #[prost(message, repeated, tag = "4")]
     pub held: Vec<Ending>,
+    /// For the receiver to keep while it counts the events of these calls.
+    #[prost(message, repeated, tag = "5")]
+    pub callers: Vec<CallerNote>,
+    /// Asks for the baseline of the receiver's own counts.
+    #[prost(bool, tag = "6")]
+    pub wants_baseline: bool,
+    /// Records of the sender's health history, for the receiver to keep copies of.
+    #[prost(bytes = "vec", repeated, tag = "7")]
+    pub records: Vec<Vec<u8>>,
+    /// Asks for the history that the receiver has of this period, including its copies.
+    #[prost(message, optional, tag = "8")]
+    pub period: Option<Period>,
+    /// Asks what the receiver remembers of this ticket; empty for none.
+    #[prost(bytes = "vec", tag = "9")]
+    pub ticket: Vec<u8>,
+    /// Asks the same of this account's latest tickets; empty for none.
+    #[prost(bytes = "vec", tag = "10")]
+    pub account: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, prost::Message)]
@@ -48,6 +67,58 @@ pub struct HealthReply {
     /// The attempts among `held` whose failed step, or a later one, the receiver has recently committed.
     #[prost(fixed64, repeated, tag = "3")]
     pub overcome: Vec<u64>,
+    #[prost(message, optional, tag = "4")]
+    pub baseline: Option<Baseline>,
+    /// One for each node whose records the receiver has. Its `nodes_reporting` names that node.
+    #[prost(message, repeated, tag = "5")]
+    pub history: Vec<Snapshot>,
+    #[prost(message, repeated, tag = "6")]
+    pub tickets: Vec<TicketNote>,
+}
+
+/// In ms since the Unix epoch. The end is excluded.
+#[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
+pub struct Period {
+    #[prost(uint64, tag = "1")]
+    pub from_ms: u64,
+    #[prost(uint64, tag = "2")]
+    pub to_ms: u64,
+}
+
+/// What only the node that served a scan or an unlink knows about its caller.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct CallerNote {
+    /// The id of the scanned ticket, or of the unlink's request.
+    #[prost(bytes = "vec", tag = "1")]
+    pub subject: Vec<u8>,
+    #[prost(message, optional, tag = "2")]
+    pub app: Option<App>,
+    /// A hash of the caller's address prefix.
+    #[prost(fixed32, optional, tag = "3")]
+    pub address: Option<u32>,
+}
+
+/// What a node remembers of a ticket beyond its record. Every field but the first may be empty.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct TicketNote {
+    #[prost(bytes = "vec", tag = "1")]
+    pub ticket: Vec<u8>,
+    /// The account that scanned it, or tried to.
+    #[prost(bytes = "vec", tag = "2")]
+    pub account: Vec<u8>,
+    /// The session that scanned it.
+    #[prost(bytes = "vec", tag = "3")]
+    pub approver: Vec<u8>,
+    #[prost(message, optional, tag = "4")]
+    pub app: Option<App>,
+    #[prost(message, optional, tag = "5")]
+    pub refusal: Option<TicketRefusal>,
+    /// The chunks sent plus those acknowledged when its handoff was found to make no progress.
+    #[prost(uint64, optional, tag = "6")]
+    pub stuck_at: Option<u64>,
+    /// Time of the latest change, in ms since the Unix epoch.
+    #[prost(uint64, tag = "7")]
+    pub wall_ms: u64,
 }
 
 /// The candidate or the control of one stage of a rollout.
@@ -67,6 +138,13 @@ pub struct ArmTotals {
     pub linked: u64,
     #[prost(btree_map = "string, uint64", tag = "2")]
     pub failures: BTreeMap<String, u64>,
+    /// All outcomes. Release 0.2.0 sends only the two fields above.
+    #[prost(message, optional, tag = "3")]
+    pub counts: Option<Segment>,
+    #[prost(btree_map = "fixed32, uint64", tag = "4")]
+    pub link_sources: BTreeMap<u32, u64>,
+    #[prost(btree_map = "string, message", tag = "5")]
+    pub platforms: BTreeMap<String, Segment>,
 }
 
 /// What decides a pairing's segment.
@@ -83,6 +161,14 @@ pub struct Origin {
     pub policy_version: u64,
     #[prost(message, optional, tag = "5")]
     pub arm: Option<Arm>,
+    /// The index of the account's home region.
+    #[prost(uint32, optional, tag = "6")]
+    pub home: Option<u32>,
+    #[prost(message, optional, tag = "7")]
+    pub approver: Option<App>,
+    /// Hashes of the account and the address prefix behind the attempt. They are not part of the segment.
+    #[prost(fixed32, repeated, tag = "8")]
+    pub sources: Vec<u32>,
 }
 
 /// An attempt that failed or was declined.

@@ -102,6 +102,45 @@ groups:
         annotations:
           summary: More than a quarter of the attempts to link a device fail.
           runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredpairingsfailing
+      - alert: KindredLinksUnusual
+        expr: |-
+          max by (cluster, namespace, job) (
+            kindred_frontend_anomalies{outcome=~"link_failed|scan_unfinished|denied"}
+          ) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Unusually many links fail, are denied or are never approved in a group of users.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredlinksunusual
+      - alert: KindredHistoryStuck
+        expr: |-
+          max by (cluster, namespace, job) (
+            kindred_frontend_anomalies{outcome=~"handoff_not_begun|handoff_stalled|handoff_failed|handoff_skipped"}
+          ) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: Unusually many new devices do not get their history.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredhistorystuck
+      - alert: KindredSignOutWave
+        expr: |-
+          max by (cluster, namespace, job) (
+            kindred_frontend_anomalies{outcome="signed_out"}
+          ) > 0
+        labels: {severity: critical}
+        annotations:
+          summary: Unusually many sessions are ending.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredsignoutwave
+      - alert: KindredRenewalsStopped
+        expr: |-
+          max by (cluster, namespace, job) (
+            kindred_frontend_anomalies{outcome=~"renewal_refused|renewal_stopped"}
+          ) > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: Unusually many sessions are refused a token, or have stopped asking for one.
+          runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredrenewalsstopped
       - alert: KindredSlowCommits
         expr: histogram_quantile(0.99, rate(kindred_replica_proposal_seconds_bucket[5m])) > 1
         for: 10m

@@ -55,7 +55,7 @@ pub async fn run(clients: &Clients, mut rng: StdRng) {
 
 impl Inspection<'_> {
     async fn make_call(&self, views: &mut Vec<(AccountId, ClientView)>, rng: &mut StdRng) -> Result<(), Error> {
-        match (rng.random_range(0..24), views.choose(rng).cloned()) {
+        match (rng.random_range(0..26), views.choose(rng).cloned()) {
             (0..4, Some((id, view))) => self.reconcile(&id, view).await?,
             (0..6, _) => views.push((self.account.account.clone(), self.get_account().await?)),
             (6..8, _) => views.push((self.account.account.clone(), self.list_sessions().await?)),
@@ -68,6 +68,8 @@ impl Inspection<'_> {
             (20, _) => _ = self.client.health_summary().await?,
             (21, _) => _ = self.client.cluster_status().await?,
             (22, _) => _ = self.client.get_linking().await?,
+            (23, _) => _ = self.client.health_history(600, 0).await?,
+            (24, _) => _ = self.client.pairings(&self.account.account).await?,
             // The value is the nodes' own, so that only the command itself has an effect.
             _ => self.client.set_cluster_setting(settings::ISSUER, "").await?,
         }

@@ -50,6 +50,7 @@ fn the_documented_example_gives_the_documented_output() {
         ],
         "incidents": [],
         "is_partial": false,
+        "device": "companion",
     });
     assert_eq!(json_output(&diagnose_offline(&snapshot, &report, "json")), expected);
 
@@ -89,7 +90,13 @@ async fn a_saved_snapshot_gives_the_same_diagnosis_as_the_cluster() {
         let requester = Requester { device, location: "test".into() };
         client.open(&users.new_device(), &requester, users.request_id()).await.unwrap();
 
-        let snapshot = ctl(&cluster, &["health", "--window", "10m"]).await.unwrap().unwrap();
+        // A step may wait a moment for its approver's app.
+        let snapshot = wait_for("all links to be counted", async || {
+            let snapshot = ctl(&cluster, &["health", "--window", "10m"]).await.unwrap()?;
+            let linked = snapshot["segments"].as_array().unwrap().iter().filter_map(|it| it["linked"].as_u64());
+            if linked.sum::<u64>() == 30 { Ok(snapshot) } else { Err(snapshot.to_string()) }
+        })
+        .await;
         let total = |key: &str| -> u64 {
             snapshot["segments"].as_array().unwrap().iter().map(|segment| segment[key].as_u64().unwrap()).sum()
         };

@@ -82,6 +82,8 @@ async fn counts_are_merged_and_survive_lost_nodes() {
         assert_eq!(metric_sum(&cluster, "kindred_frontend_sign_outs_total", "").await, 1);
         assert_eq!(all.health(0).await.unwrap_err().reason(), Some(Reason::CallerNotAllowed));
 
+        // History is copied and stored every five seconds.
+        tokio::time::sleep(std::time::Duration::from_secs(15)).await;
         cluster.nodes[2].kill();
         let partial = wait_health(&operator, "new leaders", |found| found.unavailable_regions.is_empty()).await;
         assert_eq!(partial.nodes_missing, [cluster.nodes[2].name.clone()]);
@@ -94,11 +96,18 @@ async fn counts_are_merged_and_survive_lost_nodes() {
         let ticket = operator.ticket_status(&abandoned.qr.ticket().unwrap()).await.unwrap();
         assert_eq!((ticket.state.as_str(), ticket.is_stale), ("OPEN", true));
 
-        // A restarted node replays its log, and must not count those entries again.
+        // The survivor has copies of the others' history.
+        let history = operator.health_history(3_600, 0).await.unwrap();
+        assert_eq!(
+            (sum(&history, |segment| segment.linked), failures(&history), history.nodes_missing.len()),
+            (3, 1, 0)
+        );
+
+        // A restarted node reads its history and replays its log, and must not count those entries again.
         [0, 2].into_iter().for_each(|node| cluster.nodes[node].spawn().unwrap());
         cluster.wait_serving().await.unwrap();
         let restarted = wait_health(&operator, "all nodes", |found| found.nodes_missing.is_empty()).await;
-        assert_eq!((sum(&restarted, |segment| segment.linked), restarted.sign_outs.len()), (1, 0));
+        assert_eq!((sum(&restarted, |segment| segment.linked), &restarted.sign_outs), (3, &snapshot.sign_outs));
     })
     .await;
 }

@@ -38,12 +38,24 @@ async fn demo_passes_and_its_history_is_clean() {
 }
 
 #[tokio::test]
-async fn story_names_the_bad_rollout_and_loses_no_session() {
+async fn story_names_every_fault_and_loses_no_session() {
     let dir = temp_dir();
     let (_, story) = super::run(&["demo", "--story"], dir.path(), 4 * TIMEOUT).await;
     let count = |pointer: &str| story.pointer(pointer).and_then(Value::as_u64).expect(pointer);
     let steps: Vec<_> = story["steps"].as_array().unwrap().iter().map(|step| step["name"].as_str().unwrap()).collect();
-    assert_eq!(steps.join(" "), "start normal_traffic rollout failures diagnose rollback recovery sessions");
+    assert_eq!(steps[5..].join(" "), "normal_traffic rollout failures diagnose rollback recovery sessions");
+    let named = story["symptoms"].as_array().unwrap().iter().map(|it| {
+        let (anomaly, diagnosis) = (&it["anomaly"], &it["diagnosis"]);
+        [&anomaly["outcome"], &anomaly["value"], &diagnosis["cause"]].map(|text| text.as_str().unwrap()).join(" ")
+    });
+    let expected = [
+        "signed_out 8.1.0 APP_VERSION",
+        "scan_unfinished 8.1.0 APP_VERSION",
+        "link_failed 8.1.0 APP_VERSION",
+        "handoff_stalled windows PLATFORM",
+    ];
+    assert_eq!(named.collect::<Vec<_>>(), expected, "{story}");
+    assert!(count("/sessions_unlinked") >= 10, "{story}");
     assert!(count("/candidate/attempts") >= 10 && count("/candidate/linked") == 0, "{story}");
     assert!(count("/control/linked") > 0 && count("/recovered/linked") >= 100, "{story}");
     assert_eq!(story["diagnosis"]["cause"], "ROLLOUT", "{story}");

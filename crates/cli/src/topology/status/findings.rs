@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 
 use kindred_core::cluster::settings::{CHANGEABLE, FIXED};
+use kindred_health::outcome::Outcome;
+use kindred_health::snapshot::Anomaly;
 use kindred_wire::pb::admin::v1::{NodeStanding, NodeState, ShardStanding};
 
 use super::Level::{Degraded, Healthy, Unhealthy};
@@ -246,6 +248,14 @@ fn linking_notices(linking: &Linking) -> Vec<Finding> {
         Finding::new("rollout_halted", Healthy, message, "Run `kindred ctl rollout status`, then resume or rollback.")
     });
     incident.into_iter().chain(halted).collect()
+}
+
+pub(super) fn anomaly(anomaly: &Anomaly) -> Finding {
+    let next_step = match anomaly.outcome {
+        Outcome::SignedOut => "`kindred ctl sign-outs` lists the accounts. See docs/how-to/incidents-and-rollouts.md.",
+        _ => "`kindred ctl health` shows the groups. See docs/how-to/incidents-and-rollouts.md.",
+    };
+    Finding::new("users_affected", Healthy, anomaly.to_string(), next_step)
 }
 
 fn upgrade(facts: &Facts<'_>) -> Option<Finding> {

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::cluster::membership::VOTER_LAG_MAX;
 use kindred_core::cluster::version::ClusterVersion;
+use kindred_health::snapshot::Anomaly;
 use kindred_wire::pb::admin::v1 as pb;
 use serde::Serialize;
 
@@ -69,6 +70,7 @@ pub struct Report {
     upgrade: Upgrade,
     /// `None` if the node that answered did not report policies and incidents.
     linking: Option<Linking>,
+    anomalies: Vec<Anomaly>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -175,7 +177,15 @@ impl Report {
                 finalized: status.cluster_version >= status.target_version,
             },
             linking,
+            anomalies: Vec::new(),
         }
+    }
+
+    /// Adds what users experience. It is a notice, because a rolling restart must not wait for a broken app to be
+    /// fixed.
+    pub fn with_anomalies(mut self, anomalies: Vec<Anomaly>) -> Self {
+        self.notices.splice(..0, anomalies.iter().map(findings::anomaly));
+        Self { anomalies, ..self }
     }
 }
 

@@ -17,7 +17,12 @@ const GONE: &str = "gone";
 
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let mut text = format!("The cluster is {}.\n", self.status);
+        let users = match self.status {
+            _ if self.anomalies.is_empty() => "",
+            Level::Healthy => ", but users are affected",
+            _ => ", and users are affected",
+        };
+        let mut text = format!("The cluster is {}{users}.\n", self.status);
         let findings: Vec<_> = self.problems.iter().chain(&self.notices).collect();
         if !findings.is_empty() {
             text.push('\n');

@@ -1,32 +1,51 @@
-//! Groups the segments of a snapshot, and ranks them worst first.
+//! The segments of a snapshot and their groups, worst first.
 
-use std::collections::BTreeMap;
+use kindred_health::merge::group_by;
+use kindred_health::outcome::Outcome;
+use kindred_health::snapshot::{Cohort, ReasonCount, Segment, Snapshot, Stage, failure_score};
 
-use kindred_health::merge::add_counts;
-use kindred_health::snapshot::{Cohort, ReasonCount, Segment, failure_score};
-
+use super::PATH;
+use crate::query::Query;
 use crate::view::Tone;
-use crate::view::blocks::Notice;
-use crate::view::text::{count, percent};
+use crate::view::charts::{FunnelStep, SmallFunnel};
+use crate::view::page::Section;
+use crate::view::table::{Cell, Table};
+use crate::view::text::{percent, share};
 
 const FAILING_SCORE: f64 = 0.05;
 const ELEVATED_SCORE: f64 = 0.015;
 
-pub(super) struct Dimension {
+pub(crate) struct Dimension {
     /// The query parameter that filters by it.
     pub(super) parameter: &'static str,
     pub(super) label: &'static str,
+    /// Empty for what happened before the value was known.
     pub(super) value: fn(&Segment) -> String,
+    /// Its names in an anomaly.
+    names: &'static [&'static str],
 }
 
-pub(super) static DIMENSIONS: [Dimension; 4] = [
-    Dimension { parameter: "region", label: "Region", value: |segment| segment.region.clone() },
-    Dimension { parameter: "platform", label: "Platform", value: |segment| segment.platform.clone() },
-    Dimension { parameter: "version", label: "App version", value: |segment| segment.app_version.clone() },
-    Dimension { parameter: "cohort", label: "Policy cohort", value: cohort },
+/// The first four identify a row of [`table`].
+pub(crate) static DIMENSIONS: [Dimension; 6] = [
+    Dimension { parameter: "region", label: "Region", value: |it| it.region.clone(), names: &["region"] },
+    Dimension { parameter: "platform", label: "Platform", value: |it| it.platform.clone(), names: &["platform"] },
+    Dimension {
+        parameter: "version",
+        label: "App version",
+        value: |it| it.app_version.clone(),
+        names: &["app_version"],
+    },
+    Dimension { parameter: "cohort", label: "Policy cohort", value: cohort, names: &["policy_version"] },
+    Dimension { parameter: "home", label: "Home region", value: |it| it.home_region.clone(), names: &["home_region"] },
+    Dimension {
+        parameter: "approver",
+        label: "Approving app",
+        value: |it| format!("{} {}", it.approver_platform, it.approver_app_version).trim().to_owned(),
+        names: &["approver_platform", "approver_app_version"],
+    },
 ];
 
-pub(super) fn cohort(segment: &Segment) -> String {
+fn cohort(segment: &Segment) -> String {
     let part = match segment.cohort {
         Cohort::None => "",
         Cohort::Candidate => " candidate",
@@ -35,32 +54,8 @@ pub(super) fn cohort(segment: &Segment) -> String {
     format!("v{}{part}", segment.policy_version)
 }
 
-/// Adds up the counts. The sum has no region, platform or version.
-pub(crate) fn total<'a>(segments: impl IntoIterator<Item = &'a Segment>) -> Segment {
-    let mut sum = Segment::default();
-    for segment in segments {
-        add_counts(&mut sum, segment);
-    }
-    sum
-}
-
-/// The totals for each value of a dimension, worst first.
-pub(super) fn group_by(segments: &[Segment], dimension: &Dimension) -> Vec<(String, Segment)> {
-    let mut groups = BTreeMap::<String, Vec<&Segment>>::new();
-    for segment in segments {
-        groups.entry((dimension.value)(segment)).or_default().push(segment);
-    }
-    let mut totals: Vec<_> = groups.into_iter().map(|(value, group)| (value, total(group))).collect();
-    totals.sort_by(|(_, a), (_, b)| worst_first(a, b));
-    totals
-}
-
 fn score(segment: &Segment) -> f64 {
     failure_score(segment.failed(), segment.attempts())
-}
-
-pub(super) fn worst_first(a: &Segment, b: &Segment) -> std::cmp::Ordering {
-    score(b).total_cmp(&score(a)).then(b.attempts().cmp(&a.attempts())).then(b.opened.cmp(&a.opened))
 }
 
 pub(crate) fn tone(segment: &Segment) -> Tone {
@@ -77,24 +72,80 @@ pub(super) fn top_failure(segment: &Segment) -> Option<&ReasonCount> {
     segment.failures.iter().max_by_key(|failure| failure.count)
 }
 
-/// Names the worst segment, if its failures are more than chance.
-pub(crate) fn worst_notice(segments: &[Segment]) -> Option<Notice> {
-    let worst = segments.iter().min_by(|a, b| worst_first(a, b)).filter(|worst| score(worst) >= ELEVATED_SCORE)?;
-    let (failed, attempts) = (worst.failed(), worst.attempts());
-    let title = format!("Worst segment: {} of {} failed", percent(failed, attempts), count(attempts, "attempt"));
-    let (Segment { platform, app_version, region, .. }, reason) = (worst, &top_failure(worst)?.reason);
-    let text = format!("{platform} {app_version} in {region} under policy {}, mostly with {reason}.", cohort(worst));
-    Some(Notice::new(tone(worst), &title, &text))
+pub(super) fn steps(segment: &Segment) -> [FunnelStep; 5] {
+    let step = |name: &'static str, passed: u64, stage: Stage| {
+        let failures = segment.failures.iter().filter(|failure| failure.stage == stage);
+        FunnelStep { name, passed, failed: failures.map(|failure| failure.count).fold(0, u64::saturating_add) }
+    };
+    [
+        step("Opened", segment.opened, Stage::Open),
+        step("Scanned", segment.scanned, Stage::Scan),
+        step("Approved", segment.approved, Stage::Approve),
+        step("Linked", segment.linked, Stage::Link),
+        step("History complete", segment.history_complete, Stage::History),
+    ]
+}
+
+fn failure_rate(segment: &Segment) -> Cell {
+    let (failed, attempts) = (segment.failed(), segment.attempts());
+    let tone = match tone(segment) {
+        Tone::Good => Tone::Neutral,
+        tone => tone,
+    };
+    Cell::name(percent(failed, attempts)).meter(tone, share(failed, attempts))
+}
+
+fn rate(outcome: Outcome, segment: &Segment) -> Cell {
+    Cell::text(percent(outcome.count(segment), outcome.total(segment)))
+}
+
+pub(super) fn table(ranked: &[Segment], query: &Query) -> Table {
+    let row = |segment: &Segment| {
+        let only =
+            DIMENSIONS[..4].iter().fold(query.clone(), |query, by| query.with(by.parameter, &(by.value)(segment)));
+        let name = Cell::name(format!("{} {}", segment.platform, segment.app_version)).link(only.href(PATH));
+        [
+            name.note(format!("{} · policy {}", segment.region, cohort(segment))),
+            Cell::funnel(SmallFunnel::new(&steps(segment))),
+            Cell::number(segment.linked),
+            Cell::number(segment.failed()),
+            failure_rate(segment),
+            rate(Outcome::ScanUnfinished, segment),
+            rate(Outcome::HandoffStalled, segment),
+            Cell::code(top_failure(segment).map_or("", |failure| failure.reason.as_str())),
+        ]
+    };
+    let labels = ["Segment", "Funnel", ">Linked", ">Failed", "Failure rate", ">Unfinished", ">Stalled", "Main reason"];
+    Table::new("Segments", labels, ranked.iter().map(row))
+}
+
+/// A section for each dimension, first those that an anomaly names. With a query, each value links to its filter.
+pub(crate) fn breakdowns(snapshot: &Snapshot, query: Option<&Query>) -> Vec<Section> {
+    let mut of_pairings = snapshot.anomalies.clone();
+    of_pairings.retain(|anomaly| Outcome::OF_PAIRINGS.contains(&anomaly.outcome));
+    let is_named = |by: &Dimension| of_pairings.iter().any(|anomaly| by.names.contains(&anomaly.dimension.as_str()));
+    let mut dimensions: Vec<_> = DIMENSIONS.iter().collect();
+    dimensions.sort_by_key(|by| !is_named(by));
+    let section = |by: &Dimension| {
+        let groups = group_by(snapshot.finest_segments(), |it| Some((by.value)(it)).filter(|value| !value.is_empty()));
+        let rows = groups.into_iter().map(|(value, sum)| {
+            let href = query.map(|query| query.with(by.parameter, &value).href(PATH)).unwrap_or_default();
+            let [unfinished, stalled] = [Outcome::ScanUnfinished, Outcome::HandoffStalled].map(|it| rate(it, &sum));
+            [Cell::name(value).link(href), Cell::number(sum.linked), failure_rate(&sum), unfinished, stalled]
+        });
+        let table = Table::new(by.label, [by.label, ">Linked", "Failure rate", ">Unfinished", ">Stalled"], rows);
+        let section = Section::new(&format!("By {}", by.label.to_lowercase())).half().with(table);
+        if is_named(by) { section.badge(Tone::Bad, "has a cause") } else { section }
+    };
+    dimensions.into_iter().map(section).collect()
 }
 
 #[cfg(test)]
 mod tests {
-    use kindred_health::snapshot::Stage;
-
     use super::*;
 
     fn segment(platform: &str, failed: u64, attempts: u64) -> Segment {
-        let failures = vec![ReasonCount { stage: Stage::Open, reason: "OVERLOADED".into(), count: failed }];
+        let failures = vec![ReasonCount::new(Stage::Open, "OVERLOADED", failed)];
         Segment { platform: platform.into(), linked: attempts - failed, failures, ..Segment::default() }
     }
 
@@ -109,7 +160,7 @@ mod tests {
             segment("faulty", 100, 1_000),
             segment("broken", 5, 5),
         ];
-        let ranked = group_by(&segments, &DIMENSIONS[1]);
+        let ranked = group_by(&segments, |segment| Some(segment.platform.clone()));
         let ranked: Vec<_> = ranked.iter().map(|(name, sum)| (name.as_str(), sum.failed(), tone(sum))).collect();
         let expected = [
             ("broken", 12, Tone::Bad),
@@ -120,7 +171,5 @@ mod tests {
             ("healthy", 0, Tone::Good),
         ];
         assert_eq!(ranked, expected);
-        assert!(worst_notice(&segments[..2]).is_none());
-        assert!(worst_notice(&segments).unwrap().to_string().contains("faulty"));
     }
 }

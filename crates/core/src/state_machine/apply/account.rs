@@ -15,7 +15,7 @@ use crate::model::{
 };
 use crate::mutant;
 use crate::state_machine::command::{Command, Invocation, Principal};
-use crate::state_machine::events::Event;
+use crate::state_machine::events;
 use crate::state_machine::invariants;
 use crate::state_machine::outcome::{Aggregate, Effect, Outcome};
 use crate::state_machine::state::{Key, ReadError, Record, Timer, record};
@@ -337,7 +337,7 @@ impl Tx<'_> {
             panic!("session-set invariant violated, stopping this replica: {violation}");
         }
         self.revoke(before, &change.ended);
-        self.events.extend(change.ended.iter().map(|tombstone| Event::SignedOut(tombstone.reason)));
+        self.events.extend(events::of_change(before, &change));
         (account, Some(change))
     }
 

@@ -1,4 +1,5 @@
-//! Logs one line for each call with which an operator changes or exports something (docs/design/security.md).
+//! Logs one line for each call with which an operator changes or exports something (docs/design/security.md), and
+//! keeps it in the health history without its account.
 //!
 //! The method table says which methods are logged, and `services` wraps the gRPC services accordingly. `actions` says
 //! what is logged about each request. A logged method does not compile without its entry there.
@@ -9,13 +10,18 @@
 mod actions;
 mod services;
 
+use std::sync::Arc;
+
 use futures::stream::BoxStream;
 use futures::{Stream, StreamExt as _};
+use kindred_health::recorder::label;
+use kindred_health::snapshot::OperatorAction;
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::reason::Reason;
 use tonic::{Request, Response, Status};
 
 use self::actions::{Action, Page, Subject};
+use crate::status::monitor::Monitor;
 
 const TEXT_CHARS_MAX: usize = 256;
 const OK: &str = "OK";
@@ -24,10 +30,11 @@ type ExportStream<P> = BoxStream<'static, Result<P, Status>>;
 
 /// A gRPC service whose operator actions are logged. Its other methods cost nothing extra.
 #[derive(Clone)]
-pub(crate) struct Logged<S>(pub(crate) S);
+pub(crate) struct Logged<S>(pub(crate) S, pub(crate) Arc<Monitor>);
 
 /// A call in progress. It is logged when dropped, so that a call which is cancelled or times out is logged too.
 struct Entry {
+    monitor: Arc<Monitor>,
     caller: Caller,
     method: &'static str,
     subject: Subject,
@@ -38,10 +45,11 @@ struct Entry {
 
 impl Entry {
     /// Returns `None` unless the request is an operator's action.
-    fn begin<A: Action>(method: &'static str, request: &Request<A>) -> Option<Self> {
+    fn begin<A: Action>(monitor: &Arc<Monitor>, method: &'static str, request: &Request<A>) -> Option<Self> {
         let caller = request.extensions().get::<Caller>().filter(|caller| caller.role == Role::Operator)?;
         Some(Self {
             subject: request.get_ref().subject()?,
+            monitor: monitor.clone(),
             caller: caller.clone(),
             method,
             outcome: Reason::OutcomeUnknown.name(),
@@ -72,6 +80,16 @@ impl Drop for Entry {
             counts = self.counts.as_deref(),
             "operator action"
         );
+        let shard = shard.map(|shard| format!("shard {shard}"));
+        let detail: Vec<_> = [node, &shard, region, change].into_iter().flatten().map(|text| label(text)).collect();
+        self.monitor.record_action(OperatorAction {
+            operator: self.caller.name.to_string(),
+            method: self.method.to_owned(),
+            detail: detail.join(", "),
+            outcome: self.outcome.to_owned(),
+            count: 1,
+            wall_ms: 0,
+        });
     }
 }
 

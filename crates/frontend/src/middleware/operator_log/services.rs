@@ -1,6 +1,8 @@
 //! Implements every gRPC service for [`Logged`]. A method's row in the method table selects, at compile time, whether
 //! the call is logged or passed on unchanged.
 
+use std::sync::Arc;
+
 use futures::Stream;
 use futures::stream::BoxStream;
 use kindred_wire::methods::row_of;
@@ -9,37 +11,48 @@ use tonic::{Request, Response, Status};
 
 use super::actions::{Action, Page};
 use super::{Entry, ExportStream, Logged, log_call, log_export};
+use crate::status::monitor::Monitor;
 
+/// Where a call is recorded, and the name of its method.
+type Site<'a> = (&'a Arc<Monitor>, &'static str);
 type Call<'a, R> = BoxFuture<'a, Result<Response<R>, Status>>;
 
 /// Runs the handler of a method that is logged, or of one that is not.
 pub(crate) struct Log<const IS_LOGGED: bool>;
 
 impl Log<false> {
-    fn unary<'a, Q, R>(_: &str, request: Request<Q>, handler: impl FnOnce(Request<Q>) -> Call<'a, R>) -> Call<'a, R> {
+    fn unary<'a, Q, R>(
+        _: Site<'_>,
+        request: Request<Q>,
+        handler: impl FnOnce(Request<Q>) -> Call<'a, R>,
+    ) -> Call<'a, R> {
         handler(request)
     }
 
-    fn stream<'a, Q, S>(_: &str, request: Request<Q>, handler: impl FnOnce(Request<Q>) -> Call<'a, S>) -> Call<'a, S> {
+    fn stream<'a, Q, S>(
+        _: Site<'_>,
+        request: Request<Q>,
+        handler: impl FnOnce(Request<Q>) -> Call<'a, S>,
+    ) -> Call<'a, S> {
         handler(request)
     }
 }
 
 impl Log<true> {
     fn unary<'a, A: Action + 'static>(
-        method: &'static str,
+        (monitor, method): Site<'_>,
         request: Request<A>,
         handler: impl FnOnce(Request<A>) -> Call<'a, A::Reply>,
     ) -> Call<'a, A::Reply> {
-        Box::pin(log_call::<A>(Entry::begin(method, &request), handler(request)))
+        Box::pin(log_call::<A>(Entry::begin(monitor, method, &request), handler(request)))
     }
 
     fn stream<'a, A: Action, P: Page, S: Stream<Item = Result<P, Status>> + Send + 'static>(
-        method: &'static str,
+        (monitor, method): Site<'_>,
         request: Request<A>,
         handler: impl FnOnce(Request<A>) -> Call<'a, S>,
     ) -> Call<'a, ExportStream<P>> {
-        Box::pin(log_export(Entry::begin(method, &request), handler(request)))
+        Box::pin(log_export(Entry::begin(monitor, method, &request), handler(request)))
     }
 }
 
@@ -77,7 +90,7 @@ macro_rules! delegate {
             Self: 'async_trait,
         {
             let method = const { row_of($path).name() };
-            Log::<{ row_of($path).is_logged }>::$shape(method, request, |request| self.0.$function(request))
+            Log::<{ row_of($path).is_logged }>::$shape((&self.1, method), request, |request| self.0.$function(request))
         }
     };
 }

@@ -1,9 +1,10 @@
-//! Requests to kindred.status.v1.Status.
+//! Requests to the services of kindred.status.v1.
 
 use kindred_wire::convert::raw;
 use kindred_wire::pb::status::v1 as pb;
 use prost::Message;
 
+use super::account::target_account;
 use super::fixture::{Fixture, with_region};
 use super::table::Case;
 
@@ -12,6 +13,11 @@ pub fn request(fixture: &Fixture, name: &str, case: Case) -> Vec<u8> {
         "GetHealth" => {
             pb::GetHealthRequest { window_seconds: if case == Case::Oversized { 3_601 } else { 60 } }.encode_to_vec()
         }
+        "GetHistory" => {
+            let window_seconds = if case == Case::Oversized { 8 * 86_400 + 1 } else { 60 };
+            pb::GetHistoryRequest { window_seconds, until_ms: 0 }.encode_to_vec()
+        }
+        "GetPairings" => pb::GetPairingsRequest { account: target_account(fixture, case) }.encode_to_vec(),
         "GetSummary" => pb::GetSummaryRequest {}.encode_to_vec(),
         "Diagnose" => pb::DiagnoseRequest {
             stage: if case == Case::UnknownEnum { 99 } else { pb::Stage::Scan.into() },

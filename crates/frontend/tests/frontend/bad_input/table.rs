@@ -152,6 +152,12 @@ const NAMES_ACCOUNT: Expectations = &[
     (C::Oversized, Field("account")),
     (C::ForeignAccount, refused(Reason::AccountNotFound)),
 ];
+const WINDOW: Expectations = &[
+    (C::Empty, Accepted("the window has a default")),
+    (C::Oversized, Field("window_seconds")),
+    (C::WrongLength, NotApplicable("it has no bytes fields")),
+    (C::Deadline, NotApplicable("it queries no shard")),
+];
 const FIELDLESS: Expectations =
     &[(C::Empty, Accepted("its message has no fields")), (C::Oversized, NO_FIELDS), (C::WrongLength, NO_FIELDS)];
 
@@ -730,6 +736,12 @@ pub const TABLE: &[Row] = &[
             (C::ForeignAccount, refused(Reason::SessionUnknown)),
         ],
     },
+    Row { method: "kindred.status.v1.Inspection/GetHistory", shared: &[OPERATOR, CLUSTER_WIDE, WINDOW], own: &[] },
+    Row {
+        method: "kindred.status.v1.Inspection/GetPairings",
+        shared: &[OPERATOR, NAMES_ACCOUNT],
+        own: &[(C::WrongLength, ACCOUNT_IDS), (C::WrongRegion, NO_REGION), (C::UnknownRegion, NO_REGION)],
+    },
     Row {
         method: "kindred.status.v1.Status/Diagnose",
         shared: &[GATEWAY, ANY_REGION],
@@ -742,16 +754,7 @@ pub const TABLE: &[Row] = &[
             (C::UnknownEnum, Field("stage")),
         ],
     },
-    Row {
-        method: "kindred.status.v1.Status/GetHealth",
-        shared: &[OPERATOR, CLUSTER_WIDE],
-        own: &[
-            (C::Empty, Accepted("the window has a default")),
-            (C::Oversized, Field("window_seconds")),
-            (C::WrongLength, NotApplicable("it has no bytes fields")),
-            (C::Deadline, NotApplicable("it queries no shard")),
-        ],
-    },
+    Row { method: "kindred.status.v1.Status/GetHealth", shared: &[OPERATOR, CLUSTER_WIDE, WINDOW], own: &[] },
     Row {
         method: "kindred.status.v1.Status/GetSummary",
         shared: &[GATEWAY, CLUSTER_WIDE, FIELDLESS],

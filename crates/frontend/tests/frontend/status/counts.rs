@@ -98,6 +98,7 @@ async fn abandoned_and_declined_tickets_are_not_failures() {
     let [segment] = &snapshot.segments[..] else { panic!("{snapshot:?}") };
     assert_eq!((funnel(segment), segment.attempts()), ([5, 2, 0, 0, 0], 0));
     assert_eq!(listed(&segment.declined), "Scan CODE_MISMATCH 1, Scan TICKET_CANCELLED 1, Approve TICKET_DENIED 1");
+    assert_eq!((listed(&segment.unfinished).as_str(), segment.scans_due), ("Approve TICKET_EXPIRED 1", 2));
 }
 
 #[tokio::test(start_paused = true)]
@@ -241,6 +242,41 @@ async fn every_end_of_a_handoff_is_counted_in_its_tickets_segment() {
     assert_eq!((segment.cohort, funnel(segment), segment.failed()), (Cohort::Candidate, [5, 5, 5, 5, 1], 0));
     assert_eq!(listed(&segment.failures), "History COMPANION_FAILED 1, History SOURCE_STALLED 1");
     assert_eq!(listed(&segment.declined), "History SESSION_ENDED 1, History SKIPPED 1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stall_counts_when_it_begins_even_if_both_sides_send_heartbeats() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let (client, ops) = (cluster.client(&["east"]), cluster.client(&[OPS]));
+    let manifest = Manifest { chunks: 100, ..Manifest::default() };
+    let timeouts = Timeouts { first_heartbeat_ms: 10_000, stall_ms: 10_000, total_ms: 3_600_000 };
+    let mut linked = Vec::new();
+    for _ in 0..4 {
+        linked.push(Companion::new(&cluster).await.link(&cluster, &mut phone).await.unwrap());
+    }
+    let [silent, stuck, moving, _forgotten] = &linked[..] else { unreachable!() };
+    for laptop in [silent, stuck, moving] {
+        client.begin_handoff(&phone, &laptop.session, &manifest, timeouts, cluster.request()).await.unwrap();
+    }
+    for round in 1..=15 {
+        for laptop in [silent, stuck, moving] {
+            client.handoff_heartbeat(&phone, &laptop.session, 1, 0, cluster.request()).await.unwrap();
+        }
+        client.handoff_heartbeat(stuck, &stuck.session, 1, 0, cluster.request()).await.unwrap();
+        client.ack_chunks(moving, 1, round, cluster.request()).await.unwrap();
+        pass(&cluster, 3_000).await;
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    let totals = totals(&cluster).await;
+    assert_eq!(listed(&totals.failures), "History COMPANION_STALLED 1, History NO_PROGRESS 1");
+    assert_eq!((listed(&totals.unfinished).as_str(), totals.history_begun), ("History NOT_BEGUN 1", 3));
+
+    let pairings = ops.pairings(&phone.account).await.unwrap();
+    for (laptop, phrase) in [(silent, "new device has been silent"), (stuck, "no chunk moves"), (moving, "loading")] {
+        let ticket = pairings.tickets.iter().find(|ticket| ticket.session == laptop.session.as_bytes()).unwrap();
+        assert!(ticket.explanation.contains(phrase), "{ticket:?}");
+        assert!(pairings.handoffs.contains(ticket.handoff.as_ref().unwrap()), "{pairings:?}");
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -43,6 +43,23 @@ async fn each_state_names_who_must_act() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn both_lookups_show_a_refused_approval_and_who_scanned_an_expired_ticket() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let (client, companion) = (cluster.no_retry("north"), Companion::new(&cluster).await);
+    let approve = companion.scan(&cluster, &mut phone).await.unwrap();
+    let mut approval = client.approval(&phone, &approve, cluster.request());
+    approval.proof.as_mut().unwrap().signature = vec![1; 64].into();
+    assert_eq!(refusal_reason(client.send_approval(approval).await), Reason::ProofInvalid);
+    for (state, ms) in [("SCANNED", 0), ("EXPIRED", QR_TICKET_TTL_MS + 1_000)] {
+        pass(&cluster, ms).await;
+        let reply = check(&cluster, &approve.ticket, state, "refused the last approval (PROOF_INVALID)").await;
+        assert!(!reply.explanation.contains("Waiting"), "{reply:?}");
+        assert_eq!((&reply.account[..], &reply.approver[..]), (phone.account.as_bytes(), phone.session.as_bytes()));
+        assert_eq!(cluster.client(&[OPS]).pairings(&phone.account).await.unwrap().tickets, [reply]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn without_a_leader_the_local_replica_answers_but_never_denies_a_ticket() {
     let cluster = Cluster::start().await;
     let ticket = Companion::new(&cluster).await.qr.ticket().unwrap();

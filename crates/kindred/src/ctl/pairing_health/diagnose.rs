@@ -16,8 +16,9 @@ pub struct Args {
     /// What the client saw, as JSON.
     ///
     /// For example: {"stage": "open", "error": "TIMEOUT", "region": "eu", "platform": "web", "app_version": "2.1.0",
-    /// "clock_offset_ms": 300}. It may also have "policy_version" and "scope" from the refusal. Every field is
-    /// optional.
+    /// "clock_offset_ms": 300}. The platform and version are the companion's. It may also have "home_region",
+    /// "approver_platform" and "approver_app_version", and "policy_version" and "scope" from the refusal. Every field
+    /// is optional.
     #[arg(long, value_name = "FILE")]
     report: PathBuf,
     /// A snapshot from `kindred ctl health --output json`. With it, no cluster, address or certificate is needed.
@@ -46,7 +47,10 @@ fn name(value: &impl Serialize) -> String {
 fn describe(diagnosis: &Diagnosis) -> String {
     let advice: Vec<_> = diagnosis.advice.iter().map(name).collect();
     let cause = format!("{} {}", name(&diagnosis.cause), escaped(&diagnosis.subject));
-    let mut text = fields(&[("cause", cause.trim_end().to_owned()), ("advice", advice.join(", "))]);
+    let mut verdict = vec![("cause", cause.trim_end().to_owned())];
+    verdict.extend((!diagnosis.device.is_empty()).then(|| ("device", escaped(&diagnosis.device))));
+    verdict.push(("advice", advice.join(", ")));
+    let mut text = fields(&verdict);
     let mut rows =
         table(&["dimension", "value", ">attempts", ">failed", ">other attempts", ">others failed", ">score"]);
     for evidence in &diagnosis.evidence {

@@ -1,5 +1,6 @@
 //! `kindred ctl rollout`: staged rollouts of the linking policy.
 
+mod forecast;
 mod plan_file;
 pub(super) mod show;
 
@@ -10,14 +11,20 @@ use kindred_cli::connect::{RpcContext as _, rpc_error};
 use kindred_cli::output::{self, Exit, Output, exit};
 use kindred_cli::records::{json_list, printable};
 use kindred_client::{Client, Error};
+use kindred_health::limits::WINDOW_SECONDS_MAX;
+use kindred_health::snapshot::Snapshot;
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{EXPECTED, FIELD, metadata};
 use serde_json::json;
 
+use self::forecast::Forecast;
+
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
-    /// Check a plan file and show what it would change. Nothing starts.
+    /// Check a plan file, and show what it would change and how many devices it would refuse. Nothing starts.
+    ///
+    /// The forecast applies min_app_versions and methods to the last hour's requests for a ticket.
     Plan(PlanArgs),
     /// Start the first stage of a plan. The cluster then advances it, or rolls it back if it harms linking.
     Start(PlanArgs),
@@ -68,19 +75,24 @@ async fn start(client: &Client, file: &Path, dry_run: bool, output: Output) -> a
     let plan = plan.map_err(|problem| Exit::usage(printable(&format!("{}: {problem}", file.display()))))?;
     let request = pb::StartRolloutRequest { request_id: new_request_id(), plan: Some(plan), dry_run };
     let active = client.get_linking().await.rpc_context(operation)?.active.unwrap_or_default();
+    let traffic = client.health(WINDOW_SECONDS_MAX).await.map(Snapshot::from);
     let reply = client.start_rollout(request).await;
     let reply = reply.map_err(|error| invalid_plan(file, &error).unwrap_or_else(|| rpc_error(operation, &error)))?;
     let rollout = reply.rollout.unwrap_or_default();
+    let policy = rollout.plan.as_ref().and_then(|plan| plan.policy.as_ref());
+    let forecast = traffic.ok().zip(policy).map(|(traffic, policy)| Forecast::new(policy, &traffic.segments));
     if output == Output::Json {
         let mut value = show::rollout_json(&rollout);
         if dry_run {
             (value["state"], value["events"]) = (json!("planned"), json!([]));
         }
-        return output::json(&json!({ "started": !dry_run, "active": show::policy_json(&active), "rollout": value }));
+        let active = show::policy_json(&active);
+        return output::json(&json!({ "started": !dry_run, "active": active, "rollout": value, "forecast": forecast }));
     }
     let version = show::version(&rollout);
-    println!("{}", show::policies(&active, rollout.plan.as_ref().and_then(|plan| plan.policy.as_ref())));
+    println!("{}", show::policies(&active, policy));
     println!("{}", show::stages(&rollout, false));
+    println!("{}", forecast.map_or_else(|| "Recent traffic could not be read.\n".to_owned(), |it| it.describe()));
     if dry_run {
         println!("The plan is valid. Nothing was started; run `kindred ctl rollout start` with the same file.");
     } else {

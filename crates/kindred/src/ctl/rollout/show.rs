@@ -3,6 +3,8 @@
 use kindred_cli::output::{self, fields, lines, table, thousands, timestamp};
 use kindred_cli::records::{json_list, printable};
 use kindred_core::linking::duration;
+use kindred_health::guardrail::REFUSED_SHARE_MAX;
+use kindred_health::outcome::Outcome;
 use kindred_wire::pb::admin::v1 as pb;
 use serde_json::{Value, json};
 
@@ -97,9 +99,10 @@ pub(super) fn stages(rollout: &pb::Rollout, marks_current: bool) -> String {
             thousands(stage.min_attempts),
         ]);
     }
-    let ignored = rollout.plan.as_ref().map(|plan| list_or(&plan.expected_reasons, "")).unwrap_or_default();
-    let ignored = if ignored.is_empty() { ignored } else { format!("The guardrail ignores {ignored}.\n") };
-    lines(&rows) + ignored.as_str()
+    let expected = rollout.plan.as_ref().map(|plan| list_or(&plan.expected_reasons, "")).filter(|it| !it.is_empty());
+    let limit =
+        format!("The guardrail allows {:.0}% of each platform's devices to be refused with", 100.0 * REFUSED_SHARE_MAX);
+    lines(&rows) + expected.map(|reasons| format!("{limit} {reasons}.\n")).unwrap_or_default().as_str()
 }
 
 fn measurements(progress: &pb::RolloutProgress) -> String {
@@ -110,9 +113,21 @@ fn measurements(progress: &pb::RolloutProgress) -> String {
     let mut rows = vec![
         ("new policy", arm(progress.candidate_failures, progress.candidate_attempts)),
         ("control", arm(progress.control_failures, progress.control_attempts)),
+    ];
+    if progress.expected_refusals > 0 {
+        let (devices, share) = (thousands(progress.expected_refusals), 100.0 * progress.refused_share);
+        rows.push(("expected refusals", format!("{devices} devices ({share:.1}% of those with the new policy)")));
+    }
+    for it in progress.outcomes.iter().filter(|it| it.candidate_count > 0 || it.control_count > 0) {
+        let [new, of_new, old, of_old] =
+            [it.candidate_count, it.candidate_total, it.control_count, it.control_total].map(thousands);
+        let title = Outcome::from_name(&it.outcome).map_or("other outcome", Outcome::title);
+        rows.push((title, format!("{new} of {of_new} with the new policy, {old} of {of_old} in the control")));
+    }
+    rows.extend([
         ("guardrail", format!("e-value {:.2}; rolls back at {:.0}", progress.e_value, progress.e_value_threshold)),
         ("bake time left", output::duration(progress.bake_left_ms)),
-    ];
+    ]);
     if !progress.waiting_for.is_empty() {
         rows.push(("waiting for", printable(&progress.waiting_for)));
     }
@@ -204,6 +219,13 @@ pub(super) fn progress_json(progress: &pb::RolloutProgress) -> Value {
     json!({
         "candidate": { "attempts": progress.candidate_attempts, "failures": progress.candidate_failures },
         "control": { "attempts": progress.control_attempts, "failures": progress.control_failures },
+        "expected_refusals": progress.expected_refusals,
+        "refused_share": progress.refused_share,
+        "outcomes": json_list(&progress.outcomes, |it| json!({
+            "outcome": it.outcome,
+            "candidate": { "count": it.candidate_count, "total": it.candidate_total },
+            "control": { "count": it.control_count, "total": it.control_total },
+        })),
         "e_value": progress.e_value,
         "e_value_threshold": progress.e_value_threshold,
         "bake_left_ms": progress.bake_left_ms,

@@ -1,12 +1,15 @@
-//! `kindred demo --story`: a bad rollout on a real cluster, from the first failure to the automatic rollback.
+//! `kindred demo --story`: an outage on a real cluster. Four faults in the apps are followed by a bad rollout.
 //!
-//! Users link devices throughout, while [`steps`] acts as the operator. Each step waits for a condition that it reads
-//! from the cluster, and fails if the condition is never met.
+//! [`users`] and then [`traffic`] link devices, while [`symptoms`] and [`steps`] act as the operator. Each step waits
+//! for a condition that it reads from the cluster, and fails if the condition is never met.
 
 mod outcome;
 mod steps;
+mod symptoms;
 mod traffic;
+mod users;
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use kindred_cli::cluster::Topology;
@@ -19,6 +22,7 @@ use kindred_wire::caller::Role;
 use self::outcome::{Figures, Outcome};
 use self::steps::{STEPS, Story};
 use self::traffic::Traffic;
+use self::users::Users;
 use super::narrator::Narrator;
 use crate::harness::{Run, RunArgs, supervise};
 
@@ -30,7 +34,7 @@ pub(super) async fn run(args: &RunArgs) -> anyhow::Result<()> {
     let run = Run::new(args, "kindred-story-")?;
     let mut narrator = Narrator::new(args.output, STEPS);
     narrator.welcome(&[
-        "A mistake in a new linking policy stops some users from linking their browsers. Nobody is watching.",
+        "Every server works, and still users are signed out, cannot link or get no history. Then a policy goes wrong.",
         "This demo replays that outage on a real local cluster. Every figure is measured as it happens.",
     ]);
     let mut figures = Figures::default();
@@ -49,7 +53,7 @@ pub(super) async fn run(args: &RunArgs) -> anyhow::Result<()> {
         return Err(run.fail(&reason));
     }
     if args.output == Output::Table {
-        println!("\nThe cluster found and reverted the bad policy by itself, and no session was lost.");
+        println!("\nThe cluster named every fault and reverted the bad policy by itself. No session was lost.");
     }
     Ok(())
 }
@@ -64,19 +68,30 @@ async fn run_steps(run: &Run<'_>, narrator: &mut Narrator, figures: &mut Figures
     narrator.end(&run.recorder);
     let net = connect::net(cluster.tls.as_deref(), Role::Operator.name())?;
     let operator = Client::connect(net, &cluster.gateways())?;
-    let traffic = Traffic::new(&harness);
-    let mut story = Story { harness: &harness, traffic: &traffic, operator, narrator, figures };
-    let outage = async {
-        let result = story.replay_outage().await;
-        harness.end();
-        result
-    };
-    let (result, ()) = tokio::join!(outage, traffic.run());
-    let result = match result {
-        Ok(()) => story.validate_sessions().await,
-        failed => failed,
-    };
+    let gateway = connect::net(cluster.tls.as_deref(), Role::Gateway.name())?;
+    let (traffic, users) =
+        (Traffic::new(&harness), Users::new(&harness, Client::connect(gateway, &cluster.gateways())?));
+    let mut story = Story { harness: &harness, traffic: &traffic, users: &users, operator, narrator, figures };
+    let result = replay(&mut story).await;
     cluster.kill_all();
     harness.recorder.finish()?;
     result
+}
+
+async fn replay(story: &mut Story<'_>) -> anyhow::Result<()> {
+    let (Story { harness, traffic, users, .. }, is_over) = (&*story, Cell::new(false));
+    let (harness, traffic, users) = (*harness, *traffic, *users);
+    let symptoms = async {
+        let result = story.replay_symptoms().await;
+        is_over.set(true);
+        result
+    };
+    tokio::join!(symptoms, users.run(&is_over)).0?;
+    let outage = async {
+        let result = story.replay_rollout().await;
+        harness.end();
+        result
+    };
+    tokio::join!(outage, traffic.run()).0?;
+    story.validate_sessions().await
 }

@@ -6,7 +6,7 @@ use std::path::Path;
 use kindred_check::{Report, Violation};
 use kindred_cli::output::fields;
 use kindred_health::diagnosis::Diagnosis;
-use kindred_health::snapshot::{Cohort, Segment};
+use kindred_health::snapshot::{Anomaly, Cohort, Segment};
 use serde::Serialize;
 
 use crate::demo::narrator::{Step, format_ms};
@@ -58,9 +58,24 @@ pub(super) struct Rollback {
     pub(super) note: String,
 }
 
+#[derive(Debug, Serialize)]
+pub(super) struct Symptom {
+    pub(super) name: &'static str,
+    /// The time from the start of the fault.
+    pub(super) noticed_after_ms: u64,
+    pub(super) anomaly: Anomaly,
+    /// The public status message.
+    pub(super) status: String,
+    pub(super) diagnosis: Diagnosis,
+    /// The time from the fix.
+    pub(super) ended_after_ms: u64,
+}
+
 /// What the steps measured. A figure is `None` or 0 if its step was not reached.
 #[derive(Debug, Default, Serialize)]
 pub(super) struct Figures {
+    pub(super) symptoms: Vec<Symptom>,
+    pub(super) sessions_unlinked: usize,
     pub(super) normal: Option<Success>,
     pub(super) policy_version: Option<u64>,
     pub(super) candidate: Option<Success>,
@@ -115,8 +130,14 @@ impl Outcome {
         let cause = figures.diagnosis.as_ref().map(|diagnosis| format!("ROLLOUT of policy {}", diagnosis.subject));
         let rollback = figures.rollback.as_ref().map(|rollback| format!("after {}", format_ms(rollback.after_ms)));
         let lost = figures.sessions_lost.map(|lost| format!("{lost} of {}", figures.sessions_validated));
-        let mut rows = vec![
-            ("  link success at first", shown(figures.normal)),
+        let titles: Vec<_> = figures.symptoms.iter().map(|it| format!("  {}", it.anomaly.outcome.title())).collect();
+        let symptoms = titles.iter().zip(&figures.symptoms).map(|(title, it)| {
+            let (noticed, ended) = (format_ms(it.noticed_after_ms), format_ms(it.ended_after_ms));
+            (title.as_str(), format!("{}: noticed after {noticed}, ended {ended} after the fix", it.anomaly.group()))
+        });
+        let mut rows: Vec<_> = symptoms.collect();
+        rows.extend([
+            ("  link success before the rollout", shown(figures.normal)),
             ("  with the bad policy", shown(figures.candidate)),
             ("  in its control", shown(figures.control)),
             ("  after the rollback", shown(figures.recovered)),
@@ -124,7 +145,7 @@ impl Outcome {
             ("  automatic rollback", shown(rollback)),
             ("  sessions lost", shown(lost)),
             ("  invariant violations", format!("{} in {} recorded operations", self.violations.len(), self.operations)),
-        ];
+        ]);
         rows.extend(self.history.clone().map(|path| ("  history", path)));
         let mut text = format!("\nResults:\n{}", fields(&rows));
         for violation in &self.violations {

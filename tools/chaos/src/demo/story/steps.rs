@@ -1,4 +1,4 @@
-//! The steps of the story, in order.
+//! The steps of the bad rollout, and the final count of the sessions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,22 +7,27 @@ use anyhow::{Context as _, bail, ensure};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kindred_check::Level;
 use kindred_client::{Client, request_id};
+use kindred_core::id::{AccountId, SessionId};
 use kindred_health::diagnosis::{Cause, Diagnosis};
 use kindred_health::guardrail::CANDIDATE_FAILURES_MIN;
 use kindred_health::snapshot::{Cohort, Segment, Snapshot};
 use kindred_recorder::driver::KnownSession;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::admin::v1::{LinkingPolicy, RolloutPlan, RolloutStage, RolloutState, StartRolloutRequest};
+use kindred_wire::pb::session::v1::EndReason;
 use kindred_wire::pb::session::v1::validate_reply::Verdict;
+use kindred_wire::pb::session::v1::why_signed_out_reply::Answer;
+use kindred_wire::pb::session::v1::why_signed_out_request::Which;
 use tokio::time::{Instant, sleep};
 
 use super::outcome::{Figures, Rollback, Success};
-use super::traffic::Traffic;
+use super::traffic::{APPS, Traffic};
+use super::users::Users;
 use crate::demo::narrator::{Narrator, format_ms};
 use crate::harness::{Harness, millis};
 
 /// The number of steps, including the start of the cluster.
-pub(super) const STEPS: usize = 8;
+pub(super) const STEPS: usize = 12;
 /// Far more than a step needs on an idle machine.
 const STEP_TIMEOUT: Duration = Duration::from_secs(240);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -39,13 +44,14 @@ const CONCURRENT_CALLS: usize = 6;
 pub(super) struct Story<'a> {
     pub(super) harness: &'a Harness,
     pub(super) traffic: &'a Traffic<'a>,
+    pub(super) users: &'a Users<'a>,
     pub(super) operator: Client,
     pub(super) narrator: &'a mut Narrator,
     pub(super) figures: &'a mut Figures,
 }
 
 impl Story<'_> {
-    pub(super) async fn replay_outage(&mut self) -> anyhow::Result<()> {
+    pub(super) async fn replay_rollout(&mut self) -> anyhow::Result<()> {
         self.normal_traffic().await?;
         let version = self.start_rollout().await?;
         self.watch_failures().await?;
@@ -94,19 +100,24 @@ impl Story<'_> {
         let policy = LinkingPolicy { min_app_versions: [("web".into(), "5.20".into())].into(), ..Default::default() };
         let everyone = RolloutStage { percent: 50, bake_ms: BAKE_MS, min_attempts: 100, ..Default::default() };
         let canary = RolloutStage { platforms: vec!["web".into()], percent: CANARY_PERCENT, ..everyone.clone() };
-        let plan = RolloutPlan { policy: Some(policy), stages: vec![canary, everyone], ..Default::default() };
-        let request_id = raw(request_id(&self.harness.env).as_bytes());
-        let request = StartRolloutRequest { request_id, plan: Some(plan), dry_run: false };
-        self.figures.sessions_before_rollout = self.harness.session_count();
-        // A new cluster accepts rollouts once it has recorded its version.
-        let start = async || anyhow::Ok(self.operator.start_rollout(request.clone()).await?);
-        let rollout = self.until("the rollout to start", start).await?.rollout;
-        let version = rollout.and_then(|rollout| rollout.plan?.policy).context("the rollout has no policy")?.version;
+        self.figures.sessions_before_rollout = self.harness.session_count() + self.users.sessions.borrow().len();
+        let version = self.roll_out(policy, vec![canary, everyone]).await?;
         self.narrator
             .say(&format!("policy {version} requires web 5.20; stage 1 of 2 gives it to {CANARY_PERCENT} % of web"));
         self.figures.policy_version = Some(version);
         self.narrator.end(&self.harness.recorder);
         Ok(version)
+    }
+
+    /// Starts a rollout, and returns its policy's version.
+    pub(super) async fn roll_out(&self, policy: LinkingPolicy, stages: Vec<RolloutStage>) -> anyhow::Result<u64> {
+        let plan = RolloutPlan { policy: Some(policy), stages, ..Default::default() };
+        let request_id = raw(request_id(&self.harness.env).as_bytes());
+        let request = StartRolloutRequest { request_id, plan: Some(plan), dry_run: false };
+        // A new cluster accepts rollouts once it has recorded its version.
+        let start = async || anyhow::Ok(self.operator.start_rollout(request.clone()).await?);
+        let rollout = self.until("the rollout to start", start).await?.rollout;
+        Ok(rollout.and_then(|rollout| rollout.plan?.policy).context("the rollout has no policy")?.version)
     }
 
     async fn watch_failures(&mut self) -> anyhow::Result<()> {
@@ -155,11 +166,8 @@ impl Story<'_> {
             })
             .await?;
         let (app, region) = (format!("{} {}", report.platform, report.app_version), &report.region);
-        self.narrator.say(&format!("report: {} from {app} in {region}", report.error));
-        self.narrator.say(&format!("cause:  ROLLOUT of policy {}", diagnosis.subject));
-        for sentence in diagnosis.message.split_inclusive(". ") {
-            self.narrator.say(&format!("        {}", sentence.trim_end()));
-        }
+        self.narrator.say(&format!("report:   {} from {app} in {region}", report.error));
+        self.say_sentences("cause:", &format!("ROLLOUT of policy {}. {}", diagnosis.subject, diagnosis.message));
         self.narrator.say("evidence, scored by what each group explains that the others do not:");
         for evidence in diagnosis.evidence.iter().filter(|evidence| evidence.dimension != "all") {
             let group = format!("{} {}", evidence.dimension.replace('_', " "), evidence.value);
@@ -229,17 +237,23 @@ impl Story<'_> {
         self.narrator.begin(
             "sessions",
             "validate every session",
-            &["A policy can only restrict new links. Neither it nor its rollback can end a session."],
+            &["Only the sessions that phones unlinked may have ended, and each of those needs its tombstone."],
         );
         let sessions = self.harness.sessions();
         let checks = stream::iter(sessions.iter().enumerate()).map(|(index, known)| self.is_valid(known, index));
-        let verdicts: Vec<bool> = checks.buffer_unordered(CONCURRENT_CALLS).try_collect().await?;
-        let lost = verdicts.into_iter().filter(|is_valid| !is_valid).count();
-        (self.figures.sessions_validated, self.figures.sessions_lost) = (sessions.len(), Some(lost));
+        let mut verdicts: Vec<bool> = checks.buffer_unordered(CONCURRENT_CALLS).try_collect().await?;
+        let (kept, unlinked) = (self.users.sessions.take(), self.users.unlinked.take());
+        for (account, session) in &kept {
+            verdicts.push(self.tombstone(account, session).await?.is_none());
+        }
+        for (phone, session) in &unlinked {
+            let reason = self.tombstone(&phone.account, session).await?;
+            verdicts.push(reason == Some(EndReason::UserUnlinkedFromPrimary));
+        }
+        let (validated, lost) = (verdicts.len(), verdicts.into_iter().filter(|is_valid| !is_valid).count());
+        (self.figures.sessions_validated, self.figures.sessions_lost) = (validated, Some(lost));
         self.figures.links_completed = self.traffic.linked.get();
-        let earlier = self.figures.sessions_before_rollout;
-        self.narrator
-            .say(&format!("{} sessions, {earlier} of them from before the rollout: {lost} lost", sessions.len()));
+        self.narrator.say(&format!("{validated} sessions: {} unlinked by their phones, {lost} lost", unlinked.len()));
         ensure!(lost == 0, "{lost} sessions were signed out");
         self.narrator.end(&self.harness.recorder);
         Ok(())
@@ -258,15 +272,36 @@ impl Story<'_> {
         .await
     }
 
-    /// The counts of all nodes.
-    async fn health(&self) -> anyhow::Result<Snapshot> {
-        let snapshot = Snapshot::from(self.operator.health(WINDOW_SECONDS).await?);
+    /// The reason for which a session has ended, if it has.
+    async fn tombstone(&self, account: &AccountId, session: &SessionId) -> anyhow::Result<Option<EndReason>> {
+        let which = || Which::Session(raw(session.as_bytes()));
+        let why = async || anyhow::Ok(self.operator.why(account, which(), "").await?);
+        match self.until("a verdict on each session", why).await?.answer {
+            Some(Answer::Ended(tombstone)) => Ok(Some(tombstone.reason())),
+            _ => Ok(None),
+        }
+    }
+
+    pub(super) fn say_sentences(&self, mut label: &str, text: &str) {
+        for sentence in text.split_inclusive(". ") {
+            self.narrator.say(&format!("{:9} {}", std::mem::take(&mut label), sentence.trim_end()));
+        }
+    }
+
+    /// The anomalies, and all nodes' counts of the rollout's users.
+    pub(super) async fn health(&self) -> anyhow::Result<Snapshot> {
+        let mut snapshot = Snapshot::from(self.operator.health(WINDOW_SECONDS).await?);
+        snapshot.segments.retain(|it| APPS.contains(&(it.platform.as_str(), it.app_version.as_str())));
         ensure!(snapshot.nodes_missing.is_empty(), "no counts from {}", snapshot.nodes_missing.join(", "));
         Ok(snapshot)
     }
 
     /// Repeats `check` until it succeeds. Its error says how far the condition is from being met.
-    async fn until<T>(&self, what: &str, mut check: impl AsyncFnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+    pub(super) async fn until<T>(
+        &self,
+        what: &str,
+        mut check: impl AsyncFnMut() -> anyhow::Result<T>,
+    ) -> anyhow::Result<T> {
         let deadline = Instant::now() + STEP_TIMEOUT;
         self.narrator.wait(what);
         loop {

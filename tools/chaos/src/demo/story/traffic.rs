@@ -1,4 +1,4 @@
-//! The story's users, who link devices at a steady pace, and the gateway that validates their sessions.
+//! The users of the rollout, who link devices at a steady pace, and the gateway that validates their sessions.
 
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
@@ -17,7 +17,7 @@ use tokio::time::{MissedTickBehavior, interval, sleep};
 use crate::harness::Harness;
 
 /// The platform and version of consecutive companions.
-const APPS: [(&str, &str); 7] = [
+pub(super) const APPS: [(&str, &str); 7] = [
     ("web", "5.2.0"),
     ("android", "3.8.1"),
     ("web", "5.3.1"),

@@ -6,6 +6,8 @@
 
 import type { GenEnum, GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { enumDesc, fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
+import type { HandoffStatus } from "../../handoff/v1/handoff_pb.js";
+import { file_kindred_handoff_v1_handoff } from "../../handoff/v1/handoff_pb.js";
 import type { Device } from "../../session/v1/model_pb.js";
 import { file_kindred_session_v1_model } from "../../session/v1/model_pb.js";
 import type { Message } from "@bufbuild/protobuf";
@@ -14,7 +16,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/status/v1/status.proto.
  */
 export const file_kindred_status_v1_status: GenFile = /*@__PURE__*/
-  fileDesc("Ch5raW5kcmVkL3N0YXR1cy92MS9zdGF0dXMucHJvdG8SEWtpbmRyZWQuc3RhdHVzLnYxIioKEEdldEhlYWx0aFJlcXVlc3QSFgoOd2luZG93X3NlY29uZHMYASABKA0iPwoOR2V0SGVhbHRoUmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCKEAwoIU25hcHNob3QSEwoLdGFrZW5fYXRfbXMYASABKAQSFgoOd2luZG93X3NlY29uZHMYAiABKA0SFwoPbm9kZXNfcmVwb3J0aW5nGAMgAygJEhUKDW5vZGVzX21pc3NpbmcYBCADKAkSLAoIc2VnbWVudHMYBSADKAsyGi5raW5kcmVkLnN0YXR1cy52MS5TZWdtZW50EjwKCXNpZ25fb3V0cxgGIAMoCzIpLmtpbmRyZWQuc3RhdHVzLnYxLlNuYXBzaG90LlNpZ25PdXRzRW50cnkSKwoGc2VyaWVzGAcgAygLMhsua2luZHJlZC5zdGF0dXMudjEuSW50ZXJ2YWwSNAoJaW5jaWRlbnRzGAggAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USGwoTdW5hdmFpbGFibGVfcmVnaW9ucxgJIAMoCRovCg1TaWduT3V0c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoBDoCOAEi9gIKB1NlZ21lbnQSDgoGcmVnaW9uGAEgASgJEhAKCHBsYXRmb3JtGAIgASgJEhMKC2FwcF92ZXJzaW9uGAMgASgJEhYKDnBvbGljeV92ZXJzaW9uGAQgASgEEikKBmNvaG9ydBgFIAEoDjIZLmtpbmRyZWQuc3RhdHVzLnYxLkNvaG9ydBIOCgZvcGVuZWQYBiABKAQSDwoHc2Nhbm5lZBgHIAEoBBIQCghhcHByb3ZlZBgIIAEoBBIOCgZsaW5rZWQYCSABKAQSGAoQaGlzdG9yeV9jb21wbGV0ZRgKIAEoBBIwCghmYWlsdXJlcxgLIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EjAKCGRlY2xpbmVkGAwgAygLMh4ua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQSMAoHbGF0ZW5jeRgNIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlTGF0ZW5jeSJVCgtSZWFzb25Db3VudBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRINCgVjb3VudBgDIAEoBCJICgxTdGFnZUxhdGVuY3kSJwoFc3RhZ2UYASABKA4yGC5raW5kcmVkLnN0YXR1cy52MS5TdGFnZRIPCgdidWNrZXRzGAIgAygEIk8KCEludGVydmFsEhMKC2FnZV9zZWNvbmRzGAEgASgNEg4KBm9wZW5lZBgCIAEoBBIOCgZsaW5rZWQYAyABKAQSDgoGZmFpbGVkGAQgASgEIj0KDkluY2lkZW50Tm90aWNlEgoKAmlkGAEgASgEEg4KBnJlZ2lvbhgCIAEoCRIPCgdtZXNzYWdlGAMgASgJIhMKEUdldFN1bW1hcnlSZXF1ZXN0IrUBCg9HZXRTdW1tYXJ5UmVwbHkSLwoJY29uZGl0aW9uGAEgASgOMhwua2luZHJlZC5zdGF0dXMudjEuQ29uZGl0aW9uEg8KB21lc3NhZ2UYAiABKAkSNAoJaW5jaWRlbnRzGAMgAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USEgoKaXNfcGFydGlhbBgEIAEoCBIWCg5zZXJ2ZXJfdGltZV9tcxgFIAEoBCLxAQoPRGlhZ25vc2VSZXF1ZXN0EicKBXN0YWdlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuU3RhZ2USDQoFZXJyb3IYAiABKAkSDgoGcmVnaW9uGAMgASgJEhAKCHBsYXRmb3JtGAQgASgJEhMKC2FwcF92ZXJzaW9uGAUgASgJEhwKD2Nsb2NrX29mZnNldF9tcxgGIAEoEkgAiAEBEhsKDnBvbGljeV92ZXJzaW9uGAcgASgESAGIAQESDQoFc2NvcGUYCCABKAlCEgoQX2Nsb2NrX29mZnNldF9tc0IRCg9fcG9saWN5X3ZlcnNpb24i/gEKDURpYWdub3NlUmVwbHkSJwoFY2F1c2UYASABKA4yGC5raW5kcmVkLnN0YXR1cy52MS5DYXVzZRIPCgdzdWJqZWN0GAIgASgJEikKBmFkdmljZRgDIAMoDjIZLmtpbmRyZWQuc3RhdHVzLnYxLkFkdmljZRIPCgdtZXNzYWdlGAQgASgJEi0KCGV2aWRlbmNlGAUgAygLMhsua2luZHJlZC5zdGF0dXMudjEuRXZpZGVuY2USNAoJaW5jaWRlbnRzGAYgAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USEgoKaXNfcGFydGlhbBgHIAEoCCKPAQoIRXZpZGVuY2USEQoJZGltZW5zaW9uGAEgASgJEg0KBXZhbHVlGAIgASgJEhAKCGF0dGVtcHRzGAMgASgEEhAKCGZhaWx1cmVzGAQgASgEEhYKDm90aGVyX2F0dGVtcHRzGAUgASgEEhYKDm90aGVyX2ZhaWx1cmVzGAYgASgEEg0KBXNjb3JlGAcgASgBIiIKEEdldFRpY2tldFJlcXVlc3QSDgoGdGlja2V0GAEgASgMIrgCCg5HZXRUaWNrZXRSZXBseRINCgVzdGF0ZRgBIAEoCRITCgtleHBsYW5hdGlvbhgCIAEoCRIOCgZyZWdpb24YAyABKAkSDQoFc2hhcmQYBCABKA0SDgoGbWV0aG9kGAUgASgJEioKBmRldmljZRgGIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USEAoIbG9jYXRpb24YByABKAkSDwoHYWNjb3VudBgIIAEoDBIPCgdzZXNzaW9uGAkgASgMEg4KBmFnZV9tcxgKIAEoBBIOCgZ0dGxfbXMYCyABKAQSFgoOcG9saWN5X3ZlcnNpb24YDCABKAQSKQoGY29ob3J0GA0gASgOMhkua2luZHJlZC5zdGF0dXMudjEuQ29ob3J0EhAKCGlzX3N0YWxlGA4gASgIKocBCgVTdGFnZRIVChFTVEFHRV9VTlNQRUNJRklFRBAAEg4KClNUQUdFX09QRU4QARIOCgpTVEFHRV9TQ0FOEAISEQoNU1RBR0VfQVBQUk9WRRADEg4KClNUQUdFX0xJTksQBBIRCg1TVEFHRV9ISVNUT1JZEAUSEQoNU1RBR0VfU0VTU0lPThAGKkoKBkNvaG9ydBIWChJDT0hPUlRfVU5TUEVDSUZJRUQQABIUChBDT0hPUlRfQ0FORElEQVRFEAESEgoOQ09IT1JUX0NPTlRST0wQAipvCglDb25kaXRpb24SGQoVQ09ORElUSU9OX1VOU1BFQ0lGSUVEEAASGQoVQ09ORElUSU9OX09QRVJBVElPTkFMEAESFgoSQ09ORElUSU9OX0RFR1JBREVEEAISFAoQQ09ORElUSU9OX09VVEFHRRADKu0BCgVDYXVzZRIVChFDQVVTRV9VTlNQRUNJRklFRBAAEhUKEUNBVVNFX0xPQ0FMX0NMT0NLEAESFwoTQ0FVU0VfTE9DQUxfTkVUV09SSxACEhUKEUNBVVNFX0xPQ0FMX1NUQVRFEAMSFQoRQ0FVU0VfQVBQX1ZFUlNJT04QBBISCg5DQVVTRV9QTEFURk9STRAFEhAKDENBVVNFX1JFR0lPThAGEhEKDUNBVVNFX1JPTExPVVQQBxIRCg1DQVVTRV9BQ0NPVU5UEAgSEAoMQ0FVU0VfU0VSVkVSEAkSEQoNQ0FVU0VfVU5LTk9XThAKKp0BCgZBZHZpY2USFgoSQURWSUNFX1VOU1BFQ0lGSUVEEAASFwoTQURWSUNFX0tFRVBfU0VTU0lPThABEhAKDEFEVklDRV9SRU5FVxACEhEKDUFEVklDRV9VUERBVEUQAxIPCgtBRFZJQ0VfV0FJVBAEEhkKFUFEVklDRV9TV0lUQ0hfTkVUV09SSxAFEhEKDUFEVklDRV9SRUxJTksQBjLcAgoGU3RhdHVzElMKCUdldEhlYWx0aBIjLmtpbmRyZWQuc3RhdHVzLnYxLkdldEhlYWx0aFJlcXVlc3QaIS5raW5kcmVkLnN0YXR1cy52MS5HZXRIZWFsdGhSZXBseRJWCgpHZXRTdW1tYXJ5EiQua2luZHJlZC5zdGF0dXMudjEuR2V0U3VtbWFyeVJlcXVlc3QaIi5raW5kcmVkLnN0YXR1cy52MS5HZXRTdW1tYXJ5UmVwbHkSUAoIRGlhZ25vc2USIi5raW5kcmVkLnN0YXR1cy52MS5EaWFnbm9zZVJlcXVlc3QaIC5raW5kcmVkLnN0YXR1cy52MS5EaWFnbm9zZVJlcGx5ElMKCUdldFRpY2tldBIjLmtpbmRyZWQuc3RhdHVzLnYxLkdldFRpY2tldFJlcXVlc3QaIS5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXBseUJgChRpby5raW5kcmVkLnN0YXR1cy52MUILU3RhdHVzUHJvdG9QAVo5ZXhhbXBsZS5pbnZhbGlkL2tpbmRyZWQvZ2VuL2dvL2tpbmRyZWQvc3RhdHVzL3YxO3N0YXR1c3YxYgZwcm90bzM", [file_kindred_session_v1_model]);
+  fileDesc("Ch5raW5kcmVkL3N0YXR1cy92MS9zdGF0dXMucHJvdG8SEWtpbmRyZWQuc3RhdHVzLnYxIioKEEdldEhlYWx0aFJlcXVlc3QSFgoOd2luZG93X3NlY29uZHMYASABKA0iPwoOR2V0SGVhbHRoUmVwbHkSLQoIc25hcHNob3QYASABKAsyGy5raW5kcmVkLnN0YXR1cy52MS5TbmFwc2hvdCKBBgoIU25hcHNob3QSEwoLdGFrZW5fYXRfbXMYASABKAQSFgoOd2luZG93X3NlY29uZHMYAiABKA0SFwoPbm9kZXNfcmVwb3J0aW5nGAMgAygJEhUKDW5vZGVzX21pc3NpbmcYBCADKAkSLAoIc2VnbWVudHMYBSADKAsyGi5raW5kcmVkLnN0YXR1cy52MS5TZWdtZW50EjwKCXNpZ25fb3V0cxgGIAMoCzIpLmtpbmRyZWQuc3RhdHVzLnYxLlNuYXBzaG90LlNpZ25PdXRzRW50cnkSKwoGc2VyaWVzGAcgAygLMhsua2luZHJlZC5zdGF0dXMudjEuSW50ZXJ2YWwSNAoJaW5jaWRlbnRzGAggAygLMiEua2luZHJlZC5zdGF0dXMudjEuSW5jaWRlbnROb3RpY2USGwoTdW5hdmFpbGFibGVfcmVnaW9ucxgJIAMoCRI1ChFhcHByb3Zlcl9zZWdtZW50cxgKIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLlNlZ21lbnQSMQoIc2Vzc2lvbnMYCyADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQSQgoMbGlua19zb3VyY2VzGAwgAygLMiwua2luZHJlZC5zdGF0dXMudjEuU25hcHNob3QuTGlua1NvdXJjZXNFbnRyeRItCghiYXNlbGluZRgNIAEoCzIbLmtpbmRyZWQuc3RhdHVzLnYxLkJhc2VsaW5lEi0KCWFub21hbGllcxgOIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLkFub21hbHkSOwoQb3BlcmF0b3JfYWN0aW9ucxgPIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLk9wZXJhdG9yQWN0aW9uGi8KDVNpZ25PdXRzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgEOgI4ARoyChBMaW5rU291cmNlc0VudHJ5EgsKA2tleRgBIAEoBxINCgV2YWx1ZRgCIAEoBDoCOAEi7wEKB0Fub21hbHkSKwoHb3V0Y29tZRgBIAEoDjIaLmtpbmRyZWQuc3RhdHVzLnYxLk91dGNvbWUSEQoJZGltZW5zaW9uGAIgASgJEg0KBXZhbHVlGAMgASgJEhAKCHBsYXRmb3JtGAQgASgJEg4KBnJlYXNvbhgFIAEoCRINCgVjb3VudBgGIAEoBBINCgV0b3RhbBgHIAEoBBIQCghleHBlY3RlZBgIIAEoBBIWCg53aW5kb3dfc2Vjb25kcxgJIAEoDRIVCg1maXJzdF9zZWVuX21zGAogASgEEhQKDGxhc3Rfc2Vlbl9tcxgLIAEoBCLzAQoMU2Vzc2lvbkNvdW50Ei4KBWV2ZW50GAEgASgOMh8ua2luZHJlZC5zdGF0dXMudjEuU2Vzc2lvbkV2ZW50Eg4KBnJlYXNvbhgCIAEoCRIQCghwbGF0Zm9ybRgDIAEoCRITCgthcHBfdmVyc2lvbhgEIAEoCRINCgVjb3VudBgFIAEoBBI9Cgdzb3VyY2VzGAYgAygLMiwua2luZHJlZC5zdGF0dXMudjEuU2Vzc2lvbkNvdW50LlNvdXJjZXNFbnRyeRouCgxTb3VyY2VzRW50cnkSCwoDa2V5GAEgASgHEg0KBXZhbHVlGAIgASgEOgI4ASK4AQoIQmFzZWxpbmUSDwoHc2Vjb25kcxgBIAEoBBIsCghzZWdtZW50cxgCIAMoCzIaLmtpbmRyZWQuc3RhdHVzLnYxLlNlZ21lbnQSMQoIc2Vzc2lvbnMYAyADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQSOgoRZXhwZWN0ZWRfcmVuZXdhbHMYBCADKAsyHy5raW5kcmVkLnN0YXR1cy52MS5TZXNzaW9uQ291bnQicwoOT3BlcmF0b3JBY3Rpb24SDwoHd2FsbF9tcxgBIAEoBBIQCghvcGVyYXRvchgCIAEoCRIOCgZtZXRob2QYAyABKAkSDgoGZGV0YWlsGAQgASgJEg8KB291dGNvbWUYBSABKAkSDQoFY291bnQYBiABKAQiugQKB1NlZ21lbnQSDgoGcmVnaW9uGAEgASgJEhAKCHBsYXRmb3JtGAIgASgJEhMKC2FwcF92ZXJzaW9uGAMgASgJEhYKDnBvbGljeV92ZXJzaW9uGAQgASgEEikKBmNvaG9ydBgFIAEoDjIZLmtpbmRyZWQuc3RhdHVzLnYxLkNvaG9ydBIOCgZvcGVuZWQYBiABKAQSDwoHc2Nhbm5lZBgHIAEoBBIQCghhcHByb3ZlZBgIIAEoBBIOCgZsaW5rZWQYCSABKAQSGAoQaGlzdG9yeV9jb21wbGV0ZRgKIAEoBBIwCghmYWlsdXJlcxgLIAMoCzIeLmtpbmRyZWQuc3RhdHVzLnYxLlJlYXNvbkNvdW50EjAKCGRlY2xpbmVkGAwgAygLMh4ua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQSMAoHbGF0ZW5jeRgNIAMoCzIfLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlTGF0ZW5jeRITCgtob21lX3JlZ2lvbhgOIAEoCRIZChFhcHByb3Zlcl9wbGF0Zm9ybRgPIAEoCRIcChRhcHByb3Zlcl9hcHBfdmVyc2lvbhgQIAEoCRIyCgp1bmZpbmlzaGVkGBEgAygLMh4ua2luZHJlZC5zdGF0dXMudjEuUmVhc29uQ291bnQSEQoJc2NhbnNfZHVlGBIgASgEEhUKDWhpc3RvcnlfYmVndW4YEyABKAQSFgoOb3BlbmVkX2J5X2NvZGUYFCABKAQiwwEKC1JlYXNvbkNvdW50EicKBXN0YWdlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuU3RhZ2USDgoGcmVhc29uGAIgASgJEg0KBWNvdW50GAMgASgEEjwKB3NvdXJjZXMYBCADKAsyKy5raW5kcmVkLnN0YXR1cy52MS5SZWFzb25Db3VudC5Tb3VyY2VzRW50cnkaLgoMU291cmNlc0VudHJ5EgsKA2tleRgBIAEoBxINCgV2YWx1ZRgCIAEoBDoCOAEiSAoMU3RhZ2VMYXRlbmN5EicKBXN0YWdlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuU3RhZ2USDwoHYnVja2V0cxgCIAMoBCKoAQoISW50ZXJ2YWwSEwoLYWdlX3NlY29uZHMYASABKA0SDgoGb3BlbmVkGAIgASgEEg4KBmxpbmtlZBgDIAEoBBIOCgZmYWlsZWQYBCABKAQSEgoKdW5maW5pc2hlZBgFIAEoBBIYChBoaXN0b3J5X2NvbXBsZXRlGAYgASgEEhYKDmhpc3RvcnlfZmFpbGVkGAcgASgEEhEKCXNpZ25fb3V0cxgIIAEoBCI9Cg5JbmNpZGVudE5vdGljZRIKCgJpZBgBIAEoBBIOCgZyZWdpb24YAiABKAkSDwoHbWVzc2FnZRgDIAEoCSITChFHZXRTdW1tYXJ5UmVxdWVzdCK1AQoPR2V0U3VtbWFyeVJlcGx5Ei8KCWNvbmRpdGlvbhgBIAEoDjIcLmtpbmRyZWQuc3RhdHVzLnYxLkNvbmRpdGlvbhIPCgdtZXNzYWdlGAIgASgJEjQKCWluY2lkZW50cxgDIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkluY2lkZW50Tm90aWNlEhIKCmlzX3BhcnRpYWwYBCABKAgSFgoOc2VydmVyX3RpbWVfbXMYBSABKAQivwIKD0RpYWdub3NlUmVxdWVzdBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg0KBWVycm9yGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRIQCghwbGF0Zm9ybRgEIAEoCRITCgthcHBfdmVyc2lvbhgFIAEoCRIcCg9jbG9ja19vZmZzZXRfbXMYBiABKBJIAIgBARIbCg5wb2xpY3lfdmVyc2lvbhgHIAEoBEgBiAEBEg0KBXNjb3BlGAggASgJEhMKC2hvbWVfcmVnaW9uGAkgASgJEhkKEWFwcHJvdmVyX3BsYXRmb3JtGAogASgJEhwKFGFwcHJvdmVyX2FwcF92ZXJzaW9uGAsgASgJQhIKEF9jbG9ja19vZmZzZXRfbXNCEQoPX3BvbGljeV92ZXJzaW9uIo4CCg1EaWFnbm9zZVJlcGx5EicKBWNhdXNlGAEgASgOMhgua2luZHJlZC5zdGF0dXMudjEuQ2F1c2USDwoHc3ViamVjdBgCIAEoCRIpCgZhZHZpY2UYAyADKA4yGS5raW5kcmVkLnN0YXR1cy52MS5BZHZpY2USDwoHbWVzc2FnZRgEIAEoCRItCghldmlkZW5jZRgFIAMoCzIbLmtpbmRyZWQuc3RhdHVzLnYxLkV2aWRlbmNlEjQKCWluY2lkZW50cxgGIAMoCzIhLmtpbmRyZWQuc3RhdHVzLnYxLkluY2lkZW50Tm90aWNlEhIKCmlzX3BhcnRpYWwYByABKAgSDgoGZGV2aWNlGAggASgJIo8BCghFdmlkZW5jZRIRCglkaW1lbnNpb24YASABKAkSDQoFdmFsdWUYAiABKAkSEAoIYXR0ZW1wdHMYAyABKAQSEAoIZmFpbHVyZXMYBCABKAQSFgoOb3RoZXJfYXR0ZW1wdHMYBSABKAQSFgoOb3RoZXJfZmFpbHVyZXMYBiABKAQSDQoFc2NvcmUYByABKAEiIgoQR2V0VGlja2V0UmVxdWVzdBIOCgZ0aWNrZXQYASABKAwi+wMKDkdldFRpY2tldFJlcGx5Eg0KBXN0YXRlGAEgASgJEhMKC2V4cGxhbmF0aW9uGAIgASgJEg4KBnJlZ2lvbhgDIAEoCRINCgVzaGFyZBgEIAEoDRIOCgZtZXRob2QYBSABKAkSKgoGZGV2aWNlGAYgASgLMhoua2luZHJlZC5zZXNzaW9uLnYxLkRldmljZRIQCghsb2NhdGlvbhgHIAEoCRIPCgdhY2NvdW50GAggASgMEg8KB3Nlc3Npb24YCSABKAwSDgoGYWdlX21zGAogASgEEg4KBnR0bF9tcxgLIAEoBBIWCg5wb2xpY3lfdmVyc2lvbhgMIAEoBBIpCgZjb2hvcnQYDSABKA4yGS5raW5kcmVkLnN0YXR1cy52MS5Db2hvcnQSEAoIaXNfc3RhbGUYDiABKAgSDgoGdGlja2V0GA8gASgMEhAKCGFwcHJvdmVyGBAgASgMEjMKD2FwcHJvdmVyX2RldmljZRgRIAEoCzIaLmtpbmRyZWQuc2Vzc2lvbi52MS5EZXZpY2USNgoMbGFzdF9yZWZ1c2FsGBIgASgLMiAua2luZHJlZC5zdGF0dXMudjEuVGlja2V0UmVmdXNhbBIyCgdoYW5kb2ZmGBMgASgLMiEua2luZHJlZC5zdGF0dXMudjEuSGFuZG9mZlN1bW1hcnkiWQoNVGlja2V0UmVmdXNhbBInCgVzdGFnZRgBIAEoDjIYLmtpbmRyZWQuc3RhdHVzLnYxLlN0YWdlEg4KBnJlYXNvbhgCIAEoCRIPCgd3YWxsX21zGAMgASgEImwKDkhhbmRvZmZTdW1tYXJ5EjEKBnN0YXR1cxgBIAEoCzIhLmtpbmRyZWQuaGFuZG9mZi52MS5IYW5kb2ZmU3RhdHVzEhIKCmlzX3N0YWxsZWQYAiABKAgSEwoLZXhwbGFuYXRpb24YAyABKAkqhwEKBVN0YWdlEhUKEVNUQUdFX1VOU1BFQ0lGSUVEEAASDgoKU1RBR0VfT1BFThABEg4KClNUQUdFX1NDQU4QAhIRCg1TVEFHRV9BUFBST1ZFEAMSDgoKU1RBR0VfTElOSxAEEhEKDVNUQUdFX0hJU1RPUlkQBRIRCg1TVEFHRV9TRVNTSU9OEAYqSgoGQ29ob3J0EhYKEkNPSE9SVF9VTlNQRUNJRklFRBAAEhQKEENPSE9SVF9DQU5ESURBVEUQARISCg5DT0hPUlRfQ09OVFJPTBACKrMCCgdPdXRjb21lEhcKE09VVENPTUVfVU5TUEVDSUZJRUQQABIXChNPVVRDT01FX0xJTktfRkFJTEVEEAESGwoXT1VUQ09NRV9TQ0FOX1VORklOSVNIRUQQAhISCg5PVVRDT01FX0RFTklFRBADEh0KGU9VVENPTUVfSEFORE9GRl9OT1RfQkVHVU4QBBIbChdPVVRDT01FX0hBTkRPRkZfU1RBTExFRBAFEhoKFk9VVENPTUVfSEFORE9GRl9GQUlMRUQQBhIbChdPVVRDT01FX0hBTkRPRkZfU0tJUFBFRBAHEhYKEk9VVENPTUVfU0lHTkVEX09VVBAIEhsKF09VVENPTUVfUkVORVdBTF9SRUZVU0VEEAkSGwoXT1VUQ09NRV9SRU5FV0FMX1NUT1BQRUQQCipuCgxTZXNzaW9uRXZlbnQSHQoZU0VTU0lPTl9FVkVOVF9VTlNQRUNJRklFRBAAEiEKHVNFU1NJT05fRVZFTlRfUkVORVdBTF9SRUZVU0VEEAESHAoYU0VTU0lPTl9FVkVOVF9TSUdORURfT1VUEAIqbwoJQ29uZGl0aW9uEhkKFUNPTkRJVElPTl9VTlNQRUNJRklFRBAAEhkKFUNPTkRJVElPTl9PUEVSQVRJT05BTBABEhYKEkNPTkRJVElPTl9ERUdSQURFRBACEhQKEENPTkRJVElPTl9PVVRBR0UQAyrtAQoFQ2F1c2USFQoRQ0FVU0VfVU5TUEVDSUZJRUQQABIVChFDQVVTRV9MT0NBTF9DTE9DSxABEhcKE0NBVVNFX0xPQ0FMX05FVFdPUksQAhIVChFDQVVTRV9MT0NBTF9TVEFURRADEhUKEUNBVVNFX0FQUF9WRVJTSU9OEAQSEgoOQ0FVU0VfUExBVEZPUk0QBRIQCgxDQVVTRV9SRUdJT04QBhIRCg1DQVVTRV9ST0xMT1VUEAcSEQoNQ0FVU0VfQUNDT1VOVBAIEhAKDENBVVNFX1NFUlZFUhAJEhEKDUNBVVNFX1VOS05PV04QCiqdAQoGQWR2aWNlEhYKEkFEVklDRV9VTlNQRUNJRklFRBAAEhcKE0FEVklDRV9LRUVQX1NFU1NJT04QARIQCgxBRFZJQ0VfUkVORVcQAhIRCg1BRFZJQ0VfVVBEQVRFEAMSDwoLQURWSUNFX1dBSVQQBBIZChVBRFZJQ0VfU1dJVENIX05FVFdPUksQBRIRCg1BRFZJQ0VfUkVMSU5LEAYy3AIKBlN0YXR1cxJTCglHZXRIZWFsdGgSIy5raW5kcmVkLnN0YXR1cy52MS5HZXRIZWFsdGhSZXF1ZXN0GiEua2luZHJlZC5zdGF0dXMudjEuR2V0SGVhbHRoUmVwbHkSVgoKR2V0U3VtbWFyeRIkLmtpbmRyZWQuc3RhdHVzLnYxLkdldFN1bW1hcnlSZXF1ZXN0GiIua2luZHJlZC5zdGF0dXMudjEuR2V0U3VtbWFyeVJlcGx5ElAKCERpYWdub3NlEiIua2luZHJlZC5zdGF0dXMudjEuRGlhZ25vc2VSZXF1ZXN0GiAua2luZHJlZC5zdGF0dXMudjEuRGlhZ25vc2VSZXBseRJTCglHZXRUaWNrZXQSIy5raW5kcmVkLnN0YXR1cy52MS5HZXRUaWNrZXRSZXF1ZXN0GiEua2luZHJlZC5zdGF0dXMudjEuR2V0VGlja2V0UmVwbHlCYAoUaW8ua2luZHJlZC5zdGF0dXMudjFCC1N0YXR1c1Byb3RvUAFaOWV4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3N0YXR1cy92MTtzdGF0dXN2MWIGcHJvdG8z", [file_kindred_handoff_v1_handoff, file_kindred_session_v1_model]);
 
 /**
  * Request for GetHealth.
@@ -126,6 +128,48 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
    * @generated from field: repeated string unavailable_regions = 9;
    */
   unavailableRegions: string[];
+
+  /**
+   * The counts of `segments`, split further by the account's home region and the approver's app.
+   *
+   * @generated from field: repeated kindred.status.v1.Segment approver_segments = 10;
+   */
+  approverSegments: Segment[];
+
+  /**
+   * Renewals and sign-outs, by the app that caused them.
+   *
+   * @generated from field: repeated kindred.status.v1.SessionCount sessions = 11;
+   */
+  sessions: SessionCount[];
+
+  /**
+   * Links of the busiest sources. See ReasonCount.sources.
+   *
+   * @generated from field: map<fixed32, uint64> link_sources = 12;
+   */
+  linkSources: { [key: number]: bigint };
+
+  /**
+   * The earlier counts that show what is usual.
+   *
+   * @generated from field: kindred.status.v1.Baseline baseline = 13;
+   */
+  baseline?: Baseline | undefined;
+
+  /**
+   * From GetHealth, the outcomes that are unusually frequent now. From GetHistory, those that were in the period.
+   *
+   * @generated from field: repeated kindred.status.v1.Anomaly anomalies = 14;
+   */
+  anomalies: Anomaly[];
+
+  /**
+   * What operators changed, oldest first.
+   *
+   * @generated from field: repeated kindred.status.v1.OperatorAction operator_actions = 15;
+   */
+  operatorActions: OperatorAction[];
 };
 
 /**
@@ -134,6 +178,251 @@ export type Snapshot = Message<"kindred.status.v1.Snapshot"> & {
  */
 export const SnapshotSchema: GenMessage<Snapshot> = /*@__PURE__*/
   messageDesc(file_kindred_status_v1_status, 2);
+
+/**
+ * An outcome that is unusually frequent in one group of users.
+ *
+ * @generated from message kindred.status.v1.Anomaly
+ */
+export type Anomaly = Message<"kindred.status.v1.Anomaly"> & {
+  /**
+   * The outcome.
+   *
+   * @generated from field: kindred.status.v1.Outcome outcome = 1;
+   */
+  outcome: Outcome;
+
+  /**
+   * The dimension that defines the group, as in Evidence.
+   *
+   * @generated from field: string dimension = 2;
+   */
+  dimension: string;
+
+  /**
+   * The group's value in that dimension.
+   *
+   * @generated from field: string value = 3;
+   */
+  value: string;
+
+  /**
+   * The platform of the app that the group is limited to, if any.
+   *
+   * @generated from field: string platform = 4;
+   */
+  platform: string;
+
+  /**
+   * The most frequent reason.
+   *
+   * @generated from field: string reason = 5;
+   */
+  reason: string;
+
+  /**
+   * How often the outcome occurred in the group.
+   *
+   * @generated from field: uint64 count = 6;
+   */
+  count: bigint;
+
+  /**
+   * How often it could have occurred. It is 0 for sign-outs and refused renewals.
+   *
+   * @generated from field: uint64 total = 7;
+   */
+  total: bigint;
+
+  /**
+   * The count that would be usual.
+   *
+   * @generated from field: uint64 expected = 8;
+   */
+  expected: bigint;
+
+  /**
+   * Length of the window that the figures cover.
+   *
+   * @generated from field: uint32 window_seconds = 9;
+   */
+  windowSeconds: number;
+
+  /**
+   * When it was first seen, in ms since the Unix epoch. Only GetHistory looks further back than the present.
+   *
+   * @generated from field: uint64 first_seen_ms = 10;
+   */
+  firstSeenMs: bigint;
+
+  /**
+   * When it was last seen.
+   *
+   * @generated from field: uint64 last_seen_ms = 11;
+   */
+  lastSeenMs: bigint;
+};
+
+/**
+ * Describes the message kindred.status.v1.Anomaly.
+ * Use `create(AnomalySchema)` to create a new message.
+ */
+export const AnomalySchema: GenMessage<Anomaly> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 3);
+
+/**
+ * The session events that share a reason and an app.
+ *
+ * @generated from message kindred.status.v1.SessionCount
+ */
+export type SessionCount = Message<"kindred.status.v1.SessionCount"> & {
+  /**
+   * What happened.
+   *
+   * @generated from field: kindred.status.v1.SessionEvent event = 1;
+   */
+  event: SessionEvent;
+
+  /**
+   * Name of a kindred.session.v1.EndReason or kindred.error.v1.Reason; empty for a renewal.
+   *
+   * @generated from field: string reason = 2;
+   */
+  reason: string;
+
+  /**
+   * Platform of the device that acted; "operator" for an operator.
+   *
+   * @generated from field: string platform = 3;
+   */
+  platform: string;
+
+  /**
+   * Its app version.
+   *
+   * @generated from field: string app_version = 4;
+   */
+  appVersion: string;
+
+  /**
+   * Number of events.
+   *
+   * @generated from field: uint64 count = 5;
+   */
+  count: bigint;
+
+  /**
+   * As in ReasonCount.
+   *
+   * @generated from field: map<fixed32, uint64> sources = 6;
+   */
+  sources: { [key: number]: bigint };
+};
+
+/**
+ * Describes the message kindred.status.v1.SessionCount.
+ * Use `create(SessionCountSchema)` to create a new message.
+ */
+export const SessionCountSchema: GenMessage<SessionCount> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 4);
+
+/**
+ * The recent past.
+ *
+ * @generated from message kindred.status.v1.Baseline
+ */
+export type Baseline = Message<"kindred.status.v1.Baseline"> & {
+  /**
+   * The time that it covers; 0 in a new cluster.
+   *
+   * @generated from field: uint64 seconds = 1;
+   */
+  seconds: bigint;
+
+  /**
+   * Its counts, split like Snapshot.approver_segments.
+   *
+   * @generated from field: repeated kindred.status.v1.Segment segments = 2;
+   */
+  segments: Segment[];
+
+  /**
+   * Its renewals and sign-outs.
+   *
+   * @generated from field: repeated kindred.status.v1.SessionCount sessions = 3;
+   */
+  sessions: SessionCount[];
+
+  /**
+   * The renewals that the last 15 minutes would have had at the rate of the 45 minutes before them.
+   *
+   * @generated from field: repeated kindred.status.v1.SessionCount expected_renewals = 4;
+   */
+  expectedRenewals: SessionCount[];
+};
+
+/**
+ * Describes the message kindred.status.v1.Baseline.
+ * Use `create(BaselineSchema)` to create a new message.
+ */
+export const BaselineSchema: GenMessage<Baseline> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 5);
+
+/**
+ * Calls with which an operator changed or exported something. They name no account.
+ *
+ * @generated from message kindred.status.v1.OperatorAction
+ */
+export type OperatorAction = Message<"kindred.status.v1.OperatorAction"> & {
+  /**
+   * Time of the first call, in ms since the Unix epoch.
+   *
+   * @generated from field: uint64 wall_ms = 1;
+   */
+  wallMs: bigint;
+
+  /**
+   * The name in the operator's certificate.
+   *
+   * @generated from field: string operator = 2;
+   */
+  operator: string;
+
+  /**
+   * `package.Service/Method`.
+   *
+   * @generated from field: string method = 3;
+   */
+  method: string;
+
+  /**
+   * The node, shard, region or change that the call named.
+   *
+   * @generated from field: string detail = 4;
+   */
+  detail: string;
+
+  /**
+   * OK, or the name of a kindred.error.v1.Reason.
+   *
+   * @generated from field: string outcome = 5;
+   */
+  outcome: string;
+
+  /**
+   * Number of such calls within a minute.
+   *
+   * @generated from field: uint64 count = 6;
+   */
+  count: bigint;
+};
+
+/**
+ * Describes the message kindred.status.v1.OperatorAction.
+ * Use `create(OperatorActionSchema)` to create a new message.
+ */
+export const OperatorActionSchema: GenMessage<OperatorAction> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 6);
 
 /**
  * The pairings that share a region, platform, app version and policy cohort.
@@ -231,6 +520,55 @@ export type Segment = Message<"kindred.status.v1.Segment"> & {
    * @generated from field: repeated kindred.status.v1.StageLatency latency = 13;
    */
   latency: StageLatency[];
+
+  /**
+   * Home region of the account. Empty before the scan, and in Snapshot.segments.
+   *
+   * @generated from field: string home_region = 14;
+   */
+  homeRegion: string;
+
+  /**
+   * Platform of the device that scanned the ticket. Empty if it is not known, and in Snapshot.segments.
+   *
+   * @generated from field: string approver_platform = 15;
+   */
+  approverPlatform: string;
+
+  /**
+   * That device's app version at the scan.
+   *
+   * @generated from field: string approver_app_version = 16;
+   */
+  approverAppVersion: string;
+
+  /**
+   * Steps that never came, although nothing was refused: approvals of scanned tickets, and handoffs.
+   *
+   * @generated from field: repeated kindred.status.v1.ReasonCount unfinished = 17;
+   */
+  unfinished: ReasonCount[];
+
+  /**
+   * Scanned tickets whose deadline has passed, however they ended. Unfinished scans are a share of these.
+   *
+   * @generated from field: uint64 scans_due = 18;
+   */
+  scansDue: bigint;
+
+  /**
+   * History handoffs begun, without their later attempts.
+   *
+   * @generated from field: uint64 history_begun = 19;
+   */
+  historyBegun: bigint;
+
+  /**
+   * Tickets opened for a typed code. They are part of `opened`.
+   *
+   * @generated from field: uint64 opened_by_code = 20;
+   */
+  openedByCode: bigint;
 };
 
 /**
@@ -238,7 +576,7 @@ export type Segment = Message<"kindred.status.v1.Segment"> & {
  * Use `create(SegmentSchema)` to create a new message.
  */
 export const SegmentSchema: GenMessage<Segment> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 3);
+  messageDesc(file_kindred_status_v1_status, 7);
 
 /**
  * The attempts that ended at one stage for one reason.
@@ -266,6 +604,13 @@ export type ReasonCount = Message<"kindred.status.v1.ReasonCount"> & {
    * @generated from field: uint64 count = 3;
    */
   count: bigint;
+
+  /**
+   * A lower bound on the attempts of the busiest sources, by a hash of the account or of the address prefix.
+   *
+   * @generated from field: map<fixed32, uint64> sources = 4;
+   */
+  sources: { [key: number]: bigint };
 };
 
 /**
@@ -273,7 +618,7 @@ export type ReasonCount = Message<"kindred.status.v1.ReasonCount"> & {
  * Use `create(ReasonCountSchema)` to create a new message.
  */
 export const ReasonCountSchema: GenMessage<ReasonCount> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 4);
+  messageDesc(file_kindred_status_v1_status, 8);
 
 /**
  * A histogram of how long one stage took.
@@ -301,7 +646,7 @@ export type StageLatency = Message<"kindred.status.v1.StageLatency"> & {
  * Use `create(StageLatencySchema)` to create a new message.
  */
 export const StageLatencySchema: GenMessage<StageLatency> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 5);
+  messageDesc(file_kindred_status_v1_status, 9);
 
 /**
  * Totals of all segments for a part of the window.
@@ -336,6 +681,34 @@ export type Interval = Message<"kindred.status.v1.Interval"> & {
    * @generated from field: uint64 failed = 4;
    */
   failed: bigint;
+
+  /**
+   * Scanned tickets that were denied or never approved.
+   *
+   * @generated from field: uint64 unfinished = 5;
+   */
+  unfinished: bigint;
+
+  /**
+   * History handoffs completed.
+   *
+   * @generated from field: uint64 history_complete = 6;
+   */
+  historyComplete: bigint;
+
+  /**
+   * History handoffs that stalled or failed.
+   *
+   * @generated from field: uint64 history_failed = 7;
+   */
+  historyFailed: bigint;
+
+  /**
+   * Sessions that ended.
+   *
+   * @generated from field: uint64 sign_outs = 8;
+   */
+  signOuts: bigint;
 };
 
 /**
@@ -343,7 +716,7 @@ export type Interval = Message<"kindred.status.v1.Interval"> & {
  * Use `create(IntervalSchema)` to create a new message.
  */
 export const IntervalSchema: GenMessage<Interval> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 6);
+  messageDesc(file_kindred_status_v1_status, 10);
 
 /**
  * The public part of an open incident.
@@ -378,7 +751,7 @@ export type IncidentNotice = Message<"kindred.status.v1.IncidentNotice"> & {
  * Use `create(IncidentNoticeSchema)` to create a new message.
  */
 export const IncidentNoticeSchema: GenMessage<IncidentNotice> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 7);
+  messageDesc(file_kindred_status_v1_status, 11);
 
 /**
  * Request for GetSummary.
@@ -393,7 +766,7 @@ export type GetSummaryRequest = Message<"kindred.status.v1.GetSummaryRequest"> &
  * Use `create(GetSummaryRequestSchema)` to create a new message.
  */
 export const GetSummaryRequestSchema: GenMessage<GetSummaryRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 8);
+  messageDesc(file_kindred_status_v1_status, 12);
 
 /**
  * Reply to GetSummary.
@@ -442,7 +815,7 @@ export type GetSummaryReply = Message<"kindred.status.v1.GetSummaryReply"> & {
  * Use `create(GetSummaryReplySchema)` to create a new message.
  */
 export const GetSummaryReplySchema: GenMessage<GetSummaryReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 9);
+  messageDesc(file_kindred_status_v1_status, 13);
 
 /**
  * What a client saw.
@@ -472,14 +845,14 @@ export type DiagnoseRequest = Message<"kindred.status.v1.DiagnoseRequest"> & {
   region: string;
 
   /**
-   * The client's platform; at most 64 bytes.
+   * The companion's platform; at most 64 bytes.
    *
    * @generated from field: string platform = 4;
    */
   platform: string;
 
   /**
-   * The client's app version; at most 64 bytes.
+   * The companion's app version; at most 64 bytes.
    *
    * @generated from field: string app_version = 5;
    */
@@ -505,6 +878,27 @@ export type DiagnoseRequest = Message<"kindred.status.v1.DiagnoseRequest"> & {
    * @generated from field: string scope = 8;
    */
   scope: string;
+
+  /**
+   * The account's home region, if the client knows it; at most 64 bytes.
+   *
+   * @generated from field: string home_region = 9;
+   */
+  homeRegion: string;
+
+  /**
+   * The approving device's platform, if the client knows it; at most 64 bytes.
+   *
+   * @generated from field: string approver_platform = 10;
+   */
+  approverPlatform: string;
+
+  /**
+   * The approving device's app version, if the client knows it; at most 64 bytes.
+   *
+   * @generated from field: string approver_app_version = 11;
+   */
+  approverAppVersion: string;
 };
 
 /**
@@ -512,7 +906,7 @@ export type DiagnoseRequest = Message<"kindred.status.v1.DiagnoseRequest"> & {
  * Use `create(DiagnoseRequestSchema)` to create a new message.
  */
 export const DiagnoseRequestSchema: GenMessage<DiagnoseRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 10);
+  messageDesc(file_kindred_status_v1_status, 14);
 
 /**
  * Reply to Diagnose.
@@ -568,6 +962,13 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
    * @generated from field: bool is_partial = 7;
    */
   isPartial: boolean;
+
+  /**
+   * "companion" or "approver" if the cause is the app or the platform of that device. ADVICE_UPDATE applies to it.
+   *
+   * @generated from field: string device = 8;
+   */
+  device: string;
 };
 
 /**
@@ -575,7 +976,7 @@ export type DiagnoseReply = Message<"kindred.status.v1.DiagnoseReply"> & {
  * Use `create(DiagnoseReplySchema)` to create a new message.
  */
 export const DiagnoseReplySchema: GenMessage<DiagnoseReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 11);
+  messageDesc(file_kindred_status_v1_status, 15);
 
 /**
  * The failure rate of one group of attempts, and of the attempts that it was compared with.
@@ -584,7 +985,8 @@ export const DiagnoseReplySchema: GenMessage<DiagnoseReply> = /*@__PURE__*/
  */
 export type Evidence = Message<"kindred.status.v1.Evidence"> & {
   /**
-   * "region", "platform", "app_version", "policy_version" or "all".
+   * "region", "home_region", "platform", "app_version", "approver_platform", "approver_app_version", "policy_version"
+   * or "all".
    *
    * @generated from field: string dimension = 1;
    */
@@ -638,7 +1040,7 @@ export type Evidence = Message<"kindred.status.v1.Evidence"> & {
  * Use `create(EvidenceSchema)` to create a new message.
  */
 export const EvidenceSchema: GenMessage<Evidence> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 12);
+  messageDesc(file_kindred_status_v1_status, 16);
 
 /**
  * Request for GetTicket.
@@ -659,7 +1061,7 @@ export type GetTicketRequest = Message<"kindred.status.v1.GetTicketRequest"> & {
  * Use `create(GetTicketRequestSchema)` to create a new message.
  */
 export const GetTicketRequestSchema: GenMessage<GetTicketRequest> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 13);
+  messageDesc(file_kindred_status_v1_status, 17);
 
 /**
  * Reply to GetTicket.
@@ -764,6 +1166,41 @@ export type GetTicketReply = Message<"kindred.status.v1.GetTicketReply"> & {
    * @generated from field: bool is_stale = 14;
    */
   isStale: boolean;
+
+  /**
+   * The ticket's id.
+   *
+   * @generated from field: bytes ticket = 15;
+   */
+  ticket: Uint8Array;
+
+  /**
+   * The session that scanned it; empty if none did, or if no node remembers.
+   *
+   * @generated from field: bytes approver = 16;
+   */
+  approver: Uint8Array;
+
+  /**
+   * That session's app at the scan, if a node remembers it.
+   *
+   * @generated from field: kindred.session.v1.Device approver_device = 17;
+   */
+  approverDevice?: Device | undefined;
+
+  /**
+   * The latest scan or approval that was refused, if a node remembers one.
+   *
+   * @generated from field: kindred.status.v1.TicketRefusal last_refusal = 18;
+   */
+  lastRefusal?: TicketRefusal | undefined;
+
+  /**
+   * The new session's history handoff, if the ticket linked.
+   *
+   * @generated from field: kindred.status.v1.HandoffSummary handoff = 19;
+   */
+  handoff?: HandoffSummary | undefined;
 };
 
 /**
@@ -771,7 +1208,77 @@ export type GetTicketReply = Message<"kindred.status.v1.GetTicketReply"> & {
  * Use `create(GetTicketReplySchema)` to create a new message.
  */
 export const GetTicketReplySchema: GenMessage<GetTicketReply> = /*@__PURE__*/
-  messageDesc(file_kindred_status_v1_status, 14);
+  messageDesc(file_kindred_status_v1_status, 18);
+
+/**
+ * A call about a ticket that was refused.
+ *
+ * @generated from message kindred.status.v1.TicketRefusal
+ */
+export type TicketRefusal = Message<"kindred.status.v1.TicketRefusal"> & {
+  /**
+   * STAGE_SCAN or STAGE_APPROVE.
+   *
+   * @generated from field: kindred.status.v1.Stage stage = 1;
+   */
+  stage: Stage;
+
+  /**
+   * Name of a kindred.error.v1.Reason.
+   *
+   * @generated from field: string reason = 2;
+   */
+  reason: string;
+
+  /**
+   * When, in ms since the Unix epoch.
+   *
+   * @generated from field: uint64 wall_ms = 3;
+   */
+  wallMs: bigint;
+};
+
+/**
+ * Describes the message kindred.status.v1.TicketRefusal.
+ * Use `create(TicketRefusalSchema)` to create a new message.
+ */
+export const TicketRefusalSchema: GenMessage<TicketRefusal> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 19);
+
+/**
+ * A history handoff as an operator sees it.
+ *
+ * @generated from message kindred.status.v1.HandoffSummary
+ */
+export type HandoffSummary = Message<"kindred.status.v1.HandoffSummary"> & {
+  /**
+   * Its status, without the manifest's references.
+   *
+   * @generated from field: kindred.handoff.v1.HandoffStatus status = 1;
+   */
+  status?: HandoffStatus | undefined;
+
+  /**
+   * True if a side is silent, or if neither has made progress for the stall timeout.
+   *
+   * @generated from field: bool is_stalled = 2;
+   */
+  isStalled: boolean;
+
+  /**
+   * Its state and what it is waiting for, in English.
+   *
+   * @generated from field: string explanation = 3;
+   */
+  explanation: string;
+};
+
+/**
+ * Describes the message kindred.status.v1.HandoffSummary.
+ * Use `create(HandoffSummarySchema)` to create a new message.
+ */
+export const HandoffSummarySchema: GenMessage<HandoffSummary> = /*@__PURE__*/
+  messageDesc(file_kindred_status_v1_status, 20);
 
 /**
  * A step of linking a device.
@@ -870,6 +1377,130 @@ export const CohortSchema: GenEnum<Cohort> = /*@__PURE__*/
   enumDesc(file_kindred_status_v1_status, 1);
 
 /**
+ * A way in which users do not get what they came for.
+ *
+ * @generated from enum kindred.status.v1.Outcome
+ */
+export enum Outcome {
+  /**
+   * Not known.
+   *
+   * @generated from enum value: OUTCOME_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * An attempt to link was refused or timed out.
+   *
+   * @generated from enum value: OUTCOME_LINK_FAILED = 1;
+   */
+  LINK_FAILED = 1,
+
+  /**
+   * A scanned ticket expired or was cancelled before its approval.
+   *
+   * @generated from enum value: OUTCOME_SCAN_UNFINISHED = 2;
+   */
+  SCAN_UNFINISHED = 2,
+
+  /**
+   * The owner denied a scanned ticket.
+   *
+   * @generated from enum value: OUTCOME_DENIED = 3;
+   */
+  DENIED = 3,
+
+  /**
+   * No handoff had begun 20 s after the link.
+   *
+   * @generated from enum value: OUTCOME_HANDOFF_NOT_BEGUN = 4;
+   */
+  HANDOFF_NOT_BEGUN = 4,
+
+  /**
+   * A side of a handoff fell silent, or neither made progress.
+   *
+   * @generated from enum value: OUTCOME_HANDOFF_STALLED = 5;
+   */
+  HANDOFF_STALLED = 5,
+
+  /**
+   * A side gave a handoff up.
+   *
+   * @generated from enum value: OUTCOME_HANDOFF_FAILED = 6;
+   */
+  HANDOFF_FAILED = 6,
+
+  /**
+   * The companion went on without its history.
+   *
+   * @generated from enum value: OUTCOME_HANDOFF_SKIPPED = 7;
+   */
+  HANDOFF_SKIPPED = 7,
+
+  /**
+   * A session ended.
+   *
+   * @generated from enum value: OUTCOME_SIGNED_OUT = 8;
+   */
+  SIGNED_OUT = 8,
+
+  /**
+   * A token renewal was refused for good.
+   *
+   * @generated from enum value: OUTCOME_RENEWAL_REFUSED = 9;
+   */
+  RENEWAL_REFUSED = 9,
+
+  /**
+   * Sessions that were renewing their tokens no longer do.
+   *
+   * @generated from enum value: OUTCOME_RENEWAL_STOPPED = 10;
+   */
+  RENEWAL_STOPPED = 10,
+}
+
+/**
+ * Describes the enum kindred.status.v1.Outcome.
+ */
+export const OutcomeSchema: GenEnum<Outcome> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 2);
+
+/**
+ * What happened to a session.
+ *
+ * @generated from enum kindred.status.v1.SessionEvent
+ */
+export enum SessionEvent {
+  /**
+   * Its token was renewed.
+   *
+   * @generated from enum value: SESSION_EVENT_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * A renewal was refused for good.
+   *
+   * @generated from enum value: SESSION_EVENT_RENEWAL_REFUSED = 1;
+   */
+  RENEWAL_REFUSED = 1,
+
+  /**
+   * It ended.
+   *
+   * @generated from enum value: SESSION_EVENT_SIGNED_OUT = 2;
+   */
+  SIGNED_OUT = 2,
+}
+
+/**
+ * Describes the enum kindred.status.v1.SessionEvent.
+ */
+export const SessionEventSchema: GenEnum<SessionEvent> = /*@__PURE__*/
+  enumDesc(file_kindred_status_v1_status, 3);
+
+/**
  * How well linking works.
  *
  * @generated from enum kindred.status.v1.Condition
@@ -890,7 +1521,7 @@ export enum Condition {
   OPERATIONAL = 1,
 
   /**
-   * Some attempts fail, or an incident is open.
+   * Some users do not get what they came for, or an incident is open.
    *
    * @generated from enum value: CONDITION_DEGRADED = 2;
    */
@@ -908,7 +1539,7 @@ export enum Condition {
  * Describes the enum kindred.status.v1.Condition.
  */
 export const ConditionSchema: GenEnum<Condition> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 2);
+  enumDesc(file_kindred_status_v1_status, 4);
 
 /**
  * The most likely cause of a failure.
@@ -998,7 +1629,7 @@ export enum Cause {
  * Describes the enum kindred.status.v1.Cause.
  */
 export const CauseSchema: GenEnum<Cause> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 3);
+  enumDesc(file_kindred_status_v1_status, 5);
 
 /**
  * What the user should do.
@@ -1060,7 +1691,7 @@ export enum Advice {
  * Describes the enum kindred.status.v1.Advice.
  */
 export const AdviceSchema: GenEnum<Advice> = /*@__PURE__*/
-  enumDesc(file_kindred_status_v1_status, 4);
+  enumDesc(file_kindred_status_v1_status, 6);
 
 /**
  * Any node answers any call, from the counts of all nodes that it can reach. No call needs a quorum.

@@ -5,8 +5,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kindred_admission::AddressPrefix;
 use kindred_core::crypto::canonical::REF_LEN;
-use kindred_core::id::{PublicKey, RequestId, Slot, TicketId};
+use kindred_core::id::{AccountId, PublicKey, RegionIndex, RequestId, Slot, TicketId};
 use kindred_core::model::{Device, Ticket, TicketState};
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_health::recorder::{Observation, label};
 use kindred_health::snapshot::Stage;
 use kindred_wire::pb::pairing::v1 as pb;
@@ -16,26 +17,35 @@ use kindred_wire::routing::health::Origin;
 use kindred_wire::shards::Shards;
 use kindred_wire::status::Failure;
 
+use super::callers::{Caller, address_source};
 use super::classify::{Class, classify};
 use super::counts::{origin, ticket_origin};
 use super::endings::{Deferred, Endings, Refusal, account_attempt, device_attempt, ending, invalid_attempt};
-use super::monitor::Monitor;
-use super::ticket_reads::{is_remote, local_ticket};
+use super::ticket_reads::{is_remote, local_ticket, read_local};
+use crate::status::monitor::Monitor;
 
 /// What is kept of a request, which has not been validated.
-pub(super) enum Call {
-    Open {
-        key: Bytes,
-        request: Option<RequestId>,
-        device: Device,
-        address: Option<AddressPrefix>,
-    },
-    /// `ticket` is `None` until a typed code has been looked up.
-    Step {
-        stage: Stage,
-        account: Bytes,
-        ticket: Option<TicketId>,
-    },
+pub(in crate::status) enum Call {
+    Open { key: Bytes, request: Option<RequestId>, device: Device, address: Option<AddressPrefix> },
+    Step(Step),
+}
+
+/// A scan or an approval.
+pub(in crate::status) struct Step {
+    stage: Stage,
+    account: Bytes,
+    /// `None` until a typed code has been looked up.
+    ticket: Option<TicketId>,
+    caller: Caller,
+    /// As the caller stated it, until the account has been read.
+    home: Option<RegionIndex>,
+}
+
+impl Step {
+    fn new(stage: Stage, proof: Option<&DeviceProof>, ticket: &[u8], caller: Caller) -> Self {
+        let account = proof.map(|proof| proof.account.clone()).unwrap_or_default();
+        Self { stage, account, ticket: TicketId::from_slice(ticket), caller, home: None }
+    }
 }
 
 impl Call {
@@ -43,7 +53,7 @@ impl Call {
     pub(super) fn ticket(&self) -> Option<TicketId> {
         match self {
             Self::Open { .. } => None,
-            Self::Step { ticket, .. } => *ticket,
+            Self::Step(step) => step.ticket,
         }
     }
 }
@@ -73,19 +83,17 @@ impl TrackedCall {
         Self::start(monitor, Call::Open { key, request: id, device: device.unwrap_or_default(), address })
     }
 
-    pub(crate) fn scan(monitor: &Arc<Monitor>, request: &pb::ScanTicketRequest) -> Self {
+    pub(crate) fn scan(monitor: &Arc<Monitor>, request: &pb::ScanTicketRequest, caller: Caller) -> Self {
         let id = request.reference.get(..TicketId::LEN).filter(|_| request.reference.len() == REF_LEN);
-        Self::step(monitor, Stage::Scan, request.proof.as_ref(), id.unwrap_or_default())
+        let home = monitor.shards.upgrade().and_then(|shards| shards.map().region(&request.home_region));
+        let step = Step::new(Stage::Scan, request.proof.as_ref(), id.unwrap_or_default(), caller);
+        Self::start(monitor, Call::Step(Step { home, ..step }))
     }
 
-    pub(crate) fn approve(monitor: &Arc<Monitor>, request: &pb::ApproveTicketRequest) -> Self {
+    pub(crate) fn approve(monitor: &Arc<Monitor>, request: &pb::ApproveTicketRequest, caller: Caller) -> Self {
         let id = request.approval.as_ref().map(|approval| &approval.ticket[..]);
-        Self::step(monitor, Stage::Approve, request.proof.as_ref(), id.unwrap_or_default())
-    }
-
-    fn step(monitor: &Arc<Monitor>, stage: Stage, proof: Option<&DeviceProof>, ticket: &[u8]) -> Self {
-        let account = proof.map(|proof| proof.account.clone()).unwrap_or_default();
-        Self::start(monitor, Call::Step { stage, account, ticket: TicketId::from_slice(ticket) })
+        let step = Step::new(Stage::Approve, request.proof.as_ref(), id.unwrap_or_default(), caller);
+        Self::start(monitor, Call::Step(step))
     }
 
     fn start(monitor: &Arc<Monitor>, call: Call) -> Self {
@@ -94,8 +102,16 @@ impl TrackedCall {
 
     /// Names the ticket that a typed code resolved to.
     pub(crate) fn set_ticket(&mut self, id: TicketId) {
-        if let Some(Call::Step { ticket, .. }) = &mut self.call {
-            *ticket = Some(id);
+        if let Some(Call::Step(step)) = &mut self.call {
+            step.ticket = Some(id);
+        }
+    }
+
+    /// Names the scanning account's home, and the app that its session was linked with. The caller's own is newer.
+    pub(crate) fn set_approver(&mut self, home: RegionIndex, linked_as: &Device) {
+        if let Some(Call::Step(step)) = &mut self.call {
+            step.home = Some(home);
+            step.caller.app.get_or_insert_with(|| linked_as.into());
         }
     }
 
@@ -109,6 +125,11 @@ impl TrackedCall {
                     let latency = Observation::Latency { stage: Stage::Open, ms };
                     self.monitor.counts.count(&new_origin(shards.as_ref(), &device, &key), &[latency]);
                 }
+            }
+            (Some(Call::Step(Step { stage: Stage::Scan, account, ticket: Some(id), caller, home })), Ok(_)) => {
+                let Some(map) = self.monitor.shards.upgrade().map(|shards| shards.map()) else { return result };
+                let own = home.zip(AccountId::new(&account)).and_then(|(home, account)| map.account(home, &account));
+                self.monitor.callers.announce(id.0, caller, &[map.ticket(&id), own]);
             }
             _ => {}
         }
@@ -128,8 +149,8 @@ impl Drop for TrackedCall {
 fn refused(monitor: &Monitor, call: Call, failure: &Failure) {
     let Some(shards) = monitor.shards.upgrade() else { return };
     match call {
-        Call::Step { stage, .. } if classify(stage, failure).is_none() => {}
-        Call::Step { ticket: Some(id), .. } if is_remote(shards.as_ref(), &id) => {
+        Call::Step(Step { stage, .. }) if classify(stage, failure).is_none() => {}
+        Call::Step(Step { ticket: Some(id), .. }) if is_remote(shards.as_ref(), &id) => {
             monitor.endings.defer(Deferred::Refusal(call, failure.clone()));
         }
         _ => {
@@ -151,7 +172,7 @@ pub(super) fn attribute(
         Call::Open { key, request, device, address } => {
             open_refusal(endings, shards, key, *request, *address, device, failure)
         }
-        Call::Step { stage, account, ticket: id } => step_refusal(shards, *stage, account, *id, ticket, failure),
+        Call::Step(step) => step_refusal(endings, shards, step, ticket, failure),
     };
     if let Some(refusal) = refusal {
         endings.enqueue(refusal);
@@ -179,7 +200,7 @@ fn open_refusal(
     let key = PublicKey::from_slice(key)?;
     let (region, slot) = (shards.region(), Slot::of(key.as_bytes()));
     let request = request.filter(|_| failure.reason.side_effects_possible());
-    let origin = new_origin(shards, device, &key);
+    let origin = Origin { sources: Vec::from_iter(address.map(address_source)), ..new_origin(shards, device, &key) };
     Some(Refusal {
         ending: ending(attempt, origin, Stage::Open, failure.reason, class == Class::Declined),
         class,
@@ -190,14 +211,26 @@ fn open_refusal(
 }
 
 fn step_refusal(
+    endings: &Endings,
     shards: &dyn Shards,
-    stage: Stage,
-    account: &Bytes,
-    id: Option<TicketId>,
+    step: &Step,
     ticket: Option<&Ticket>,
     failure: &Failure,
 ) -> Option<Refusal> {
+    let (stage, account, id) = (step.stage, &step.account, step.ticket);
     let mut class = classify(stage, failure)?;
+    let scan = ticket.and_then(|ticket| match &ticket.state {
+        TicketState::Scanned(scan) | TicketState::Approved { scan, .. } => Some(scan),
+        _ => None,
+    });
+    // A call for another account says nothing about this pairing.
+    if scan.is_some_and(|scan| scan.account.as_bytes() != account) {
+        return None;
+    }
+    if let Some(ticket) = ticket.filter(|ticket| !ticket.state.is_terminal() || failure.reason == Reason::TicketExpired)
+    {
+        endings.tickets.note_refusal(ticket.id, account, stage, failure.reason);
+    }
     let map = shards.map();
     let (attempt, origin, stage, shard) = match ticket {
         Some(ticket) => {
@@ -225,8 +258,20 @@ fn step_refusal(
             (account_attempt(account), origin, stage, None)
         }
     };
+    let home = scan.map(|scan| scan.home).or_else(|| listed_home(shards, account)).or(step.home);
+    let approver = step.caller.app.clone().or_else(|| endings.callers.get(&id?.0)?.app);
+    let origin = Origin { home: home.map(|it| it.0.into()), approver, sources: step.caller.sources(account), ..origin };
     let ending = ending(attempt, origin, stage, failure.reason, class == Class::Declined);
     Some(Refusal { ending, class, shard, ticket: id })
+}
+
+/// The account's home region according to the local replica of the directory, which answers while that region is down.
+fn listed_home(shards: &dyn Shards, account: &[u8]) -> Option<RegionIndex> {
+    let account = AccountId::new(account)?;
+    match read_local(shards, shards.map().directory(&account)?, Query::Directory(account))? {
+        Answer::Directory(entry) => Some(entry?.home),
+        _ => None,
+    }
 }
 
 /// The segment of a ticket that the device would open at this node now.

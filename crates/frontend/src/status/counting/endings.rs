@@ -23,10 +23,12 @@ use kindred_wire::shards::Shards;
 use kindred_wire::status::Failure;
 use parking_lot::Mutex;
 
+use super::callers::Callers;
 use super::calls::{Call, attribute};
 use super::classify::Class;
 use super::counts::{Counts, ticket_origin};
 use super::ticket_reads::{Tickets, read_tickets};
+use crate::status::lookups::ticket_log::TicketLog;
 
 const FLUSH_INTERVAL: Duration = Duration::from_millis(100);
 /// Endings per flush. Beyond that, this node counts them itself, and another node may count the same attempt.
@@ -41,19 +43,19 @@ const INVALID_ATTEMPTS_PER_PREFIX: u64 = 3;
 const PROGRESS_KEPT_MS: u64 = RETRY_GRACE_MS + 3_000;
 
 /// Something to count at the next flush, once its ticket has been read.
-pub(super) enum Deferred {
+pub(in crate::status) enum Deferred {
     Refusal(Call, Failure),
-    /// The origin applies if the ticket is gone.
+    /// The ticket replaces the origin's segment, unless it is gone.
     Handoff(TicketId, Origin, Vec<Observation>),
 }
 
-pub(super) struct Refusal {
-    pub(super) ending: Ending,
-    pub(super) class: Class,
+pub(in crate::status) struct Refusal {
+    pub(in crate::status) ending: Ending,
+    pub(in crate::status) class: Class,
     /// The shard of the ticket, if one is known to exist.
-    pub(super) shard: Option<ShardId>,
+    pub(in crate::status) shard: Option<ShardId>,
     /// The ticket whose state shows whether the call took effect after all.
-    pub(super) ticket: Option<TicketId>,
+    pub(in crate::status) ticket: Option<TicketId>,
 }
 
 struct Queue {
@@ -83,26 +85,33 @@ impl Queue {
 }
 
 /// The refusals that this node has yet to count or pass on.
-pub(super) struct Endings {
+pub(in crate::status) struct Endings {
     /// Weak, because the shards hold the monitor as their observer.
     shards: Weak<dyn Shards>,
     counts: Arc<Counts>,
+    pub(in crate::status) callers: Arc<Callers>,
+    pub(in crate::status) tickets: Arc<TicketLog>,
     queue: Mutex<Queue>,
     /// The steps that this node has recently proposed, for the nodes that lack their shards.
     progress: Mutex<RecentKeys>,
 }
 
 impl Endings {
-    pub(super) fn new(shards: &Arc<dyn Shards>, counts: Arc<Counts>) -> Self {
+    pub(in crate::status) fn new(
+        shards: &Arc<dyn Shards>,
+        counts: Arc<Counts>,
+        callers: Arc<Callers>,
+        tickets: Arc<TicketLog>,
+    ) -> Self {
         let progress = Mutex::new(RecentKeys::new(PROGRESS_KEPT_MS));
-        Self { shards: Arc::downgrade(shards), counts, queue: Mutex::default(), progress }
+        Self { shards: Arc::downgrade(shards), counts, callers, tickets, queue: Mutex::default(), progress }
     }
 
-    pub(super) fn is_repeat(&self, attempt: u64, class: Class, reason: Reason) -> bool {
+    pub(in crate::status) fn is_repeat(&self, attempt: u64, class: Class, reason: Reason) -> bool {
         self.queue.lock().is_repeat(self.counts.now_ms(), attempt, class, reason.proto().into())
     }
 
-    pub(super) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
+    pub(in crate::status) fn enqueue(self: &Arc<Self>, refusal: Refusal) {
         let (now_ms, attempt, mut queue) = (self.counts.now_ms(), refusal.ending.attempt, self.queue.lock());
         if queue.is_repeat(now_ms, attempt, refusal.class, refusal.ending.reason) {
             return;
@@ -121,7 +130,7 @@ impl Endings {
         self.start_flushing();
     }
 
-    pub(super) fn defer(self: &Arc<Self>, item: Deferred) {
+    pub(in crate::status) fn defer(self: &Arc<Self>, item: Deferred) {
         let mut queue = self.queue.lock();
         if queue.deferred.len() < DEFERRED_MAX {
             queue.deferred.push(item);
@@ -132,7 +141,7 @@ impl Endings {
 
     /// Drops the retryable errors of the pairings that `events` move on. Every replica sees the events, whichever node
     /// was called.
-    pub(super) fn forget_overcome(&self, events: &[Event]) {
+    pub(in crate::status) fn forget_overcome(&self, events: &[Event]) {
         let mut queue = self.queue.lock();
         for event in events {
             if queue.retryable.is_empty() {
@@ -149,7 +158,7 @@ impl Endings {
     }
 
     /// Remembers the steps in `events`, if some nodes do not apply them.
-    pub(super) fn remember_progress(&self, events: &[Event]) {
+    pub(in crate::status) fn remember_progress(&self, events: &[Event]) {
         if !self.shards.upgrade().is_some_and(|shards| shards.registry().is_partial()) {
             return;
         }
@@ -162,7 +171,7 @@ impl Endings {
     }
 
     /// The attempts among `retryable` that this node has recently seen move on.
-    pub(super) fn overcome(&self, retryable: &[Ending]) -> impl Iterator<Item = u64> {
+    pub(in crate::status) fn overcome(&self, retryable: &[Ending]) -> impl Iterator<Item = u64> {
         retryable.iter().filter(|ending| self.has_progressed(ending)).map(|ending| ending.attempt)
     }
 
@@ -256,7 +265,8 @@ impl Endings {
                 Deferred::Refusal(call, failure) => attribute(self, shards, &call, ticket, &failure),
                 Deferred::Handoff(id, origin, observations) => {
                     let known = ticket.map(|it| ticket_origin(&id, &it.requester.device, it.terms.as_ref()));
-                    self.counts.count(&known.unwrap_or(origin), &observations);
+                    let Origin { home, approver, sources, .. } = origin.clone();
+                    self.counts.count(&Origin { home, approver, sources, ..known.unwrap_or(origin) }, &observations);
                 }
             }
         }
@@ -278,7 +288,8 @@ impl Endings {
 /// The stage that an event reaches, and the attempts that it belongs to.
 fn progress_of(event: &TicketEvent) -> (pb::Stage, impl Iterator<Item = u64>) {
     let (reached, account) = match &event.step {
-        TicketStep::Opened => (pb::Stage::Open, None),
+        TicketStep::Opened { .. } => (pb::Stage::Open, None),
+        TicketStep::Unapproved => (pb::Stage::Unspecified, None),
         TicketStep::Scanned { account, .. } => (pb::Stage::Scan, Some(account_attempt(account.as_bytes()))),
         TicketStep::Approved { .. } => (pb::Stage::Approve, None),
         TicketStep::Linked { .. } | TicketStep::Ended { .. } => (pb::Stage::Link, None),
@@ -298,31 +309,37 @@ fn has_moved_on(refusal: &Refusal, tickets: &Tickets) -> bool {
     refusal.ending.stage <= reached as i32
 }
 
-pub(super) fn ending(attempt: u64, origin: Origin, stage: Stage, reason: Reason, is_declined: bool) -> Ending {
+pub(in crate::status) fn ending(
+    attempt: u64,
+    origin: Origin,
+    stage: Stage,
+    reason: Reason,
+    is_declined: bool,
+) -> Ending {
     Ending { attempt, origin, stage: pb::Stage::from(stage).into(), reason: reason.proto().into(), is_declined }
 }
 
 /// Identifies a companion's attempts by its key as it was sent. Both encodings of a P-256 key give the same result.
-pub(super) fn device_attempt(key: &[u8]) -> u64 {
+pub(in crate::status) fn device_attempt(key: &[u8]) -> u64 {
     hash(&[b"device", key.get(1..PublicKey::P256_LEN).unwrap_or(key)])
 }
 
 /// Identifies an attempt whose key proves nothing, so that inventing keys adds no failures.
-pub(super) fn invalid_attempt(address: AddressPrefix, key: &[u8]) -> u64 {
+pub(in crate::status) fn invalid_attempt(address: AddressPrefix, key: &[u8]) -> u64 {
     hash(&[b"address", address.as_bytes(), &(device_attempt(key) % INVALID_ATTEMPTS_PER_PREFIX).to_be_bytes()])
 }
 
-pub(super) fn account_attempt(account: &[u8]) -> u64 {
+pub(in crate::status) fn account_attempt(account: &[u8]) -> u64 {
     hash(&[b"account", account])
 }
 
 /// Equal for endings that repeat each other: all of an attempt's failures, or those declined for one reason.
-pub(super) fn repeat_key(attempt: u64, declined_for: Option<i32>, arm: Option<Arm>) -> u64 {
+pub(in crate::status) fn repeat_key(attempt: u64, declined_for: Option<i32>, arm: Option<Arm>) -> u64 {
     let (rollout, stage) = arm.map_or((0, 0), |arm| (arm.rollout, arm.stage));
     // `attempt` is a hash, so different attempts do not collide by this.
     attempt ^ (rollout << 16) ^ (u64::from(stage) << 8) ^ u64::from(declined_for.unwrap_or(0).unsigned_abs())
 }
 
-fn hash(parts: &[&[u8]]) -> u64 {
+pub(in crate::status) fn hash(parts: &[&[u8]]) -> u64 {
     sha256(parts).0.first_chunk().map_or(0, |head| u64::from_be_bytes(*head))
 }

@@ -1,4 +1,4 @@
-//! `GetTicket`: where a pairing is, and who must act next.
+//! What a ticket's record says: where a pairing is, and who must act next.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ShardError};
 use kindred_wire::status::{Failure, WHY};
 
-use super::counts::cohort;
 use crate::request::reply::unexpected;
 use crate::routing::ShardRouter;
+use crate::status::counting::counts::cohort;
 
 /// How long to wait for the shard's leader before reading the nearest replica.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,6 +44,10 @@ pub(super) async fn describe_ticket(router: &ShardRouter, id: &TicketId) -> Resu
         TicketState::Linked { receipt, .. } => convert::raw(receipt.session.as_bytes()),
         _ => Default::default(),
     };
+    let approver = match &ticket.state {
+        TicketState::Scanned(scan) | TicketState::Approved { scan, .. } => convert::raw(scan.approver.as_bytes()),
+        _ => Default::default(),
+    };
     let trial = ticket.terms.as_ref().and_then(|terms| terms.trial);
     Ok(pb::GetTicketReply {
         state: state.into(),
@@ -60,6 +64,9 @@ pub(super) async fn describe_ticket(router: &ShardRouter, id: &TicketId) -> Resu
         policy_version: ticket.policy_version(),
         cohort: pb::Cohort::from(cohort(trial.map(|trial| trial.is_candidate))).into(),
         is_stale,
+        ticket: convert::raw(id.as_bytes()),
+        approver,
+        ..pb::GetTicketReply::default()
     })
 }
 
@@ -88,11 +95,7 @@ fn explain(router: &ShardRouter, ticket: &Ticket, is_keyless: bool) -> (&'static
             let advice = "The user need not act. If this lasts, check that the shard has a leader.";
             return ("APPROVED", format!("{waiting} {advice}"));
         }
-        (TicketState::Linked { .. }, _) => (
-            "LINKED",
-            "The session exists. If the companion still waits, it must watch the ticket again or finish its \
-             history handoff.",
-        ),
+        (TicketState::Linked { .. }, _) => ("LINKED", "The device was linked."),
         (TicketState::Refused { reason, .. }, _) => {
             let failure = Failure::from(reason);
             return ("REFUSED", format!("The link was refused ({}): {}.", failure.reason.name(), failure.message()));

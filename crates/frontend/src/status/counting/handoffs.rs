@@ -1,0 +1,266 @@
+//! Counts handoffs, and finds those that have not begun or have stalled.
+//!
+//! A stall is not an event, so the node that proposed a link or a handoff keeps reading it from its own replica. If
+//! that node stops, the handoffs that it followed are not counted as stalled.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use kindred_core::handoff::query::{HandoffsAnswer, Selector};
+use kindred_core::handoff::{SESSION_ENDED, Side, State};
+use kindred_core::id::{AccountId, SessionId, ShardId, TicketId};
+use kindred_core::limits::HANDOFF_FIRST_HEARTBEAT_MS;
+use kindred_core::state_machine::events::{Companion, HandoffEnd};
+use kindred_core::state_machine::query::{Answer, Query, SessionStatus};
+use kindred_health::limits::FOLLOWED_MAX;
+use kindred_health::outcome::SKIPPED;
+use kindred_health::recorder::Observation;
+use kindred_health::snapshot::Stage;
+use kindred_wire::routing::health::Origin;
+use kindred_wire::shards::Shards;
+use parking_lot::Mutex;
+
+use super::callers::Callers;
+use super::counts::{Counts, origin, ticket_origin};
+use super::endings::{Deferred, Endings};
+use super::ticket_reads::{is_remote, local_ticket, read_local};
+use crate::status::lookups::ticket_log::TicketLog;
+
+const CHECK_INTERVAL_MS: u64 = 1_000;
+/// Reads after which the task lets others run.
+const READS_PER_TURN: usize = 64;
+
+type Key = (AccountId, SessionId);
+
+#[derive(Clone, Copy)]
+struct Followed {
+    shard: ShardId,
+    /// When to read it next, on this node's clock.
+    due_ms: u64,
+    /// The chunks sent plus those acknowledged, and the shard time at which that sum was first read.
+    progress: Option<(u64, u64)>,
+    /// Whether a stall has been counted.
+    is_counted: bool,
+}
+
+#[derive(Default)]
+struct Schedule {
+    followed: BTreeMap<Key, Followed>,
+    due: BTreeSet<(u64, Key)>,
+    is_running: bool,
+}
+
+impl Schedule {
+    fn put(&mut self, key: Key, followed: Followed) {
+        self.take(&key);
+        if self.followed.len() < FOLLOWED_MAX {
+            self.due.insert((followed.due_ms, key.clone()));
+            self.followed.insert(key, followed);
+        }
+    }
+
+    fn take(&mut self, key: &Key) -> Option<Followed> {
+        let followed = self.followed.remove(key)?;
+        self.due.remove(&(followed.due_ms, key.clone()));
+        Some(followed)
+    }
+}
+
+pub(in crate::status) struct Handoffs {
+    /// Weak, because the shards hold the monitor as their observer.
+    shards: Weak<dyn Shards>,
+    counts: Arc<Counts>,
+    endings: Arc<Endings>,
+    callers: Arc<Callers>,
+    tickets: Arc<TicketLog>,
+    schedule: Mutex<Schedule>,
+}
+
+impl Handoffs {
+    pub(in crate::status) fn new(
+        shards: &Arc<dyn Shards>,
+        counts: Arc<Counts>,
+        endings: Arc<Endings>,
+        callers: Arc<Callers>,
+        tickets: Arc<TicketLog>,
+    ) -> Self {
+        Self { shards: Arc::downgrade(shards), counts, endings, callers, tickets, schedule: Mutex::default() }
+    }
+
+    pub(super) fn linked(self: &Arc<Self>, shard: ShardId, companion: &Companion) {
+        self.follow(shard, companion, HANDOFF_FIRST_HEARTBEAT_MS, false);
+    }
+
+    pub(super) fn began(self: &Arc<Self>, shard: ShardId, companion: &Companion, is_first: bool, is_proposer: bool) {
+        let earlier = self.schedule.lock().take(&key(companion));
+        if is_proposer {
+            self.follow(shard, companion, CHECK_INTERVAL_MS, earlier.is_some_and(|earlier| earlier.is_counted));
+        }
+        if is_proposer && is_first {
+            self.count(shard, &key(companion), vec![Observation::HistoryBegun]);
+        }
+    }
+
+    pub(super) fn ended(&self, shard: ShardId, end: &HandoffEnd, is_proposer: bool) {
+        let followed = self.schedule.lock().take(&key(&end.companion));
+        let declined = |reason| Observation::Declined(Stage::History, reason);
+        let observations = match &end.state {
+            State::Expired(stall) if followed.is_some_and(|followed| !followed.is_counted) => {
+                vec![failed(stall.map_or("EXPIRED", |stall| stalled_by(stall.owner)))]
+            }
+            State::Transferring | State::Expired(_) => return,
+            _ if !is_proposer => return,
+            State::Completed => {
+                vec![Observation::HistoryComplete, Observation::Latency { stage: Stage::History, ms: end.took_ms }]
+            }
+            State::Skipped => vec![declined(SKIPPED)],
+            State::Failed { failure, .. } if failure == SESSION_ENDED => vec![declined("SESSION_ENDED")],
+            State::Failed { by: Side::Source, .. } => vec![failed("SOURCE_FAILED")],
+            State::Failed { by: Side::Companion, .. } => vec![failed("COMPANION_FAILED")],
+        };
+        self.count(shard, &key(&end.companion), observations);
+    }
+
+    fn follow(self: &Arc<Self>, shard: ShardId, companion: &Companion, after_ms: u64, is_counted: bool) {
+        let (due_ms, mut schedule) = (self.counts.now_ms() + after_ms, self.schedule.lock());
+        schedule.put(key(companion), Followed { shard, due_ms, progress: None, is_counted });
+        if let Ok(runtime) = tokio::runtime::Handle::try_current()
+            && !std::mem::replace(&mut schedule.is_running, true)
+        {
+            runtime.spawn(self.clone().run());
+        }
+    }
+
+    /// Reads the handoffs as they fall due, until none is left.
+    async fn run(self: Arc<Self>) {
+        loop {
+            tokio::time::sleep(Duration::from_millis(CHECK_INTERVAL_MS)).await;
+            let Some(shards) = self.shards.upgrade() else { return };
+            let now_ms = self.counts.now_ms();
+            while (0..READS_PER_TURN).all(|_| self.check_next(shards.as_ref(), now_ms)) {
+                tokio::task::yield_now().await;
+            }
+            let mut schedule = self.schedule.lock();
+            if schedule.followed.is_empty() {
+                schedule.is_running = false;
+                return;
+            }
+        }
+    }
+
+    /// Returns false if nothing is due.
+    fn check_next(&self, shards: &dyn Shards, now_ms: u64) -> bool {
+        let next = self.schedule.lock().due.first().filter(|(due_ms, _)| *due_ms <= now_ms).cloned();
+        let Some((due_ms, key)) = next else { return false };
+        let Some(mut followed) = self.schedule.lock().followed.get(&key).copied() else { return true };
+        let read = shards.query_applied(followed.shard, &Query::Handoffs(key.0.clone(), Selector::To(key.1)));
+        let (wait_ms, finding) = match read.map(|read| read.answer) {
+            Some(Answer::Handoffs(answer)) => judge(&answer, key.1, &mut followed),
+            // Without a leader no heartbeat is recorded, so silence proves nothing.
+            None if shards.has_replica(followed.shard) => (Some(HANDOFF_FIRST_HEARTBEAT_MS), None),
+            _ => (None, None),
+        };
+        let mut schedule = self.schedule.lock();
+        // An entry may have been applied since the read.
+        if schedule.followed.get(&key).is_none_or(|current| current.due_ms != due_ms) {
+            return true;
+        }
+        match wait_ms {
+            Some(wait_ms) => schedule.put(key.clone(), Followed { due_ms: now_ms + wait_ms.max(1), ..followed }),
+            None => _ = schedule.take(&key),
+        }
+        drop(schedule);
+        let ticket = finding.and_then(|finding| self.count(followed.shard, &key, vec![finding]));
+        if let Some((ticket, (progress, _))) = ticket.zip(followed.progress)
+            && finding == Some(failed(NO_PROGRESS))
+        {
+            self.tickets.note_stuck(ticket, &key.0, progress);
+        }
+        true
+    }
+
+    /// Counts in the segment of the ticket that linked the companion, and returns that ticket's id.
+    fn count(&self, shard: ShardId, key: &Key, observations: Vec<Observation>) -> Option<TicketId> {
+        let shards = self.shards.upgrade()?;
+        let (origin, id) = handoff_origin(shards.as_ref(), shard, key)?;
+        let origin = Origin { home: shards.map().home(shard).map(|home| home.0.into()), ..origin };
+        // A new primary has no ticket, but may get history too.
+        let Some(id) = id else {
+            self.counts.count(&origin, &observations);
+            return None;
+        };
+        let (counts, endings, account) = (self.counts.clone(), self.endings.clone(), key.0.clone());
+        let is_remote = is_remote(shards.as_ref(), &id);
+        self.callers.when_known(id.0, move |caller| {
+            let origin = Origin { approver: caller.app.clone(), sources: caller.sources(account.as_bytes()), ..origin };
+            match is_remote {
+                true => endings.defer(Deferred::Handoff(id, origin, observations)),
+                false => counts.count(&origin, &observations),
+            }
+        });
+        Some(id)
+    }
+}
+
+const NO_PROGRESS: &str = "NO_PROGRESS";
+
+/// Returns the time until the next read, if one is needed, and what there is to count.
+fn judge(answer: &HandoffsAnswer, session: SessionId, followed: &mut Followed) -> (Option<u64>, Option<Observation>) {
+    let Some(handoff) = answer.handoffs.first() else {
+        let is_live = answer.account.live_sessions().any(|live| live.id == session);
+        return (None, is_live.then_some(Observation::Unfinished(Stage::History, "NOT_BEGUN")));
+    };
+    let (now_ms, stall_ms) = (answer.committed_ms, handoff.timeouts.stall_ms);
+    if !handoff.is_open() || followed.is_counted || answer.is_read_only {
+        followed.progress = None;
+        return (handoff.is_open().then_some(stall_ms), None);
+    }
+    let progress = u64::from(handoff.chunks_sent) + u64::from(handoff.chunks_acked);
+    let (_, since_ms) =
+        *followed.progress.insert(followed.progress.filter(|it| it.0 == progress).unwrap_or((progress, now_ms)));
+    let is_stuck = now_ms.saturating_sub(since_ms) >= stall_ms;
+    let reason = handoff.stall(now_ms).map(|stall| stalled_by(stall.owner)).or(is_stuck.then_some(NO_PROGRESS));
+    followed.is_counted = reason.is_some();
+    let until_silent_ms = handoff.next_stall_ms(now_ms).map_or(u64::MAX, |at_ms| at_ms - now_ms);
+    (Some(until_silent_ms.min(stall_ms / 4)), reason.map(failed))
+}
+
+fn key(companion: &Companion) -> Key {
+    (companion.account.clone(), companion.session)
+}
+
+fn failed(reason: &'static str) -> Observation {
+    Observation::Failed(Stage::History, reason)
+}
+
+fn stalled_by(side: Side) -> &'static str {
+    match side {
+        Side::Source => "SOURCE_STALLED",
+        Side::Companion => "COMPANION_STALLED",
+    }
+}
+
+/// The segment of the ticket that linked the companion, and that ticket's id. If no local replica has the ticket,
+/// the cohort is not known.
+fn handoff_origin(
+    shards: &dyn Shards,
+    shard: ShardId,
+    (account, companion): &Key,
+) -> Option<(Origin, Option<TicketId>)> {
+    let query = Query::Session(account.clone(), *companion);
+    let Answer::Session { status, .. } = read_local(shards, shard, query)? else { return None };
+    let session = match status {
+        SessionStatus::Active(session) | SessionStatus::Suspended { session, .. } => session.into(),
+        SessionStatus::Ended(tombstone) => tombstone.session,
+        SessionStatus::Unknown | SessionStatus::Stub(_) => return None,
+    };
+    let origin = match session.ticket.and_then(|id| local_ticket(shards, &id)) {
+        Some(ticket) => ticket_origin(&ticket.id, &ticket.requester.device, ticket.terms.as_ref()),
+        None => {
+            let region = session.ticket.map(|id| id.region()).or_else(|| shards.map().home(shard))?;
+            origin(region, &session.device, session.policy_version, None)
+        }
+    };
+    Some((origin, session.ticket))
+}

@@ -1,0 +1,117 @@
+//! Keeps this node's health history, and sends copies of it to other nodes. Nothing here needs a quorum.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use kindred_health::history::History;
+use kindred_health::limits::{HISTORY_COPIES, WINDOW_SECONDS_MAX};
+use kindred_health::snapshot::{Baseline, Snapshot};
+use kindred_wire::routing::health::{HealthRequest, Period};
+use kindred_wire::shards::Shards;
+use parking_lot::Mutex;
+
+use super::counting::counts::Counts;
+
+const COPY_INTERVAL: Duration = Duration::from_secs(5);
+/// Old records are downsampled at every this many intervals.
+const COMPACT_EVERY: u64 = 12;
+/// Records in one request, which is at most half a MiB.
+const RECORDS_PER_REQUEST: usize = 32;
+/// A baseline is computed again after this share of the time that it covers.
+const BASELINE_AGE_DIVISOR: u64 = 100;
+const BASELINE_AGE_MS_MAX: u64 = 900_000;
+
+/// A node's health history. The program that runs the node stores its records.
+pub struct HealthHistory {
+    node: String,
+    /// Weak, because the shards hold the monitor as their observer.
+    shards: Weak<dyn Shards>,
+    counts: Arc<Counts>,
+    history: Mutex<History>,
+    /// After the time at which it expires.
+    baseline: Mutex<(u64, Baseline)>,
+}
+
+impl HealthHistory {
+    pub(super) fn new(shards: &Arc<dyn Shards>, counts: Arc<Counts>) -> Self {
+        let (history, baseline) = Default::default();
+        Self { node: shards.node_name(), shards: Arc::downgrade(shards), counts, history, baseline }
+    }
+
+    /// Takes back what an earlier run stored. Call it once, as soon as the node has started.
+    pub fn restore(&self, stored: &History) {
+        let mut history = self.history.lock();
+        stored.records().values().for_each(|record| _ = history.insert(&record.bytes));
+        let since_ms = self.counts.now_ms().saturating_sub(1_000 * u64::from(WINDOW_SECONDS_MAX));
+        stored.snapshots(&self.node, since_ms..u64::MAX).for_each(|minute| self.counts.restore(&minute));
+        drop(history);
+        *self.baseline.lock() = Default::default();
+    }
+
+    /// The history up to now, unless it still has this revision.
+    pub fn changed_since(&self, revision: Option<u64>) -> Option<History> {
+        let mut history = self.history.lock();
+        self.counts.take_changed_minutes().iter().for_each(|minute| history.save(&self.node, minute));
+        (Some(history.revision()) != revision).then(|| history.clone())
+    }
+
+    fn current(&self) -> History {
+        self.changed_since(None).unwrap_or_default()
+    }
+
+    pub(super) fn keep_copies(&self, records: &[Vec<u8>]) {
+        records.iter().for_each(|record| _ = self.history.lock().insert(record));
+    }
+
+    pub(super) fn by_node(&self, period: Period) -> Vec<Snapshot> {
+        self.current().by_node(period.from_ms..period.to_ms.max(period.from_ms))
+    }
+
+    pub(super) fn baseline(&self) -> Baseline {
+        let (now_ms, history, mut cached) = (self.counts.now_ms(), self.current(), self.baseline.lock());
+        if now_ms >= cached.0 {
+            let baseline = history.baseline(&self.node, now_ms);
+            *cached = (now_ms + (1_000 * baseline.seconds / BASELINE_AGE_DIVISOR).min(BASELINE_AGE_MS_MAX), baseline);
+        }
+        Baseline { expected_renewals: history.expected_renewals(&self.node, now_ms), ..cached.1.clone() }
+    }
+
+    /// Runs until the node stops.
+    pub(crate) async fn run(self: Arc<Self>) {
+        // The revision up to which each node that keeps copies has them. A node that was away gets all again.
+        let mut copied = BTreeMap::<String, u64>::new();
+        for round in 0_u64.. {
+            tokio::time::sleep(COPY_INTERVAL).await;
+            let Some(shards) = self.shards.upgrade() else { return };
+            if round.is_multiple_of(COMPACT_EVERY) {
+                self.history.lock().compact(&self.node, self.counts.now_ms());
+            }
+            let (history, keepers) = (self.current(), self.keepers(shards.as_ref()));
+            copied.retain(|node, _| keepers.contains(node));
+            for node in keepers {
+                let revision = copied.entry(node.clone()).or_default();
+                *revision = self.copy(shards.as_ref(), &history, node, *revision).await;
+            }
+        }
+    }
+
+    /// The next connected nodes in the order of their names.
+    fn keepers(&self, shards: &dyn Shards) -> Vec<String> {
+        let connected = shards.health_peers().into_iter().filter_map(|(name, can_answer)| can_answer.then_some(name));
+        let (before, after): (Vec<_>, Vec<_>) = connected.partition(|name| *name < self.node);
+        after.into_iter().chain(before).take(HISTORY_COPIES).collect()
+    }
+
+    /// Sends the oldest changes after `revision`, and returns the revision that `node` then has.
+    async fn copy(&self, shards: &dyn Shards, history: &History, node: String, revision: u64) -> u64 {
+        let own = history.records().iter().filter(|(id, record)| id.node == self.node && record.revision > revision);
+        let mut changed: Vec<_> = own.map(|(_, record)| record).collect();
+        changed.sort_by_key(|record| record.revision);
+        changed.truncate(RECORDS_PER_REQUEST);
+        let Some(last) = changed.last() else { return revision };
+        let records = changed.iter().map(|record| record.bytes.to_vec()).collect();
+        let reply = shards.peer_health(node, HealthRequest { records, ..HealthRequest::default() }).await;
+        reply.map_or(revision, |_| last.revision)
+    }
+}

@@ -1,0 +1,57 @@
+//! Derives what is usual from a node's own history.
+
+use std::ops::Range;
+
+use super::{History, MINUTE_MS};
+use crate::merge::{add_session_count, merge};
+use crate::outcome::sum;
+use crate::snapshot::{Baseline, SessionCount, SessionEvent};
+
+const DAY_MS: u64 = 86_400_000;
+const LAG_MS_MIN: u64 = 30_000;
+/// Every open app renews its token within this time.
+const RENEWAL_WINDOW_MS: u64 = 15 * MINUTE_MS;
+/// The windows before that one from which the usual number of renewals is taken.
+const EARLIER_WINDOWS: u64 = 3;
+
+impl History {
+    /// The counts before the last day, or the older half of a shorter history. A new fault or release therefore takes
+    /// a day to enter the baseline. It has no expected renewals.
+    pub fn baseline(&self, node: &str, now_ms: u64) -> Baseline {
+        let Some((first, _)) = self.within(node, 0..now_ms).next() else { return Baseline::default() };
+        let end_ms = now_ms.saturating_sub(((now_ms - first.start_ms) / 2).clamp(LAG_MS_MIN, DAY_MS));
+        let counts = merge(self.snapshots(node, 0..end_ms).filter(|record| record.taken_at_ms <= end_ms));
+        let seconds = end_ms.saturating_sub(first.start_ms) / 1_000;
+        Baseline { seconds, segments: counts.approver_segments, sessions: counts.sessions, ..Baseline::default() }
+    }
+
+    /// The renewals that the last 15 minutes would have had at the rate before them, less the fall that the same time
+    /// had yesterday.
+    pub fn expected_renewals(&self, node: &str, now_ms: u64) -> Vec<SessionCount> {
+        let windows = |end_ms: u64| {
+            let split_ms = end_ms.saturating_sub(RENEWAL_WINDOW_MS);
+            (split_ms.saturating_sub(EARLIER_WINDOWS * RENEWAL_WINDOW_MS)..split_ms, split_ms..end_ms)
+        };
+        let total = |period| sum(self.renewals(node, period).iter().map(|count| count.count)) as f64;
+        let (earlier, later) = windows(now_ms.saturating_sub(DAY_MS));
+        let (earlier, later) = (total(earlier) / EARLIER_WINDOWS as f64, total(later));
+        let trend = if later < earlier { later / earlier } else { 1.0 };
+        let mut expected = self.renewals(node, windows(now_ms).0);
+        expected.iter_mut().for_each(|it| it.count = (it.count as f64 * trend / EARLIER_WINDOWS as f64) as u64);
+        expected
+    }
+
+    /// Spreads each record's renewals evenly over its time.
+    fn renewals(&self, node: &str, period: Range<u64>) -> Vec<SessionCount> {
+        let mut renewals = Vec::new();
+        for record in self.snapshots(node, period.clone()) {
+            let length_ms = 1_000 * u64::from(record.window_seconds);
+            let inside_ms = record.taken_at_ms.min(period.end) - (record.taken_at_ms - length_ms).max(period.start);
+            for count in record.sessions.into_iter().filter(|count| count.event == SessionEvent::Renewed) {
+                let part = (count.count as f64 * inside_ms as f64 / length_ms as f64) as u64;
+                add_session_count(&mut renewals, &SessionCount { count: part, ..count });
+            }
+        }
+        renewals
+    }
+}

@@ -1,0 +1,117 @@
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::merge::total;
+use crate::recorder::{Observation, Recorder, SegmentKey};
+use crate::snapshot::{Cohort, Stage};
+
+const START_MS: u64 = 1_000 * QUARTER_MS;
+const DAY_MS: u64 = 86_400_000;
+
+fn key(version: &str) -> SegmentKey {
+    SegmentKey::new("eu", ("web", version), 0, Cohort::None).with_approver("eu", Some(("ios", version)))
+}
+
+/// Saves a minute with one link for each of `versions`, and one failure of version `bad`.
+fn save_minute(history: &mut History, node: &str, at_ms: u64, versions: usize) {
+    let mut recorder = Recorder::default();
+    (0..versions).for_each(|number| recorder.record(at_ms, &key(&format!("{number:060}")), &[Observation::Linked]));
+    recorder.record_after(at_ms, 0, &key("bad"), &[Observation::Failed(Stage::Approve, "PROOF_INVALID")], &[7]);
+    for minute in recorder.take_changed_minutes(at_ms) {
+        history.save(node, &recorder.windows().minute(minute));
+    }
+}
+
+fn query(holders: &[&History], period: Range<u64>, now_ms: u64) -> Snapshot {
+    let period = align(period, now_ms);
+    combine(holders.iter().flat_map(|holder| holder.by_node(period.clone())), &period)
+}
+
+#[test]
+fn downsampling_keeps_every_count_for_eight_days() {
+    let (mut history, end_ms) = (History::default(), START_MS + 9 * DAY_MS);
+    for at_ms in (START_MS..end_ms).step_by(5 * MINUTE_MS as usize) {
+        save_minute(&mut history, "a", at_ms, 2);
+        history.compact("a", at_ms);
+    }
+    history.compact("a", end_ms);
+    assert_eq!(history.records().len(), 8 * 96 - 8 + 24);
+    for (period, minutes) in [(end_ms - 8 * DAY_MS..end_ms, 8 * 288), (end_ms - 60 * MINUTE_MS..end_ms, 12), (0..1, 0)]
+    {
+        let found = query(&[&history], period, end_ms);
+        let (all, charted) = (total(&found.segments), sum(found.series.iter().map(|interval| interval.linked)));
+        assert_eq!((all.linked, charted, all.failed()), (2 * minutes, 2 * minutes, minutes));
+        assert!(found.series.len() as u64 <= SERIES_MAX);
+    }
+    let baseline = history.baseline("a", end_ms);
+    assert_eq!((baseline.seconds, total(&baseline.segments).linked), (7 * 86_400, 2 * 7 * 288));
+}
+
+#[test]
+fn a_busy_minute_fits_its_record_with_its_failures_named_and_without_sources() {
+    let mut history = History::default();
+    save_minute(&mut history, "a", START_MS, 700);
+    let found = query(&[&history], START_MS..START_MS + 1, START_MS);
+    let bad = found.approver_segments.iter().find(|segment| segment.approver_app_version == "bad").unwrap();
+    assert!(bad.failures[0].sources.is_empty() && found.approver_segments.len() < 200);
+    assert_eq!(total(&found.segments).linked, 700);
+}
+
+#[test]
+fn copies_count_once_and_stand_in_for_a_lost_node() {
+    let [mut a, mut b, mut wiped] = <[History; 3]>::default();
+    (0..20).for_each(|minute| save_minute(&mut a, "a", START_MS + minute * MINUTE_MS, 1));
+    save_minute(&mut b, "b", START_MS, 1);
+    save_minute(&mut wiped, "a", START_MS + 19 * MINUTE_MS, 1);
+    let (minutes, now_ms) = (a.records().clone(), START_MS + DAY_MS);
+    a.compact("a", now_ms);
+    // The quarters arrive between two deliveries of their minutes.
+    for record in minutes.values().chain(a.records().values()).chain(minutes.values()) {
+        assert!(b.insert(&record.bytes));
+    }
+    for holders in [&[&a, &b][..], &[&b], &[&b, &wiped]] {
+        let found = query(holders, START_MS..now_ms, now_ms);
+        assert_eq!((total(&found.segments).linked, found.nodes_reporting.concat()), (21, "ab".into()));
+    }
+}
+
+#[test]
+fn copies_beyond_the_limit_go_oldest_first() {
+    let mut history = History::default();
+    save_minute(&mut history, "own", START_MS, 1);
+    for number in 0..3_500 {
+        let (nodes_reporting, nodes_missing) = (vec![format!("n{}", number % 7)], vec!["x".repeat(16_000)]);
+        let (taken_at_ms, window_seconds) = (START_MS + (number + 1) * MINUTE_MS, 60);
+        let copy = pb::Snapshot { taken_at_ms, window_seconds, nodes_reporting, nodes_missing, ..Default::default() };
+        assert!(history.insert(&copy.encode_to_vec()));
+    }
+    history.compact("own", START_MS);
+    let records = history.records();
+    assert!(records.values().map(|record| record.bytes.len()).sum::<usize>() <= HISTORY_BYTES_MAX);
+    assert!(records.keys().all(|id| (id.start_ms < START_MS + 300 * MINUTE_MS) == (id.node == "own")));
+    assert!(records.len() > 3_000 && records.keys().any(|id| id.node == "own"));
+}
+
+#[test]
+fn a_damaged_record_is_refused_or_harmless() {
+    let (mut original, mut rng) = (History::default(), StdRng::seed_from_u64(1));
+    save_minute(&mut original, "a", START_MS, 2);
+    let mut refused = 0;
+    for _ in 0..3_000 {
+        let mut bytes = original.records().values().next().unwrap().bytes.to_vec();
+        let at = rng.random_range(..bytes.len());
+        if rng.random_bool(0.8) {
+            bytes[at] = rng.random()
+        } else {
+            bytes.truncate(at)
+        }
+        let mut history = History::default();
+        refused += u32::from(!history.insert(&bytes));
+        history.compact("a", START_MS + DAY_MS);
+        history.baseline("a", START_MS + DAY_MS);
+        history.expected_renewals("a", START_MS + 2 * QUARTER_MS);
+        assert!(query(&[&history], START_MS..START_MS + DAY_MS, START_MS + DAY_MS).series.len() as u64 <= SERIES_MAX);
+    }
+    assert!(refused > 500, "{refused}");
+}

@@ -1,0 +1,81 @@
+//! Tracks the accounts and addresses behind a count, so that no single one decides a verdict.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::limits::SOURCES_MAX;
+
+/// A source with fewer events is an unlucky user.
+const DOMINANT_MIN: u64 = 3;
+
+/// Lower bounds on the events of the busiest sources, by their hashes. This is a Misra-Gries summary.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(transparent)]
+pub struct Sources(pub BTreeMap<u32, u64>);
+
+impl Sources {
+    /// One event that has all of `sources`.
+    pub fn of(sources: &[u32]) -> Self {
+        Self(sources.iter().map(|source| (*source, 1)).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub fn count(&self, source: Option<u32>) -> u64 {
+        source.and_then(|source| self.0.get(&source)).copied().unwrap_or_default()
+    }
+
+    pub fn add(&mut self, other: &Self) {
+        self.add_unbounded(other);
+        if self.0.len() > SOURCES_MAX {
+            let mut counts: Vec<_> = self.0.values().copied().collect();
+            let cut = *counts.select_nth_unstable_by_key(SOURCES_MAX, |count| Reverse(*count)).1;
+            self.0.retain(|_, count| {
+                *count = count.saturating_sub(cut);
+                *count > 0
+            });
+        }
+    }
+
+    fn add_unbounded(&mut self, other: &Self) {
+        for (source, count) in &other.0 {
+            crate::merge::add(self.0.entry(*source).or_default(), *count);
+        }
+    }
+}
+
+/// Half of a few links says nothing.
+const EXEMPT_LINKS_MIN: u64 = 5;
+
+/// The source whose events are left out of a verdict: the busiest one in `events`. A source that also has half of the
+/// `links` is exempt, because it is a shared proxy or the cluster's only user.
+pub fn to_set_aside<'a>(events: impl Iterator<Item = &'a Sources>, links: u64, link_sources: &Sources) -> Option<u32> {
+    let mut all = Sources::default();
+    events.for_each(|sources| all.add_unbounded(sources));
+    let is_exempt = |source: u32| link_sources.count(Some(source)) >= links.div_ceil(2).max(EXEMPT_LINKS_MIN);
+    let suspects = all.0.into_iter().filter(|(source, count)| *count >= DOMINANT_MIN && !is_exempt(*source));
+    suspects.max_by_key(|(_, count)| *count).map(|(source, _)| source)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_busy_source_is_found_among_many_unless_it_has_most_links() {
+        let mut sources = Sources::default();
+        for other in 100..1_100 {
+            sources.add(&Sources::of(&[other, other + 5_000]));
+            sources.add(&Sources::of(&[7]));
+            assert!(sources.0.len() <= SOURCES_MAX);
+        }
+        assert!((850..=1_000).contains(&sources.count(Some(7))), "{sources:?}");
+        let own_links = Sources([(7, 5)].into());
+        assert_eq!(to_set_aside([&sources].into_iter(), 11, &own_links), Some(7));
+        assert_eq!(to_set_aside([&sources].into_iter(), 10, &own_links), None);
+    }
+}

@@ -1,0 +1,115 @@
+//! Keeps a node's health history in files beside its store, one for each record. It is not in the store, because it
+//! must be written without a quorum, and its format must not depend on the cluster version.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fs, io};
+
+use kindred_core::id::hex;
+use kindred_health::history::{History, RecordId};
+use kindred_health::limits::RECORD_BYTES_MAX;
+use kindred_node::HealthHistory;
+use parking_lot::Mutex;
+
+const DIRECTORY: &str = "health";
+const SAVE_INTERVAL: Duration = Duration::from_secs(2);
+
+pub struct HealthFiles {
+    directory: PathBuf,
+    /// The files that exist.
+    names: BTreeSet<String>,
+    /// The revision of the history that they hold.
+    revision: Option<u64>,
+    has_failed: bool,
+}
+
+impl HealthFiles {
+    /// Reads the history of this data directory. A file that is not a record is skipped, and later deleted.
+    pub fn load(data_dir: &Path) -> (Self, History) {
+        let (directory, mut names, mut history) = (data_dir.join(DIRECTORY), BTreeSet::new(), History::default());
+        for entry in fs::read_dir(&directory).into_iter().flatten().flatten() {
+            let is_small = entry.metadata().is_ok_and(|file| file.is_file() && file.len() <= RECORD_BYTES_MAX as u64);
+            if !is_small || !fs::read(entry.path()).is_ok_and(|bytes| history.insert(&bytes)) {
+                tracing::warn!(file = %entry.path().display(), "ignoring a damaged record of the health history");
+            }
+            names.extend(entry.file_name().into_string().ok().filter(|_| is_small));
+        }
+        (Self { directory, names, revision: None, has_failed: false }, history)
+    }
+
+    /// Writes the changes whenever there are any, until dropped.
+    pub async fn save_changes(files: Arc<Mutex<Self>>, history: Arc<HealthHistory>) {
+        loop {
+            tokio::time::sleep(SAVE_INTERVAL).await;
+            let (files, history) = (files.clone(), history.clone());
+            let _ = tokio::task::spawn_blocking(move || files.lock().save(&history)).await;
+        }
+    }
+
+    pub fn save(&mut self, history: &HealthHistory) {
+        let Some(history) = history.changed_since(self.revision) else { return };
+        let result = self.write(&history);
+        if let (Err(error), false) = (&result, self.has_failed) {
+            tracing::warn!(directory = %self.directory.display(), %error, "cannot save the health history; will retry");
+        }
+        self.has_failed = result.is_err();
+    }
+
+    /// Deletes nothing until everything new is written, so that a crash loses no counts to downsampling.
+    fn write(&mut self, history: &History) -> io::Result<()> {
+        let mut kept = BTreeSet::new();
+        for (id, record) in history.records() {
+            let name = file_name(id);
+            if self.revision.is_none_or(|saved| record.revision > saved) {
+                let (file, temporary) = (self.directory.join(&name), self.directory.join("new"));
+                if fs::read(&file).ok().as_deref() != Some(&*record.bytes) {
+                    fs::create_dir_all(&self.directory)?;
+                    fs::write(&temporary, &record.bytes)?;
+                    fs::rename(temporary, file)?;
+                }
+                self.names.insert(name.clone());
+            }
+            kept.insert(name);
+        }
+        self.names.difference(&kept).for_each(|name| _ = fs::remove_file(self.directory.join(name)));
+        (self.names, self.revision) = (kept, Some(history.revision()));
+        Ok(())
+    }
+}
+
+fn file_name(RecordId { node, start_ms, end_ms }: &RecordId) -> String {
+    format!("{}-{}-{}", start_ms / 1_000, (end_ms - start_ms) / 1_000, hex(node.as_bytes()))
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_health::snapshot::Snapshot;
+
+    use super::*;
+
+    #[test]
+    fn files_follow_the_history_and_a_damaged_one_costs_only_itself() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut files, mut history) = HealthFiles::load(dir.path());
+        for minute in 1..=20 {
+            let sign_outs = [("SELF_LOGOUT".to_owned(), 1)].into();
+            history.save(
+                "a",
+                &Snapshot { taken_at_ms: minute * 60_000, window_seconds: 60, sign_outs, ..Default::default() },
+            );
+        }
+        files.write(&history).unwrap();
+        history.compact("a", 86_400_000);
+        files.write(&history).unwrap();
+        let list = || fs::read_dir(dir.path().join(DIRECTORY)).unwrap().count();
+        assert_eq!(list(), 2);
+
+        fs::write(dir.path().join(DIRECTORY).join("900-900-61"), "cut off").unwrap();
+        let (mut files, loaded) = HealthFiles::load(dir.path());
+        assert_eq!(loaded.by_node(0..3_600_000)[0].sign_outs["SELF_LOGOUT"], 15);
+        files.write(&loaded).unwrap();
+        assert_eq!(list(), 1);
+    }
+}
