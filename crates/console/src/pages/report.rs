@@ -6,7 +6,7 @@ use kindred_health::outcome::{Outcome, sum};
 use kindred_health::snapshot::Snapshot;
 use kindred_wire::pb::admin::v1::{GetLinkingReply, Rollout};
 
-use super::health::{failure_reasons, outcomes, segments};
+use super::health::{outcomes, push_reasons, segments};
 use super::{STYLE, rollouts, timeline};
 use crate::view::Tone;
 use crate::view::blocks::{Facts, Figure, Figures, Notice};
@@ -41,7 +41,7 @@ pub fn incident_report(incident: Option<u64>, history: &Snapshot, linking: &GetL
     page.push(outcomes::rates(history));
     page.push(outcomes::sign_outs(history));
     segments::breakdowns(history, None).into_iter().for_each(|section| page.push(section));
-    page.push(failure_reasons(&total(&history.segments)));
+    push_reasons(&mut page, &total(&history.segments));
     page.push(Section::new("Operator actions").with(timeline::operator_actions(&history.operator_actions)));
 
     let is_in_period = |(index, rollout): &(usize, &Rollout)| {

@@ -7,8 +7,8 @@ use rand_distr::{Binomial, Distribution as _};
 use super::*;
 use crate::outcome::Outcome;
 use crate::recorder::Observation;
-use crate::snapshot::Stage;
-use crate::trials::{TrialCounts, TrialLedger};
+use crate::snapshot::{ReasonCount, Segment, Stage};
+use crate::trials::{ArmCounts, TrialCounts, TrialLedger};
 
 fn binomial(rng: &mut StdRng, trials: u64, chance: f64) -> u64 {
     Binomial::new(trials, chance).unwrap().sample(rng)
@@ -82,7 +82,21 @@ fn devices_that_fail_repeatedly_rarely_halt_a_healthy_rollout() {
 fn attempts_to_detect(rng: &mut StdRng, loss: f64, percent: u32) -> u64 {
     const BASELINE: f64 = 0.02;
     let mut totals = Counts::default();
-    while !evaluate(totals, percent, 3).is_breached {
+    let arm = |attempts: u64, failed| {
+        let failures = vec![ReasonCount::new(Stage::Approve, "PROOF_INVALID", failed)];
+        ArmCounts {
+            counts: Segment { linked: attempts - failed, failures, ..Segment::default() },
+            ..Default::default()
+        }
+    };
+    let is_breached = |it: Counts| {
+        let candidate = arm(it.candidate_attempts, it.candidate_failures);
+        let trial =
+            TrialCounts { candidate, control: arm(it.control_attempts, it.control_failures), ..Default::default() };
+        let plan = StagePlan { percent, stages: 3, expected_reasons: &[], selects_old_versions: false };
+        assess(&trial, &plan).breach.is_some()
+    };
+    while !is_breached(totals) {
         let devices = 1 + (totals.candidate_attempts + totals.control_attempts) / 50;
         let candidates = binomial(rng, devices, f64::from(percent) / 100.0);
         totals.candidate_attempts += candidates;

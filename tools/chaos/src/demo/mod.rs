@@ -32,7 +32,8 @@ use crate::harness::{Run, RunArgs, supervise};
 #[command(name = "demo", bin_name = "kindred demo", max_term_width = 110)]
 #[command(mut_arg("log", |log| log.default_value("info,openraft=error")))]
 pub struct Args {
-    /// Replay an outage instead, in about two minutes: four faults in the apps and a bad rollout, each named and ended.
+    /// Replay an outage instead, in about three minutes: four faults in the apps and a bad rollout, each named and
+    /// ended.
     #[arg(long)]
     story: bool,
     #[command(flatten)]

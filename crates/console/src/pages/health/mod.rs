@@ -88,10 +88,7 @@ fn push_snapshot(page: &mut Page, mut snapshot: Snapshot, query: &Query) {
         let hint = "Attempts that passed or failed each step. Abandoned tickets are not failures.";
         page.push(Section::new("Funnel").half().hint(hint).with(Bars::funnel(&segments::steps(&all))));
         page.push(Section::new("Handoffs").half().hint(scope).with(Trend::new(&snapshot, trend::HANDOFFS)));
-        page.push(failure_reasons(&all));
-        let declined = reasons(&all.declined, Tone::Neutral).or_empty("Nothing was declined in this window.");
-        let hint = "Ended by the user or by the account's own state.";
-        page.push(Section::new("Declined").half().hint(hint).with(declined));
+        push_reasons(page, &all);
     }
     page.push(outcomes::sign_outs(&snapshot).hint(scope));
     if !all.latency.is_empty() {
@@ -100,9 +97,12 @@ fn push_snapshot(page: &mut Page, mut snapshot: Snapshot, query: &Query) {
     }
 }
 
-pub(super) fn failure_reasons(all: &Segment) -> Section {
+pub(super) fn push_reasons(page: &mut Page, all: &Segment) {
     let failures = reasons(&all.failures, Tone::Bad).or_empty("Nothing failed in this window.");
-    Section::new("Failure reasons").half().with(failures)
+    page.push(Section::new("Failure reasons").half().with(failures));
+    let declined = reasons(&all.declined, Tone::Neutral).or_empty("Nothing was declined in this window.");
+    let hint = "Ended by the user or by the account's own state.";
+    page.push(Section::new("Declined").half().hint(hint).with(declined));
 }
 
 fn push_notices(page: &mut Page, snapshot: &Snapshot) {

@@ -135,7 +135,7 @@ pub(crate) fn breakdowns(snapshot: &Snapshot, query: Option<&Query>) -> Vec<Sect
         });
         let table = Table::new(by.label, [by.label, ">Linked", "Failure rate", ">Unfinished", ">Stalled"], rows);
         let section = Section::new(&format!("By {}", by.label.to_lowercase())).half().with(table);
-        if is_named(by) { section.badge(Tone::Bad, "has a cause") } else { section }
+        if is_named(by) { section.badge(Tone::Bad, "unusual") } else { section }
     };
     dimensions.into_iter().map(section).collect()
 }

@@ -210,6 +210,10 @@ fn groups(segments: &[Segment], by: &[Dimension], limit: usize) -> Option<String
     let row = |(mut row, counts): (Vec<String>, Segment)| {
         let main = counts.failures.iter().max_by_key(|failure| failure.count);
         row.extend(funnel(&counts));
+        // A ticket has no account or approver when it is opened.
+        if by.iter().any(|dimension| dimension.value(&Segment::default()).is_none()) {
+            row[by.len()] = "-".to_owned();
+        }
         row.extend([thousands(counts.failed()), percent(counts.linked, counts.attempts())]);
         row.extend([Outcome::ScanUnfinished, Outcome::HandoffStalled].map(|outcome| rate(outcome, &counts)));
         row.push(main.map_or_else(|| "-".to_owned(), |failure| escaped(&failure.reason)));

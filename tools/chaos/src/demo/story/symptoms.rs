@@ -75,19 +75,19 @@ const HISTORY: Act = Act {
 
 impl Story<'_> {
     pub(super) async fn replay_symptoms(&mut self) -> anyhow::Result<()> {
+        let mut policy_version = 0;
         for act in [SIGN_OUTS, SCANS, SIGNATURES, HISTORY] {
             self.narrator.begin(act.name, act.title, &[act.explanation]);
-            let policy = if act.fault == Fault::NeverApproves { Some(self.shorten_tickets().await?) } else { None };
+            if act.fault == Fault::NeverApproves {
+                policy_version = self.shorten_tickets().await?;
+            }
             let symptom = self.replay(&act).await?;
             self.figures.symptoms.push(symptom);
-            if let Some(policy_version) = policy {
-                let (request_id, action) =
-                    (raw(request_id(&self.harness.env).as_bytes()), RolloutAction::RollBack.into());
-                let request = ChangeRolloutRequest { request_id, policy_version, action, note: String::new() };
-                self.operator.change_rollout(request).await?;
-            }
             self.narrator.end(&self.harness.recorder);
         }
+        let (request_id, action) = (raw(request_id(&self.harness.env).as_bytes()), RolloutAction::RollBack.into());
+        let request = ChangeRolloutRequest { request_id, policy_version, action, note: String::new() };
+        self.operator.change_rollout(request).await?;
         Ok(())
     }
 
@@ -117,7 +117,11 @@ impl Story<'_> {
         self.narrator.say(&format!("fix:      {}", act.fix));
         self.until("the anomaly to end", async || {
             let anomalies = self.anomalies().await?;
-            anomalies.iter().find(|it| it.outcome == act.outcome).map_or(Ok(()), |it| anyhow::bail!("{it}"))
+            anomalies.iter().find(|it| it.outcome == act.outcome).map_or(Ok(()), |it| anyhow::bail!("{it}"))?;
+            // The next act should not show this one's failures.
+            let summary = self.operator.health_summary().await?;
+            ensure!(act.outcome != Outcome::LinkFailed || !summary.message.contains("failing"), "{}", summary.message);
+            Ok(())
         })
         .await?;
         let ended_after_ms = millis(fixed.elapsed());
