@@ -113,8 +113,12 @@ describe.concurrent('sessions', () => {
     await ui.link(phone, companion);
     await ui.hasHistory(companion);
     await ui.button(companion, 'Sign out').click();
-    await ui.confirm(companion, 'Sign out');
-    expect(await ui.fact(companion, 'By').textContent()).toBe('This device');
+    // Other tests make links fail on this cluster, so the dialog may warn first.
+    const confirm = companion.getByRole('dialog').getByRole('button', { name: /^Sign out/ });
+    await eventually(async () => {
+      if (await confirm.isVisible()) await confirm.click({ timeout: 5_000 });
+      expect(await ui.fact(companion, 'By').textContent({ timeout: 5_000 })).toBe('This device');
+    });
     await ui.listsDevices(phone, ["Ann's phone"]);
   });
 

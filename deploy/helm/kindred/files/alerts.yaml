@@ -125,7 +125,7 @@ groups:
       - alert: KindredSignOutWave
         expr: |-
           max by (cluster, namespace, job) (
-            kindred_frontend_anomalies{outcome="signed_out"}
+            max_over_time(kindred_frontend_anomalies{outcome="signed_out"}[10m])
           ) > 0
         labels: {severity: critical}
         annotations:

@@ -13,6 +13,7 @@ use crate::support::{ctl, json_output, start_with_users, temp_dir, wait_for};
 fn example() -> [String; 3] {
     let page = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/how-to/incidents-and-rollouts.md");
     let page = std::fs::read_to_string(page).unwrap();
+    let (_, page) = page.split_once("## Diagnose a report").unwrap();
     let blocks =
         page.split("```").skip(1).step_by(2).filter(|block| block.starts_with("json") || block.starts_with("text"));
     let blocks: Vec<_> = blocks.map(|block| block.split_once('\n').unwrap().1.to_owned()).collect();

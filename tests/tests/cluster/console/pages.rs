@@ -63,7 +63,7 @@ async fn lookups_follow_a_pairing_and_show_users_text_as_text() {
             ("/account?id=nobody%FF".to_owned(), 404, "No such account"),
             ("/account?id=ann+".to_owned(), 404, "href=\"/account?id=ann\""),
             ("/account?id=ann&session=1".to_owned(), 400, "32 hex digits"),
-            ("/health?window=9".to_owned(), 400, "10 to 3600"),
+            ("/health?window=9".to_owned(), 400, "10 to 691200"),
             (format!("/health?version={}", encode(HOSTILE)), 200, ESCAPED),
             ("/missing".to_owned(), 404, "no such page"),
         ] {

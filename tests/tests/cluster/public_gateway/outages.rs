@@ -51,7 +51,12 @@ async fn the_status_is_public_and_stays_true_when_the_cluster_is_gone() {
         assert_eq!(status.get_summary(GetSummaryRequest {}).await.unwrap().get_ref().incidents[0].message, MESSAGE);
         let report =
             DiagnoseRequest { error: "PROOF_INVALID".into(), clock_offset_ms: Some(3_600_000), ..Default::default() };
-        assert_eq!(status.diagnose(report).await.unwrap().get_ref().cause(), Cause::LocalClock);
+        // During an incident no cause is local, but the user still learns of the clock.
+        let diagnosis = status.diagnose(report).await.unwrap().into_inner();
+        assert!(
+            diagnosis.cause() == Cause::Server && diagnosis.message.contains("clock is 60 minutes"),
+            "{diagnosis:?}"
+        );
 
         let (head, _) = send_request(&gateway.address, "GET /status?page=1", "").await.unwrap();
         assert!(head.contains("content-type: application/json") && head.contains("cache-control: no-store"), "{head}");

@@ -91,8 +91,12 @@ async fn counts_are_merged_and_survive_lost_nodes() {
 
         cluster.nodes[0].kill();
         wait_health(&operator, "the loss of the quorum", |found| found.unavailable_regions.len() == 3).await;
-        let summary = cluster.client(&[1]).unwrap().health_summary().await.unwrap();
-        assert!(summary.condition() == Condition::Outage && summary.message.contains("2 of 3"), "{summary:?}");
+        let summary = wait_for("the public status, which is cached", async || {
+            let summary = cluster.client(&[1]).unwrap().health_summary().await.unwrap();
+            if summary.condition() == Condition::Outage { Ok(summary) } else { Err(summary.message) }
+        })
+        .await;
+        assert!(summary.message.contains("2 of 3"), "{summary:?}");
         let ticket = operator.ticket_status(&abandoned.qr.ticket().unwrap()).await.unwrap();
         assert_eq!((ticket.state.as_str(), ticket.is_stale), ("OPEN", true));
 
@@ -131,7 +135,8 @@ async fn invented_versions_are_bounded_and_hide_no_real_one() {
             account.link(&users, &cluster, &[0], &[1]).await;
         }
 
-        let snapshot = client_as(&cluster, "operator").health(3_600).await.unwrap();
+        let operator = client_as(&cluster, "operator");
+        let snapshot = wait_health(&operator, "the links", |found| sum(found, |segment| segment.linked) == 3).await;
         assert_eq!(sum(&snapshot, |segment| segment.opened), INVENTED + 3);
         let named = |app_version| snapshot.segments.iter().filter(move |segment| segment.app_version == app_version);
         assert!(named("other").map(|segment| segment.opened).sum::<u64>() > 0);
