@@ -60,7 +60,7 @@ async function expectAnomaly(site: Deployment, anomaly: Record<string, string>, 
   await expect
     .poll(() => site.publicStatus(), POLL)
     .toMatchObject({ condition, message: expect.stringContaining(message) });
-  expect(await site.text('health')).toMatch(new RegExp(`^Unusual now: .*${anomaly.value}`, 'm'));
+  await expect.poll(() => site.text('health'), POLL).toMatch(new RegExp(`^Unusual now: .*${anomaly.value}`, 'm'));
 }
 
 test('history is stuck on one platform', SLOW, async () => {
@@ -81,7 +81,7 @@ test('history is stuck on one platform', SLOW, async () => {
   const diagnose = () => stuck.companion.diagnose({ reason: 'TIMED_OUT' }, { stage: 'history' });
   const diagnosis = { cause: 'PLATFORM', subject: 'windows', device: 'companion', advice: ['KEEP_SESSION', 'WAIT'] };
   await expect.poll(diagnose, POLL).toMatchObject(diagnosis);
-  expect(await site.text('status')).toMatch(/healthy, but users are affected.*stalled handoffs/s);
+  await expect.poll(() => site.text('status'), POLL).toMatch(/healthy, but users are affected.*stalled handoffs/s);
   expect((await site.ctl('account', stuck.account, 'pairings')).handoffs).toMatchObject([{ stalled: true }]);
   expect((await stuck.companion.signOutWarning())?.message).toContain('may not be able to link');
 });
