@@ -1,6 +1,6 @@
 import { setFlagsFromString } from 'node:v8';
 import { runInNewContext } from 'node:vm';
-import { describe, expect, test, vi } from 'vitest';
+import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { Account } from '../src/gen/kindred/account/v1/account_pb.js';
 import { Pairing } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
 import type { DeviceProof } from '../src/gen/kindred/session/v1/model_pb.js';
@@ -165,4 +165,16 @@ test('delays grow up to a limit, vary, and respect the server', () => {
   expect(delays(0).slice(0, 4)).toEqual([50, 100, 60_000, 400]);
   expect(delays(0.5).slice(0, 4)).toEqual([75, 150, 90_000, 600]);
   expect(delays(1).at(-1)).toBe(BACKOFF_MAX_MS);
+});
+
+test('a page works behind a proxy whose CORS allow list lacks the app header', async () => {
+  vi.stubGlobal('location', new URL('https://app.example.com'));
+  onTestFinished(() => void vi.unstubAllGlobals());
+  const [proxy, refused] = [await Proxy.start(), [] as string[]];
+  proxy.blocks = (method, headers) => 'kindred-app' in headers && refused.push(method) > 0;
+  const phone = await newPhone({ url: proxy.url, device: { name: 'phone', platform: 'ios', appVersion: '8.1.0' } });
+  const { id } = await link(phone, await open('laptop'));
+  await phone.unlink(id);
+  expect(refused).not.toEqual([]);
+  expect(refused).not.toContain('Unlink');
 });

@@ -114,11 +114,9 @@ describe.concurrent('sessions', () => {
     await ui.hasHistory(companion);
     await ui.button(companion, 'Sign out').click();
     // Other tests make links fail on this cluster, so the dialog may warn first.
-    const confirm = companion.getByRole('dialog').getByRole('button', { name: /^Sign out/ });
-    await eventually(async () => {
-      if (await confirm.isVisible()) await confirm.click({ timeout: 5_000 });
-      expect(await ui.fact(companion, 'By').textContent({ timeout: 5_000 })).toBe('This device');
-    });
+    const dialog = companion.getByRole('dialog');
+    await dialog.getByRole('button', { name: /^Sign out/ }).click();
+    expect(await ui.fact(companion, 'By').textContent()).toBe('This device');
     await ui.listsDevices(phone, ["Ann's phone"]);
   });
 

@@ -1,7 +1,7 @@
 //! Pairing health and the statistics on it: whether users get what they came for, and if not, which users and why.
 //!
 //! ```text
-//!   recorder ─► snapshot ─► analysis ─┬─► anomalies ─► summary       trials ─► guardrail
+//!   recorder ─► snapshot ─► analysis ─┬─► anomalies ─► summary       guardrail
 //!      ▼           ▲                  └─► diagnosis
 //!   history ── baseline
 //! ```
@@ -23,4 +23,5 @@ pub mod recorder;
 pub mod snapshot;
 pub mod sources;
 pub mod summary;
+#[doc(hidden)]
 pub mod trials;

@@ -5,10 +5,11 @@
 use std::collections::BTreeSet;
 
 use crate::analysis::{Analysis, poisson_gain};
+use crate::anomalies::detect;
 use crate::limits::WINDOW_SECONDS_DEFAULT;
 use crate::outcome::Outcome;
 use crate::recorder::{OTHER, UNKNOWN, common_platform};
-use crate::snapshot::Anomaly;
+use crate::snapshot::{Anomaly, Snapshot};
 
 /// Attempts below which a failure rate says nothing.
 pub const ATTEMPTS_MIN: u64 = 10;
@@ -36,8 +37,14 @@ pub struct Summary {
     pub message: String,
 }
 
+/// Describes a snapshot of a cluster that has `regions` regions.
+pub fn summarize(snapshot: &Snapshot, regions: usize) -> Summary {
+    let windows = [&Analysis::new(snapshot.clone())];
+    summarize_recent(&windows, &detect(&windows), regions)
+}
+
 /// Describes a cluster that has `regions` regions, from its recent `windows`, shortest first, and their `anomalies`.
-pub fn summarize(windows: &[&Analysis], anomalies: &[Anomaly], regions: usize) -> Summary {
+pub fn summarize_recent(windows: &[&Analysis], anomalies: &[Anomaly], regions: usize) -> Summary {
     let empty = Analysis::default();
     let snapshot = &windows.first().copied().unwrap_or(&empty).snapshot;
     let tally = |window: &Analysis| window.model(Outcome::LinkFailed).sample.tally(|_| true);
@@ -141,7 +148,7 @@ fn list(noun: &str, names: &[&str]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::snapshot::{IncidentNotice, ReasonCount, Segment, Snapshot, Stage};
+    use crate::snapshot::{IncidentNotice, ReasonCount, Segment, Stage};
 
     /// One segment for each `(region, platform, linked, failed)`.
     fn snapshot(rows: &[(&str, &str, u64, u64)]) -> Snapshot {
@@ -159,8 +166,7 @@ mod tests {
 
     #[track_caller]
     fn check(snapshot: &Snapshot, condition: Condition, phrases: &[&str]) {
-        let windows = [&Analysis::new(snapshot.clone())];
-        let summary = summarize(&windows, &crate::anomalies::detect(&windows), 2);
+        let summary = summarize(snapshot, 2);
         assert_eq!(summary.condition, condition, "{}", summary.message);
         assert!(phrases.iter().all(|phrase| summary.message.contains(phrase)), "{}", summary.message);
         assert!(!summary.message.contains("evil"), "{}", summary.message);

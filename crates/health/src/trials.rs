@@ -1,33 +1,35 @@
-//! The outcomes of the two arms of a rollout stage, counted from the start of the stage.
+//! The trial counts of release 0.2.0, for programs written against it. Nodes use [`crate::guardrail::TrialLedger`].
 
 use std::collections::BTreeMap;
 
-use crate::merge::add_counts;
-use crate::recorder::{Observation, common_platform};
-use crate::snapshot::Segment;
-use crate::sources::Sources;
-
 /// The outcomes of the pairings in one arm.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ArmCounts {
-    pub counts: Segment,
-    pub link_sources: Sources,
-    /// The same counts by [`common_platform`].
-    pub platforms: BTreeMap<String, Segment>,
+    pub linked: u64,
+    /// Failed attempts to link, by reason.
+    pub failures: BTreeMap<String, u64>,
 }
 
 impl ArmCounts {
+    pub fn failed(&self) -> u64 {
+        self.failures.values().fold(0, |sum, count| sum.saturating_add(*count))
+    }
+
+    pub fn attempts(&self) -> u64 {
+        self.linked.saturating_add(self.failed())
+    }
+
     pub fn add(&mut self, other: &Self) {
-        add_counts(&mut self.counts, &other.counts);
-        self.link_sources.add(&other.link_sources);
-        for (platform, counts) in &other.platforms {
-            add_counts(self.platforms.entry(platform.clone()).or_default(), counts);
+        self.linked = self.linked.saturating_add(other.linked);
+        for (reason, count) in &other.failures {
+            let sum = self.failures.entry(reason.clone()).or_default();
+            *sum = sum.saturating_add(*count);
         }
     }
 }
 
 /// The outcomes of one stage of a rollout.
-#[derive(Clone, Debug, Default, PartialEq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrialCounts {
     pub candidate: ArmCounts,
     pub control: ArmCounts,
@@ -38,53 +40,25 @@ pub struct TrialCounts {
 /// Stages whose counts a node keeps. Only one runs at a time, but tickets of earlier ones may still finish.
 pub const STAGES_KEPT: usize = 16;
 
-/// A rollout, its stage, and whether the arm is the candidate.
-pub type ArmId = (u64, u32, bool);
-
 /// One node's counts for the latest stages.
 #[derive(Debug, Default)]
-pub struct TrialLedger {
-    arms: BTreeMap<ArmId, ArmCounts>,
-    /// Counts that are not due yet, by their second.
-    future: BTreeMap<(u64, ArmId), ArmCounts>,
-}
+pub struct TrialLedger(BTreeMap<(u64, u8), TrialCounts>);
 
 impl TrialLedger {
-    /// Counts what `sources` caused, as if it happened `delay_ms` from now.
-    pub fn record(
-        &mut self,
-        now_ms: u64,
-        delay_ms: u64,
-        (arm, platform): (ArmId, &str),
-        observations: &[Observation],
-        sources: &[u32],
-    ) {
-        self.advance(now_ms);
-        let counts = match delay_ms {
-            0 => self.arms.entry(arm).or_default(),
-            _ => self.future.entry((now_ms.saturating_add(delay_ms).div_ceil(1_000), arm)).or_default(),
-        };
-        for observation in observations.iter().filter(|it| !matches!(it, Observation::Latency { .. })) {
-            observation.add_to(&mut counts.counts, sources);
-            observation.add_to(counts.platforms.entry(common_platform(platform).to_owned()).or_default(), sources);
+    /// Counts an attempt that linked, or that failed for the given reason.
+    pub fn record(&mut self, rollout: u64, stage: u8, is_candidate: bool, outcome: Result<(), &'static str>) {
+        let counts = self.0.entry((rollout, stage)).or_default();
+        let arm = if is_candidate { &mut counts.candidate } else { &mut counts.control };
+        match outcome {
+            Ok(()) => arm.linked += 1,
+            Err(reason) => *arm.failures.entry(reason.to_owned()).or_default() += 1,
         }
-        if observations.contains(&Observation::Linked) {
-            counts.link_sources.add(&Sources::of(sources));
+        if self.0.len() > STAGES_KEPT {
+            self.0.pop_first();
         }
     }
 
-    pub fn counts(&mut self, now_ms: u64, arm: ArmId) -> ArmCounts {
-        self.advance(now_ms);
-        self.arms.get(&arm).cloned().unwrap_or_default()
-    }
-
-    fn advance(&mut self, now_ms: u64) {
-        while let Some(due) = self.future.first_entry().filter(|due| due.key().0 <= now_ms / 1_000) {
-            let ((_, arm), counts) = due.remove_entry();
-            self.arms.entry(arm).or_default().add(&counts);
-        }
-        while self.arms.len() > 2 * STAGES_KEPT {
-            self.arms.pop_first();
-        }
+    pub fn counts(&self, rollout: u64, stage: u8) -> TrialCounts {
+        self.0.get(&(rollout, stage)).cloned().unwrap_or_default()
     }
 }

@@ -89,17 +89,16 @@ mod tests {
 
     use super::*;
 
+    fn minute(number: u64) -> Snapshot {
+        let sign_outs = [("SELF_LOGOUT".to_owned(), 1)].into();
+        Snapshot { taken_at_ms: number * 60_000, window_seconds: 60, sign_outs, ..Default::default() }
+    }
+
     #[test]
     fn files_follow_the_history_and_a_damaged_one_costs_only_itself() {
         let dir = tempfile::tempdir().unwrap();
         let (mut files, mut history) = HealthFiles::load(dir.path());
-        for minute in 1..=20 {
-            let sign_outs = [("SELF_LOGOUT".to_owned(), 1)].into();
-            history.save(
-                "a",
-                &Snapshot { taken_at_ms: minute * 60_000, window_seconds: 60, sign_outs, ..Default::default() },
-            );
-        }
+        (1..=20).for_each(|number| history.save("a", &minute(number)));
         files.write(&history).unwrap();
         history.compact("a", 86_400_000);
         files.write(&history).unwrap();
@@ -111,5 +110,26 @@ mod tests {
         assert_eq!(loaded.by_node(0..3_600_000)[0].sign_outs["SELF_LOGOUT"], 15);
         files.write(&loaded).unwrap();
         assert_eq!(list(), 1);
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn a_full_disk_keeps_the_old_files_and_the_next_save_catches_up() {
+        let dir = tempfile::tempdir().unwrap();
+        let (mut files, mut history) = HealthFiles::load(dir.path());
+        let stored = || HealthFiles::load(dir.path()).1.by_node(0..3_600_000)[0].sign_outs["SELF_LOGOUT"];
+        history.save("a", &minute(1));
+        files.write(&history).unwrap();
+
+        let temporary = dir.path().join(DIRECTORY).join("new");
+        std::os::unix::fs::symlink("/dev/full", &temporary).unwrap();
+        history.save("a", &minute(2));
+        history.compact("a", 86_400_000);
+        assert_eq!(files.write(&history).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(stored(), 1);
+
+        fs::remove_file(temporary).unwrap();
+        files.write(&history).unwrap();
+        assert_eq!(stored(), 2);
     }
 }

@@ -2,6 +2,8 @@ import type { Context } from '../context.js';
 import { utf8 } from '../encoding/bytes.js';
 import { LABEL_BYTES_MAX } from '../limits.js';
 
+const APP_HEADER = 'kindred-app';
+
 /**
  * The app that this device runs now, as `Kindred.open` was told. Without a version there, the cluster uses the one
  * that the session was created with.
@@ -21,6 +23,28 @@ export function withApp(ctx: Context, init: HeadersInit | undefined): Headers {
   const [headers, app] = [new Headers(init), currentApp(ctx)];
   // `encodeURIComponent` throws on a lone surrogate.
   const encode = (text: string) => encodeURIComponent(new TextDecoder().decode(utf8(text)));
-  if (app) headers.set('kindred-app', `${encode(app.platform)}/${encode(app.appVersion)}`);
+  if (app) headers.set(APP_HEADER, `${encode(app.platform)}/${encode(app.appVersion)}`);
   return headers;
+}
+
+/**
+ * Wraps `send` for a proxy whose CORS allow list lacks the header, which a page sees only as a network error. Every
+ * call that has the header is idempotent, so it is repeated without it. If that works, the header stays off.
+ */
+export function withOptionalApp(gateway: URL, send: typeof fetch): typeof fetch {
+  if (typeof location === 'undefined' || location.origin === gateway.origin) return send;
+  let isRefused = false;
+  return async (input, init) => {
+    const headers = new Headers(init?.headers);
+    if (!headers.has(APP_HEADER)) return send(input, init);
+    try {
+      if (!isRefused) return await send(input, init);
+    } catch (error) {
+      if (!(error instanceof TypeError)) throw error;
+    }
+    headers.delete(APP_HEADER);
+    const response = await send(input, { ...init, headers });
+    isRefused = true;
+    return response;
+  };
 }

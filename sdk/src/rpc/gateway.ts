@@ -8,6 +8,7 @@ import { Observable } from '../concurrency/observable.js';
 import { hasReason, KindredError, toFailure } from '../errors.js';
 import { ATTEMPT_TIMEOUT_MS, REPAIRS_MAX, STREAM_IDLE_MS } from '../limits.js';
 import type { Busy } from '../types.js';
+import { withOptionalApp } from './app.js';
 import { Backoff } from './backoff.js';
 import { fromStatus, isBusy, unreachable } from './status.js';
 
@@ -52,7 +53,7 @@ export class Gateway {
 
   constructor(url: URL) {
     this.url = url.origin + url.pathname.replace(/\/$/, '');
-    this.#transport = createGrpcWebTransport({ baseUrl: this.url, fetch: abortableFetch });
+    this.#transport = createGrpcWebTransport({ baseUrl: this.url, fetch: withOptionalApp(url, abortableFetch) });
   }
 
   async unary<I extends DescMessage, O extends DescMessage>(

@@ -1,5 +1,6 @@
 import { once } from 'node:events';
-import { createServer, type IncomingMessage, request, type Server, type ServerResponse } from 'node:http';
+import { createServer, type IncomingHttpHeaders, type IncomingMessage, request } from 'node:http';
+import type { Server, ServerResponse } from 'node:http';
 import type { AddressInfo } from 'node:net';
 import { buffer } from 'node:stream/consumers';
 import { type DescMethod, fromBinary, type MessageShape } from '@bufbuild/protobuf';
@@ -37,7 +38,7 @@ export async function startServer(command: string, ...flags: string[]): Promise<
 export class Proxy {
   url = '';
   /** Decides the fate of a request, by its method's name. */
-  blocks: (method: string) => boolean = () => false;
+  blocks: (method: string, headers: IncomingHttpHeaders) => boolean = () => false;
   /** The client address that the gateway is told. */
   address?: string;
   /** Changes the body of a request. */
@@ -92,7 +93,7 @@ export class Proxy {
   async #forward(from: IncomingMessage, to: ServerResponse): Promise<void> {
     const method = from.url!.split('/').at(-1)!;
     const body = this.alter(method, await buffer(from));
-    if (this.blocks(method)) return void to.destroy();
+    if (this.blocks(method, from.headers)) return void to.destroy();
     this.#requests.push({ method, body });
     // Host is passed on, because DPoP proofs name the proxy's URL.
     const headers = { ...from.headers, ...(this.address && { 'x-forwarded-for': this.address }) };
@@ -111,7 +112,7 @@ export class Proxy {
       to.destroy();
       return toLose.done();
     }
-    if (this.blocks(method)) return void to.destroy();
+    if (this.blocks(method, from.headers)) return void to.destroy();
     this.#open.set(to, { method, reply });
     to.writeHead(reply.statusCode!, reply.headers).flushHeaders();
     reply.pipe(to);

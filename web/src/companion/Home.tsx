@@ -51,14 +51,14 @@ export function Home({ kindred, state, session }: { kindred: Kindred; state: Sta
 }
 
 function SignOutDialog({ kindred, onClose }: { kindred: Kindred; onClose: () => void }) {
-  const [warning, setWarning] = useState<SignOutWarning>();
-  const [asked] = useState(() => kindred.signOutWarning({ timeoutMs: 3_000 }).catch(() => undefined));
-  useEffect(() => void asked.then(setWarning), [asked]);
-  const signOut = async () => {
-    // A quick click must not overtake the warning.
-    if ((await asked) && !warning) throw new Error('Read the warning first.');
-    await kindred.signOut();
-  };
+  const [answer, setAnswer] = useState<{ warning?: SignOutWarning }>();
+  useEffect(() => {
+    const asked = kindred.signOutWarning({ timeoutMs: 3_000 }).catch(() => undefined);
+    void asked.then((warning) => setAnswer({ warning }));
+  }, [kindred]);
+  // The dialog waits, so that a quick click cannot overtake the warning.
+  if (!answer) return null;
+  const [{ warning }, signOut] = [answer, () => kindred.signOut()];
   return (
     <Dialog title="Sign out?" confirm={warning ? 'Sign out anyway' : 'Sign out'} onConfirm={signOut} onClose={onClose}>
       <p>The chats are erased from this browser. Your other devices stay signed in.</p>

@@ -9,11 +9,11 @@ use futures::future::{BoxFuture, Shared, join, join_all};
 use kindred_core::env::Env;
 use kindred_core::id::RegionIndex;
 use kindred_health::analysis::Analysis;
+use kindred_health::guardrail::{ArmCounts, TrialCounts};
 use kindred_health::limits::RECENT_WINDOWS;
 use kindred_health::merge::{merge, merge_baselines};
 use kindred_health::snapshot::{Anomaly, Baseline, IncidentNotice, ReasonCount, Segment, Snapshot, Stage};
 use kindred_health::sources::Sources;
-use kindred_health::trials::{ArmCounts, TrialCounts};
 use kindred_health::{anomalies, history};
 use kindred_wire::routing::health::{
     Arm, ArmTotals, HealthObserver as _, HealthReply, HealthRequest, Period, TicketNote,

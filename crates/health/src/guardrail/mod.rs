@@ -4,10 +4,12 @@
 //! known probability, whatever the failure rate is at the time. The likelihood ratio against that is a
 //! supermartingale, and Ville's inequality bounds the chance that it ever reaches the threshold.
 
+mod ledger;
 mod stage;
 #[cfg(test)]
 mod tests;
 
+pub use ledger::{ArmCounts, ArmId, STAGES_KEPT, TrialCounts, TrialLedger};
 pub use stage::{Assessment, Breach, REFUSED_SHARE_MAX, StagePlan, assess};
 
 /// Highest probability that a healthy rollout is rolled back. Its stages share this equally.
@@ -35,7 +37,8 @@ pub struct Verdict {
     /// Evidence that the candidate fails more often. It starts at 1.
     pub e_value: f64,
     pub threshold: f64,
-    /// The e-value has reached the threshold, with at least [`CANDIDATE_FAILURES_MIN`] candidate failures.
+    /// The e-value has reached the threshold, with at least [`CANDIDATE_FAILURES_MIN`] candidate failures. This judges
+    /// one outcome alone, whereas [`assess`] decides a rollback.
     pub is_breached: bool,
 }
 

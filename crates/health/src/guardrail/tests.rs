@@ -8,7 +8,6 @@ use super::*;
 use crate::outcome::Outcome;
 use crate::recorder::Observation;
 use crate::snapshot::{ReasonCount, Segment, Stage};
-use crate::trials::{ArmCounts, TrialCounts, TrialLedger};
 
 fn binomial(rng: &mut StdRng, trials: u64, chance: f64) -> u64 {
     Binomial::new(trials, chance).unwrap().sample(rng)
@@ -21,6 +20,19 @@ fn pick<T: Copy>(rng: &mut StdRng, values: &[T]) -> T {
 fn counts(candidate: (u64, u64), control: (u64, u64)) -> Counts {
     let ((candidate_failures, candidate_attempts), (control_failures, control_attempts)) = (candidate, control);
     Counts { candidate_attempts, candidate_failures, control_attempts, control_failures }
+}
+
+/// Whether a stage whose only trouble is failed links is rolled back.
+fn is_rolled_back(totals: Counts, percent: u32, stages: u32) -> bool {
+    let arm = |attempts: u64, failed| {
+        let failures = vec![ReasonCount::new(Stage::Approve, "PROOF_INVALID", failed)];
+        let counts = Segment { linked: attempts - failed, failures, ..Segment::default() };
+        ArmCounts { counts, ..ArmCounts::default() }
+    };
+    let candidate = arm(totals.candidate_attempts, totals.candidate_failures);
+    let control = arm(totals.control_attempts, totals.control_failures);
+    let plan = StagePlan { percent, stages, expected_reasons: &[], selects_old_versions: false };
+    assess(&TrialCounts { candidate, control, nodes_missing: Vec::new() }, &plan).breach.is_some()
 }
 
 /// The attempts and failures of some devices. One that fails does so again with probability 1/2, up to `tries` times.
@@ -55,7 +67,7 @@ fn is_healthy_rollout_halted(rng: &mut StdRng, tries: u32) -> bool {
             let (attempts, failures) = outcomes(rng, devices - candidates, rate, tries);
             totals.control_attempts += attempts;
             totals.control_failures += failures;
-            evaluate(totals, percent, stages).is_breached
+            evaluate(totals, percent, stages).is_breached || is_rolled_back(totals, percent, stages)
         })
     })
 }
@@ -82,21 +94,7 @@ fn devices_that_fail_repeatedly_rarely_halt_a_healthy_rollout() {
 fn attempts_to_detect(rng: &mut StdRng, loss: f64, percent: u32) -> u64 {
     const BASELINE: f64 = 0.02;
     let mut totals = Counts::default();
-    let arm = |attempts: u64, failed| {
-        let failures = vec![ReasonCount::new(Stage::Approve, "PROOF_INVALID", failed)];
-        ArmCounts {
-            counts: Segment { linked: attempts - failed, failures, ..Segment::default() },
-            ..Default::default()
-        }
-    };
-    let is_breached = |it: Counts| {
-        let candidate = arm(it.candidate_attempts, it.candidate_failures);
-        let trial =
-            TrialCounts { candidate, control: arm(it.control_attempts, it.control_failures), ..Default::default() };
-        let plan = StagePlan { percent, stages: 3, expected_reasons: &[], selects_old_versions: false };
-        assess(&trial, &plan).breach.is_some()
-    };
-    while !is_breached(totals) {
+    while !is_rolled_back(totals, percent, 3) {
         let devices = 1 + (totals.candidate_attempts + totals.control_attempts) / 50;
         let candidates = binomial(rng, devices, f64::from(percent) / 100.0);
         totals.candidate_attempts += candidates;
@@ -196,6 +194,33 @@ fn expected_refusals_are_shown_and_capped() {
     assert_eq!((on_web.refused_share, on_web.breach), (0.3, Some(Breach::Refusals)));
     let diluted = refusing(100, false, &[Observation::Opened; 9]);
     assert_eq!((diluted.refused_share, diluted.breach), (0.1, Some(Breach::Refusals)));
+}
+
+#[test]
+fn owners_who_deny_or_give_up_in_both_arms_rarely_halt_a_rollout() {
+    let mut rng = StdRng::seed_from_u64(1);
+    let mut is_halted = || {
+        let (percent, mut trial) = (pick(&mut rng, &[5, 25, 50]), TrialCounts::default());
+        let plan = StagePlan { percent, stages: 1, expected_reasons: &[], selects_old_versions: false };
+        (0..30).any(|_| {
+            let candidates = binomial(&mut rng, 200, f64::from(percent) / 100.0);
+            for (arm, scans_due) in [(&mut trial.candidate, candidates), (&mut trial.control, 200 - candidates)] {
+                let abandoned = binomial(&mut rng, scans_due, 0.3);
+                let denied = binomial(&mut rng, scans_due - abandoned, 0.05);
+                let counts = Segment {
+                    scans_due,
+                    linked: scans_due - abandoned - denied,
+                    unfinished: vec![ReasonCount::new(Stage::Approve, "TICKET_EXPIRED", abandoned)],
+                    declined: vec![ReasonCount::new(Stage::Approve, "TICKET_DENIED", denied)],
+                    ..Segment::default()
+                };
+                arm.add(&ArmCounts { counts, ..ArmCounts::default() });
+            }
+            assess(&trial, &plan).breach.is_some()
+        })
+    };
+    let halted = (0..1_000).filter(|_| is_halted()).count();
+    assert!(halted < 10, "{halted} of 1,000");
 }
 
 #[test]

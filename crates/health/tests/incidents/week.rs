@@ -9,7 +9,7 @@ use kindred_health::history::History;
 use kindred_health::merge::merge;
 use kindred_health::outcome::Outcome;
 use kindred_health::snapshot::{Anomaly, Baseline, Cohort, SessionCount, SessionEvent, Snapshot, Stage};
-use kindred_health::summary::{Condition, summarize};
+use kindred_health::summary::{Condition, summarize_recent};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 
@@ -129,7 +129,7 @@ impl Cluster {
         });
         let windows = windows.each_ref();
         let anomalies = detect(&windows);
-        let condition = summarize(&windows, &anomalies, 2).condition;
+        let condition = summarize_recent(&windows, &anomalies, 2).condition;
         (anomalies, condition)
     }
 }

@@ -10,7 +10,7 @@ use kindred_core::limits::NODES_MAX;
 use kindred_health::limits::SHORT_INTERVAL_SECONDS;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
-use super::observe::{Observation, Observer};
+use super::observe::{Observation, Observer, is_unimplemented};
 
 const WAIT_DEFAULT: Duration = Duration::from_secs(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -69,9 +69,14 @@ async fn read(observer: &Observer, args: &Args) -> anyhow::Result<Report> {
     let Observation { status, client } = observer.observe().await?;
     let health = timeout(LINKING_TIMEOUT, client.health(SHORT_INTERVAL_SECONDS));
     let (linking, health) = tokio::join!(timeout(LINKING_TIMEOUT, client.get_linking()), health);
-    let anomalies = health.ok().and_then(Result::ok).into_iter().flat_map(|snapshot| snapshot.anomalies);
     let report = Report::new(&status, linking.ok().and_then(Result::ok).as_ref(), args.nodes);
-    Ok(report.with_anomalies(anomalies.map(Into::into).collect()))
+    Ok(match health {
+        Ok(Ok(snapshot)) => report.with_anomalies(Ok(snapshot.anomalies.into_iter().map(Into::into).collect())),
+        // Release 0.1.0 has no pairing health.
+        Ok(Err(error)) if is_unimplemented(&error) => report,
+        Ok(Err(error)) => report.with_anomalies(Err(error.to_string())),
+        Err(_) => report.with_anomalies(Err(format!("no node answered in {} s", LINKING_TIMEOUT.as_secs()))),
+    })
 }
 
 /// Whether the same call may succeed later.

@@ -258,6 +258,11 @@ pub(super) fn anomaly(anomaly: &Anomaly) -> Finding {
     Finding::new("users_affected", Healthy, anomaly.to_string(), next_step)
 }
 
+pub(super) fn unread_anomalies(cause: &str) -> Finding {
+    let message = format!("Pairing health could not be read, so users may be affected: {cause}.");
+    Finding::new("users_unknown", Healthy, message, "Run `kindred ctl health`, which waits longer.")
+}
+
 fn upgrade(facts: &Facts<'_>) -> Option<Finding> {
     if is_version_unrecorded(facts) {
         return None;

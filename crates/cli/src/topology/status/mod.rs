@@ -70,7 +70,8 @@ pub struct Report {
     upgrade: Upgrade,
     /// `None` if the node that answered did not report policies and incidents.
     linking: Option<Linking>,
-    anomalies: Vec<Anomaly>,
+    /// `None` if they could not be read.
+    anomalies: Option<Vec<Anomaly>>,
 }
 
 #[derive(Clone, Debug, Serialize)]
@@ -177,15 +178,18 @@ impl Report {
                 finalized: status.cluster_version >= status.target_version,
             },
             linking,
-            anomalies: Vec::new(),
+            anomalies: None,
         }
     }
 
-    /// Adds what users experience. It is a notice, because a rolling restart must not wait for a broken app to be
-    /// fixed.
-    pub fn with_anomalies(mut self, anomalies: Vec<Anomaly>) -> Self {
-        self.notices.splice(..0, anomalies.iter().map(findings::anomaly));
-        Self { anomalies, ..self }
+    /// Adds what users experience, or why that could not be read. Either is a notice, because a rolling restart must
+    /// not wait for a broken app to be fixed.
+    pub fn with_anomalies(mut self, anomalies: Result<Vec<Anomaly>, String>) -> Self {
+        match &anomalies {
+            Ok(anomalies) => drop(self.notices.splice(..0, anomalies.iter().map(findings::anomaly))),
+            Err(cause) => self.notices.push(findings::unread_anomalies(cause)),
+        }
+        Self { anomalies: anomalies.ok(), ..self }
     }
 }
 
@@ -271,5 +275,19 @@ impl Linking {
         });
         let policy_version = reply.active.as_ref().map_or(0, |policy| policy.version);
         Self { policy_version, rollout, open_incidents: open.collect() }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn unread_anomalies_are_not_reported_as_none() {
+        let report = |anomalies| Report::new(&Default::default(), None, None).with_anomalies(anomalies);
+        let (unread, none) = (report(Err("no node answered".into())), report(Ok(Vec::new())));
+        assert!(unread.to_string().contains("Pairing health could not be read"), "{unread}");
+        assert_eq!((unread.notices.len(), unread.status), (none.notices.len() + 1, none.status));
+        assert_eq!([unread.anomalies, none.anomalies], [None, Some(Vec::new())]);
     }
 }

@@ -18,7 +18,7 @@ const GONE: &str = "gone";
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let users = match self.status {
-            _ if self.anomalies.is_empty() => "",
+            _ if self.anomalies.as_ref().is_none_or(Vec::is_empty) => "",
             Level::Healthy => ", but users are affected",
             _ => ", and users are affected",
         };

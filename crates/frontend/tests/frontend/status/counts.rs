@@ -11,7 +11,7 @@ use kindred_core::linking::LinkingPolicy;
 use kindred_core::linking::terms::StepUp;
 use kindred_health::latency::bucket;
 use kindred_health::limits::{REPEAT_MS, RETRY_GRACE_MS};
-use kindred_health::snapshot::{Cohort, Stage};
+use kindred_health::snapshot::{Cohort, SessionEvent, Stage};
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::ShardError;
 
@@ -277,6 +277,24 @@ async fn a_stall_counts_when_it_begins_even_if_both_sides_send_heartbeats() {
         assert!(ticket.explanation.contains(phrase), "{ticket:?}");
         assert!(pairings.handoffs.contains(ticket.handoff.as_ref().unwrap()), "{pairings:?}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_app_that_a_phone_runs_now_counts_instead_of_the_one_at_registration() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let updated = cluster.client(&["west"]).with_app("ios", "8.1.0");
+    let companion = Companion::new(&cluster).await;
+    updated.scan(&mut phone, &companion.qr.reference, cluster.request()).await.unwrap();
+    let (ticket, device_key) = (companion.qr.ticket().unwrap(), companion.qr.device_key);
+    let approval = Approve { ticket, device_key, replaces: None, envelope: Vec::new() };
+    let receipt = updated.approve(&phone, &approval, cluster.request()).await.unwrap();
+    updated.unlink(&phone, &receipt.session, cluster.request()).await.unwrap();
+
+    let snapshot = snapshot(&cluster).await;
+    let linked = snapshot.approver_segments.iter().find(|segment| segment.linked == 1).unwrap();
+    assert_eq!([&linked.approver_platform, &linked.approver_app_version], ["ios", "8.1.0"]);
+    let sign_out = snapshot.sessions.iter().find(|count| count.event == SessionEvent::SignedOut).unwrap();
+    assert_eq!([&sign_out.platform, &sign_out.app_version], ["ios", "8.1.0"]);
 }
 
 #[tokio::test(start_paused = true)]
