@@ -5,7 +5,7 @@ import { Pairing } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
 import { Stage, Status } from '../src/gen/kindred/status/v1/status_pb.js';
 import { parseQr } from '../src/index.js';
 import { clockAheadMs } from '../src/status/summary.js';
-import { newAccount, newPhone, offer, open, pair, refusal } from './support/devices.js';
+import { link, newAccount, newPhone, offer, open, pair, refusal } from './support/devices.js';
 import { listen, Proxy, startServer } from './support/servers.js';
 
 const HOUR_MS = 3_600_000;
@@ -135,4 +135,15 @@ test('at the deadline, a rate limit is reported as itself', async () => {
   controller.abort();
   await registration;
   expect(phone.state.busy).toBeUndefined();
+});
+
+test("a device that was signed out reports its account's region, whose incident may forbid a new link", async () => {
+  const [proxy, phone] = [await Proxy.start(), await newPhone()];
+  const laptop = await open('laptop', { url: proxy.url });
+  const { id } = await link(phone, laptop);
+  await phone.unlink(id);
+  await expect.poll(() => laptop.state.status).toBe('signed-out');
+  await laptop.diagnose();
+  const [report] = proxy.requests(Status.method.diagnose);
+  expect(report).toMatchObject({ error: 'SIGNED_OUT', homeRegion: expect.stringMatching(/./) });
 });

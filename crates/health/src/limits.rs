@@ -22,7 +22,7 @@ pub const SNAPSHOT_APPROVER_SEGMENTS_MAX: usize = 1_536;
 pub const SESSION_COUNTS_MAX: usize = 128;
 /// Anomalies, and operator actions, in a snapshot. Later ones are dropped.
 pub const SNAPSHOT_EVENTS_MAX: usize = 1_024;
-/// Accounts and addresses that are tracked for each count.
+/// Accounts that are tracked for each count, and as many addresses.
 pub const SOURCES_MAX: usize = 16;
 /// Length of a platform or app version.
 pub const LABEL_BYTES_MAX: usize = 64;

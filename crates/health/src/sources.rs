@@ -10,10 +10,19 @@ use crate::limits::SOURCES_MAX;
 /// A source with fewer events is an unlucky user.
 const DOMINANT_MIN: u64 = 3;
 
-/// Lower bounds on the events of the busiest sources, by their hashes. This is a Misra-Gries summary.
+/// Lower bounds on the events of the busiest sources, by their hashes. This is a Misra-Gries summary of the
+/// [`account`] hashes and another of the [`address`] hashes, so that invented accounts cannot hide their address.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Sources(pub BTreeMap<u32, u64>);
+
+pub fn account(hash: u64) -> u32 {
+    hash as u32 & !1
+}
+
+pub fn address(hash: u64) -> u32 {
+    hash as u32 | 1
+}
 
 impl Sources {
     /// One event that has all of `sources`.
@@ -32,10 +41,18 @@ impl Sources {
     pub fn add(&mut self, other: &Self) {
         self.add_unbounded(other);
         if self.0.len() > SOURCES_MAX {
-            let mut counts: Vec<_> = self.0.values().copied().collect();
+            self.bound(|source| source % 2 == 0);
+            self.bound(|source| source % 2 == 1);
+        }
+    }
+
+    fn bound(&mut self, is_of_kind: impl Fn(u32) -> bool) {
+        let of_kind = self.0.iter().filter(|(source, _)| is_of_kind(**source));
+        let mut counts: Vec<_> = of_kind.map(|(_, count)| *count).collect();
+        if counts.len() > SOURCES_MAX {
             let cut = *counts.select_nth_unstable_by_key(SOURCES_MAX, |count| Reverse(*count)).1;
-            self.0.retain(|_, count| {
-                *count = count.saturating_sub(cut);
+            self.0.retain(|source, count| {
+                *count = count.saturating_sub(if is_of_kind(*source) { cut } else { 0 });
                 *count > 0
             });
         }
@@ -66,12 +83,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn invented_accounts_hide_no_event_of_their_address() {
+        let mut sources = Sources::default();
+        (0..1_000).for_each(|number| sources.add(&Sources::of(&[account(2 * number), address(7)])));
+        assert_eq!(sources.count(Some(address(7))), 1_000);
+    }
+
+    #[test]
     fn a_busy_source_is_found_among_many_unless_it_has_most_links() {
         let mut sources = Sources::default();
         for other in 100..1_100 {
             sources.add(&Sources::of(&[other, other + 5_000]));
             sources.add(&Sources::of(&[7]));
-            assert!(sources.0.len() <= SOURCES_MAX);
+            assert!(sources.0.len() <= 2 * SOURCES_MAX);
         }
         assert!((850..=1_000).contains(&sources.count(Some(7))), "{sources:?}");
         let own_links = Sources([(7, 5)].into());

@@ -29,22 +29,26 @@ export function withApp(ctx: Context, init: HeadersInit | undefined): Headers {
 
 /**
  * Wraps `send` for a proxy whose CORS allow list lacks the header, which a page sees only as a network error. Every
- * call that has the header is idempotent, so it is repeated without it. If that works, the header stays off.
+ * call with the header is idempotent, so until one has passed, it is repeated without. If that works, it stays off.
  */
 export function withOptionalApp(gateway: URL, send: typeof fetch): typeof fetch {
   if (typeof location === 'undefined' || location.origin === gateway.origin) return send;
-  let isRefused = false;
+  let isAllowed: boolean | undefined;
   return async (input, init) => {
     const headers = new Headers(init?.headers);
-    if (!headers.has(APP_HEADER)) return send(input, init);
-    try {
-      if (!isRefused) return await send(input, init);
-    } catch (error) {
-      if (!(error instanceof TypeError)) throw error;
+    if (isAllowed || !headers.has(APP_HEADER)) return send(input, init);
+    if (isAllowed === undefined) {
+      try {
+        const response = await send(input, init);
+        isAllowed = true;
+        return response;
+      } catch (error) {
+        if (!(error instanceof TypeError)) throw error;
+      }
     }
     headers.delete(APP_HEADER);
     const response = await send(input, { ...init, headers });
-    isRefused = true;
+    isAllowed ??= false;
     return response;
   };
 }

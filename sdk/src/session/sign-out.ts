@@ -18,7 +18,8 @@ export async function applyTombstone(ctx: Context, tombstone?: pb.Tombstone, add
     if (!tombstone || phase.kind !== 'linked' || phase.id !== ended) return record;
     isOwn = true;
     const signedOut = explain(tombstone, { ...phase, devices: [...phase.devices, ...added.map(toStoredDevice)] });
-    return { ...NEW_RECORD, cluster, clockAheadMs, phase: { kind: 'signed-out', signedOut } };
+    const { homeRegion } = phase;
+    return { ...NEW_RECORD, cluster, clockAheadMs, phase: { kind: 'signed-out', signedOut, homeRegion } };
   });
   if (isOwn) await discardToken(ctx);
   return isOwn;

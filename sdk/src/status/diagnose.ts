@@ -91,7 +91,7 @@ export async function diagnose(
 
 function toReport(ctx: Context, symptom: Symptom | undefined, attempt: Attempt) {
   const { phase } = ctx.store.record.value;
-  const ownHome = phase.kind === 'linked' ? phase.homeRegion : undefined;
+  const ownHome = phase.kind === 'linked' || phase.kind === 'signed-out' ? phase.homeRegion : undefined;
   const { stage, region = '', homeRegion = ownHome ?? '', approverPlatform = '', approverAppVersion = '' } = attempt;
   const parties = { region, homeRegion, approverPlatform, approverAppVersion };
   if (stage !== undefined && !Object.hasOwn(STAGES, stage)) throw invalid('stage', Object.keys(STAGES).join(', '));

@@ -23,7 +23,7 @@ export type Phase =
   | RecoveringPhase
   | LinkedPhase
   /** `endedAt` is on the cluster's clock. */
-  | { kind: 'signed-out'; signedOut: SignedOut };
+  | { kind: 'signed-out'; signedOut: SignedOut; homeRegion?: string };
 
 export interface PairingPhase {
   kind: 'pairing';

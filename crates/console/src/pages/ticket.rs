@@ -78,6 +78,7 @@ pub(super) fn verdict(reply: &GetTicketReply) -> (Tone, &'static str, Option<usi
         ("LINKED", _) if is_stalled => (Tone::Warning, "The device was linked, but its history is stalled", Some(4)),
         ("LINKED", _) => (Tone::Good, "The device was linked", Some(4)),
         ("REFUSED" | "LOCKED", _) | ("EXPIRED", Some(_)) => (Tone::Bad, "The pairing failed", None),
+        ("UNKNOWN", _) => (Tone::Warning, "The state is unknown", None),
         _ => (Tone::Neutral, "The pairing ended without a link", None),
     }
 }

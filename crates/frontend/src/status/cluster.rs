@@ -156,6 +156,7 @@ impl ClusterHealth {
         let (replies, nodes_missing) = self.ask_all(HealthRequest { arms, ..Default::default() }).await;
         let mut counts = TrialCounts { nodes_missing, ..TrialCounts::default() };
         for reply in replies.into_values() {
+            counts.lacks_tickets |= reply.arms.iter().any(|totals| totals.counts.is_none());
             for (sum, totals) in [&mut counts.candidate, &mut counts.control].into_iter().zip(reply.arms) {
                 sum.add(&arm_counts(totals));
             }

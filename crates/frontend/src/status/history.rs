@@ -10,6 +10,7 @@ use kindred_health::snapshot::{Baseline, Snapshot};
 use kindred_wire::routing::health::{HealthRequest, Period};
 use kindred_wire::shards::Shards;
 use parking_lot::Mutex;
+use tokio::runtime::{Handle, RuntimeFlavor};
 
 use super::counting::counts::Counts;
 
@@ -65,10 +66,14 @@ impl HealthHistory {
     }
 
     pub(super) fn by_node(&self, period: Period) -> Vec<Snapshot> {
-        self.current().by_node(period.from_ms..period.to_ms.max(period.from_ms))
+        off_worker(|| self.current().by_node(period.from_ms..period.to_ms.max(period.from_ms)))
     }
 
     pub(super) fn baseline(&self) -> Baseline {
+        off_worker(|| self.cached_baseline())
+    }
+
+    fn cached_baseline(&self) -> Baseline {
         let (now_ms, history, mut cached) = (self.counts.now_ms(), self.current(), self.baseline.lock());
         if now_ms >= cached.0 {
             let baseline = history.baseline(&self.node, now_ms);
@@ -113,5 +118,13 @@ impl HealthHistory {
         let records = changed.iter().map(|record| record.bytes.to_vec()).collect();
         let reply = shards.peer_health(node, HealthRequest { records, ..HealthRequest::default() }).await;
         reply.map_or(revision, |_| last.revision)
+    }
+}
+
+/// Decoding a week of records must not hold up the heartbeats on the same worker. A simulation has only one thread.
+fn off_worker<T>(work: impl FnOnce() -> T) -> T {
+    match Handle::try_current().map(|runtime| runtime.runtime_flavor()) {
+        Ok(RuntimeFlavor::MultiThread) => tokio::task::block_in_place(work),
+        _ => work(),
     }
 }

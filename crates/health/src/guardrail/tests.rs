@@ -32,7 +32,7 @@ fn is_rolled_back(totals: Counts, percent: u32, stages: u32) -> bool {
     let candidate = arm(totals.candidate_attempts, totals.candidate_failures);
     let control = arm(totals.control_attempts, totals.control_failures);
     let plan = StagePlan { percent, stages, expected_reasons: &[], selects_old_versions: false };
-    assess(&TrialCounts { candidate, control, nodes_missing: Vec::new() }, &plan).breach.is_some()
+    assess(&TrialCounts { candidate, control, ..TrialCounts::default() }, &plan).breach.is_some()
 }
 
 /// The attempts and failures of some devices. One that fails does so again with probability 1/2, up to `tries` times.
@@ -165,7 +165,7 @@ fn run_stage(expected: &[&str], is_old: bool, user: impl Fn(u32, bool) -> (u32, 
     let [candidate, control] = [true, false].map(|is_candidate| ledger.counts(0, (1, 0, is_candidate)));
     let expected_reasons: Vec<_> = expected.iter().map(|reason| (*reason).to_owned()).collect();
     let plan = StagePlan { percent: 50, stages: 2, expected_reasons: &expected_reasons, selects_old_versions: is_old };
-    assess(&TrialCounts { candidate, control, nodes_missing: Vec::new() }, &plan)
+    assess(&TrialCounts { candidate, control, ..TrialCounts::default() }, &plan)
 }
 
 const LINKS: [Observation; 4] = [Observation::Opened, Observation::Approved, Observation::Linked, Observation::ScanDue];
@@ -194,6 +194,16 @@ fn expected_refusals_are_shown_and_capped() {
     assert_eq!((on_web.refused_share, on_web.breach), (0.3, Some(Breach::Refusals)));
     let diluted = refusing(100, false, &[Observation::Opened; 9]);
     assert_eq!((diluted.refused_share, diluted.breach), (0.1, Some(Breach::Refusals)));
+}
+
+#[test]
+fn refusals_are_not_capped_while_a_node_counts_no_tickets() {
+    let failures = vec![ReasonCount::new(Stage::Open, "CLIENT_OUTDATED", 50)];
+    let candidate = ArmCounts { counts: Segment { failures, ..Segment::default() }, ..ArmCounts::default() };
+    let expected_reasons = &["CLIENT_OUTDATED".to_owned()];
+    let plan = StagePlan { percent: 50, stages: 1, expected_reasons, selects_old_versions: false };
+    let trial = |lacks_tickets| TrialCounts { candidate: candidate.clone(), lacks_tickets, ..TrialCounts::default() };
+    assert_eq!([false, true].map(|lacks| assess(&trial(lacks), &plan).breach), [Some(Breach::Refusals), None]);
 }
 
 #[test]

@@ -81,6 +81,8 @@ impl Drop for Entry {
             "operator action"
         );
         let shard = shard.map(|shard| format!("shard {shard}"));
+        // The health history names no account or session.
+        let change = &change.clone().filter(|change| account.is_none() && !change.starts_with("prefix="));
         let detail: Vec<_> = [node, &shard, region, change].into_iter().flatten().map(|text| label(text)).collect();
         self.monitor.record_action(OperatorAction {
             operator: self.caller.name.to_string(),

@@ -10,6 +10,7 @@ use std::time::Duration;
 use kindred_admission::AddressPrefix;
 use kindred_core::id::ShardId;
 use kindred_health::recorder::retries::RecentValues;
+use kindred_health::sources;
 use kindred_wire::app::App;
 use kindred_wire::caller::CLIENT_ADDRESS_METADATA;
 use kindred_wire::routing::health::{CallerNote, HealthRequest};
@@ -44,12 +45,12 @@ impl Caller {
 
     /// The sources of what this caller did for `account`.
     pub(super) fn sources(&self, account: &[u8]) -> Vec<u32> {
-        [Some(hash(&[b"account source", account]) as u32), self.address].into_iter().flatten().collect()
+        [Some(sources::account(hash(&[b"account source", account]))), self.address].into_iter().flatten().collect()
     }
 }
 
 pub(super) fn address_source(address: AddressPrefix) -> u32 {
-    hash(&[b"address source", address.as_bytes()]) as u32
+    sources::address(hash(&[b"address source", address.as_bytes()]))
 }
 
 #[derive(Default)]

@@ -89,7 +89,7 @@ impl Lookups {
             noted.chain(recent.iter().map(|(_, ticket, wall_ms)| (*ticket, *wall_ms))).collect();
         let mut ids: Vec<_> = times.into_iter().collect();
         ids.sort_by_key(|(_, wall_ms)| Reverse(*wall_ms));
-        let tickets: Vec<_> = ids.into_iter().take(TICKETS_MAX).map(|(ticket, _)| self.ticket(ticket)).collect();
+        let tickets: Vec<_> = ids.into_iter().take(TICKETS_MAX).map(|(ticket, _)| self.listed_ticket(ticket)).collect();
         let stuck_at = |ticket: &TicketId| notes.iter().filter(|it| it.ticket == ticket.0).find_map(|it| it.stuck_at);
         let companions: Vec<_> = recent
             .iter()
@@ -97,7 +97,6 @@ impl Lookups {
             .collect();
         let (tickets, companions) = join(join_all(tickets), join_all(companions)).await;
 
-        // A ticket may have been removed, or be in a region that is down.
         let mut tickets: Vec<_> = tickets.into_iter().flatten().collect();
         tickets.retain(|ticket| ticket.account.is_empty() || ticket.account == id.as_bytes());
         tickets.sort_by_key(|ticket| ticket.age_ms);
@@ -105,6 +104,21 @@ impl Lookups {
         let mut handoffs: Vec<_> = companions.into_iter().flatten().map(|companion| companion.handoff).collect();
         handoffs.retain(|it| it.is_stalled || it.status.as_ref().is_some_and(|it| it.state() != State::NotStarted));
         Ok(pb::GetPairingsReply { tickets, handoffs })
+    }
+
+    /// `None` if the ticket has been removed. One in a region that is down is still listed.
+    async fn listed_ticket(&self, id: TicketId) -> Option<pb::GetTicketReply> {
+        match self.ticket(id).await {
+            Ok(reply) => Some(reply),
+            Err(failure) if failure.reason == Reason::TicketNotFound => None,
+            Err(failure) => Some(pb::GetTicketReply {
+                ticket: convert::raw(id.as_bytes()),
+                state: "UNKNOWN".to_owned(),
+                explanation: format!("The ticket's shard did not answer ({}).", failure.reason.name()),
+                is_stale: true,
+                ..pb::GetTicketReply::default()
+            }),
+        }
     }
 
     /// Joins what the nodes remember of a ticket.

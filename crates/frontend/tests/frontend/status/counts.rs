@@ -354,3 +354,28 @@ async fn failures_are_counted_without_a_leader_and_a_missing_node_is_named() {
     assert_eq!(snapshot.unavailable_regions, REGIONS);
     assert_eq!(listed(&totals(&cluster).await.failures), "Open SHARD_UNAVAILABLE 12");
 }
+
+#[tokio::test(start_paused = true)]
+async fn the_history_of_operator_actions_names_no_account() {
+    let (cluster, _phone) = Cluster::with_account("west").await;
+    let prefix = kindred_wire::convert::raw(b"alice@example.com");
+    let request = kindred_wire::pb::admin::v1::ListAccountsRequest { prefix, ..Default::default() };
+    cluster.client(&[OPS]).list_accounts(request).await.unwrap();
+    let actions = snapshot(&cluster).await.operator_actions;
+    assert!(actions.iter().any(|action| action.method.contains("ListAccounts")), "{actions:?}");
+    assert!(!format!("{actions:?}").contains("alice"), "{actions:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_accounts_ticket_is_listed_although_its_shard_cannot_be_read() {
+    let (cluster, mut phone) = Cluster::with_account("west").await;
+    let companion = Companion::new(&cluster).await;
+    companion.scan(&cluster, &mut phone).await.unwrap();
+    pass(&cluster, 0).await;
+    let ticket = companion.qr.ticket().unwrap();
+    let unavailable = ShardError::Unavailable { retry_after_ms: 500 };
+    cluster.groups.fail_queries(cluster.groups.ticket_shard(&ticket), Some(unavailable));
+    let pairings = cluster.client(&[OPS]).pairings(&phone.account).await.unwrap();
+    let [listed] = &pairings.tickets[..] else { panic!("{pairings:?}") };
+    assert_eq!((&listed.ticket[..], listed.state.as_str()), (&ticket.0[..], "UNKNOWN"));
+}

@@ -80,7 +80,9 @@ async fn start(client: &Client, file: &Path, dry_run: bool, output: Output) -> a
     let reply = reply.map_err(|error| invalid_plan(file, &error).unwrap_or_else(|| rpc_error(operation, &error)))?;
     let rollout = reply.rollout.unwrap_or_default();
     let policy = rollout.plan.as_ref().and_then(|plan| plan.policy.as_ref());
-    let forecast = traffic.ok().zip(policy).map(|(traffic, policy)| Forecast::new(policy, &traffic.segments));
+    // Release 0.2.0 has no approver segments, and does not count tickets by method.
+    let traffic = traffic.ok().filter(|traffic| traffic.segments.is_empty() || !traffic.approver_segments.is_empty());
+    let forecast = traffic.zip(policy).map(|(traffic, policy)| Forecast::new(policy, &traffic.segments));
     if output == Output::Json {
         let mut value = show::rollout_json(&rollout);
         if dry_run {
@@ -92,7 +94,10 @@ async fn start(client: &Client, file: &Path, dry_run: bool, output: Output) -> a
     let version = show::version(&rollout);
     println!("{}", show::policies(&active, policy));
     println!("{}", show::stages(&rollout, false));
-    println!("{}", forecast.map_or_else(|| "Recent traffic could not be read.\n".to_owned(), |it| it.describe()));
+    println!(
+        "{}",
+        forecast.map_or_else(|| "This node gave no counts for a forecast.\n".to_owned(), |it| it.describe())
+    );
     if dry_run {
         println!("The plan is valid. Nothing was started; run `kindred ctl rollout start` with the same file.");
     } else {

@@ -102,7 +102,11 @@ pub(super) fn stages(rollout: &pb::Rollout, marks_current: bool) -> String {
     let expected = rollout.plan.as_ref().map(|plan| list_or(&plan.expected_reasons, "")).filter(|it| !it.is_empty());
     let limit =
         format!("The guardrail allows {:.0}% of each platform's devices to be refused with", 100.0 * REFUSED_SHARE_MAX);
-    lines(&rows) + expected.map(|reasons| format!("{limit} {reasons}.\n")).unwrap_or_default().as_str()
+    lines(&rows)
+        + expected
+            .map(|reasons| format!("{limit} {reasons}, unless a stage has max_app_version.\n"))
+            .unwrap_or_default()
+            .as_str()
 }
 
 fn measurements(progress: &pb::RolloutProgress) -> String {
