@@ -1,8 +1,8 @@
-import { Scope } from './concurrency/abort.js';
+import { abandonable, Scope } from './concurrency/abort.js';
 import { Observable } from './concurrency/observable.js';
 import { type DeviceKey, generateKey, PARAMETERS } from './crypto/keys.js';
 import { hex, parseId } from './encoding/bytes.js';
-import { invalid, KindredError } from './errors.js';
+import { hasReason, invalid, KindredError } from './errors.js';
 import { CALL_TIMEOUT_MS } from './limits.js';
 import { Gateway } from './rpc/gateway.js';
 import { Nonces } from './rpc/nonces.js';
@@ -43,6 +43,7 @@ export class Context {
   }
 
   static async open(options: KindredOptions): Promise<Context> {
+    checkPlatform();
     const gateway = new Gateway(parseUrl(options.url, 'url'));
     const cluster = options.clusterId === undefined ? undefined : hex(parseId(options.clusterId, 'clusterId'));
     if (!Object.hasOwn(PARAMETERS, options.algorithm ?? 'P-256')) throw invalid('algorithm', "'P-256' or 'Ed25519'");
@@ -51,7 +52,16 @@ export class Context {
       throw new KindredError('UNSUPPORTED', 'WebCrypto is missing; serve the page over HTTPS or from localhost');
     }
     const lifetime = new Scope([]);
-    const store = await Store.open(options.storage ?? indexedDbStorage(), lifetime.signal);
+    const opening = Store.open(options.storage ?? indexedDbStorage(), lifetime.signal);
+    const store = await new Scope([], options.timeoutMs ?? CALL_TIMEOUT_MS)
+      .run((signal) => abandonable(signal, () => opening))
+      .catch((error: unknown) => {
+        lifetime.end(error);
+        opening.then((store) => store.close()).catch(() => {});
+        if (!hasReason(error, 'TIMED_OUT')) throw error;
+        const advice = 'the storage did not answer in time; close the other tabs of this site, and try again';
+        throw new KindredError('STORAGE_FAILED', advice, { retryable: true });
+      });
     const pinned = store.record.value.cluster;
     if (cluster && pinned && cluster !== pinned) {
       await store.close();
@@ -72,12 +82,12 @@ export class Context {
 
   /** Runs a public call that has the default deadline. */
   async run<T>(options: CallOptions | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
-    return this.scope(options).run(work);
+    return this.scope(options).run((signal) => abandonable(signal, work));
   }
 
   /** Runs a public call that waits for a person or another device, and so has no default deadline. */
   async wait<T>(options: CallOptions | undefined, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
-    return this.scope(options, Infinity).run(work);
+    return this.scope(options, Infinity).run((signal) => abandonable(signal, work));
   }
 
   generateKey(algorithm = this.options.algorithm ?? 'P-256'): Promise<DeviceKey> {
@@ -89,6 +99,13 @@ export class Context {
     if (!key) throw new KindredError('NOT_LINKED', 'this device has no key yet; call link, register or recover first');
     return key;
   }
+}
+
+function checkPlatform(): void {
+  const needed = ['AbortController', 'BroadcastChannel', 'fetch', 'Headers', 'TextEncoder', 'TransformStream'];
+  const missing = needed.filter((name) => Reflect.get(globalThis, name) === undefined);
+  if (missing.length === 0) return;
+  throw new KindredError('UNSUPPORTED', `this platform lacks ${missing.join(', ')}; update it, or load a polyfill`);
 }
 
 function checkTimeout(timeoutMs: number | undefined): void {

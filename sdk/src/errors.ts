@@ -11,7 +11,7 @@ import type { Failure, RefusalDetails } from './types.js';
  * - `NOT_LINKED`, `ALREADY_LINKED`: the call needs a session, or the device has another one.
  * - `CLUSTER_MISMATCH`: the gateway serves another cluster than the pinned one.
  * - `STORAGE_FAILED`: the storage is unreadable, unwritable or held by another process. It is never overwritten.
- * - `UNSUPPORTED`: the platform lacks WebCrypto, IndexedDB or the algorithm.
+ * - `UNSUPPORTED`: the platform lacks a feature, such as WebCrypto, IndexedDB or the algorithm.
  * - `RECOVERY_OBJECTED`, `RECOVERY_ENDED`: a device objected to the recovery, or it expired or was replaced.
  */
 export type LocalReason =

@@ -1,4 +1,5 @@
-// The background work of a device. One tab does it for all, and the next takes over when that tab closes.
+// The background work of a device. One tab does it for all, and the next takes over when that tab closes or
+// is frozen.
 import { firstOf, forever } from './concurrency/abort.js';
 import { share } from './concurrency/share.js';
 import type { Context, LiveState, Publish } from './context.js';
@@ -16,7 +17,7 @@ import { phaseId } from './storage/record.js';
 /** Runs until the client is closed. */
 export async function leadOrFollow(ctx: Context, tokens: Tokens): Promise<void> {
   const { signal } = ctx.lifetime;
-  const lead = async (publish: (live: LiveState) => void) => {
+  const lead = async (publish: (live: LiveState) => void, signal: AbortSignal) => {
     // The previous leader may have closed between a write and its announcement.
     await ctx.store.reload().catch(() => {});
     for (;;) {

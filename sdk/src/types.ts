@@ -91,6 +91,11 @@ export interface ScannedRequest {
   /** The number of companions that the account has. */
   companions: number;
   companionLimit: number;
+  /**
+   * The unpinned companions with this one's name and platform, least recently seen first. A browser that has lost its
+   * storage leaves such a session behind, so offer the owner to pass one as `replaces`.
+   */
+  lookalikes?: Device[];
   /** Links the companion and returns its session id. Safe to repeat after a timeout. */
   approve(options?: ApproveOptions): Promise<Receipt>;
   deny(options?: CallOptions): Promise<void>;

@@ -3,7 +3,17 @@ import { join } from 'node:path';
 import { expect, test } from 'vitest';
 import { Kindred, memoryStorage } from '../src/index.js';
 import { fileStorage } from '../src/node.js';
-import { ALGORITHMS, cluster, newPhone, open, temporaryDirectory } from './support/devices.js';
+import {
+  ALGORITHMS,
+  cluster,
+  link,
+  names,
+  newPhone,
+  offer,
+  open,
+  pair,
+  temporaryDirectory,
+} from './support/devices.js';
 
 test.each(ALGORITHMS)('a %s device in a directory survives a restart and a damaged token file', async (algorithm) => {
   const directory = join(temporaryDirectory(), 'not', 'yet there');
@@ -60,4 +70,29 @@ test('bad options are named', async () => {
   await expect(open('phone', { url: 'localhost:7480' })).rejects.toThrow('invalid url');
   await expect(open('phone', { algorithm: 'RSA' as never })).rejects.toThrow('invalid algorithm');
   await expect(open('phone', { timeoutMs: NaN })).rejects.toThrow('invalid timeoutMs');
+});
+
+test('an evicted record is written back, and a lost one is offered for replacement', async () => {
+  const storage = memoryStorage();
+  const { phone, laptop, id } = await pair({ storage });
+  await storage.set('device', undefined);
+  await link(phone, await open('tablet'));
+  await expect.poll(() => names(laptop)).toEqual(['phone', 'laptop', 'tablet']);
+  await laptop.close();
+  expect((await open('laptop', { storage })).state.session?.id).toBe(id);
+
+  const request = await phone.scan((await offer(await open('laptop'))).qr);
+  expect(request.lookalikes).toMatchObject([{ id }]);
+});
+
+test('a storage that hangs does not outlast a deadline', async () => {
+  const storage = memoryStorage();
+  const laptop = await Kindred.open({ url: cluster.url, storage });
+  let resume!: (value: undefined) => void;
+  storage.get = () => new Promise((resolve) => (resume = resolve));
+  await expect(laptop.link({ timeoutMs: 200 })).rejects.toThrow('TIMED_OUT');
+  await expect(open('laptop', { storage, timeoutMs: 200 })).rejects.toThrow('the storage did not answer');
+  storage.get = () => Promise.resolve(undefined);
+  resume(undefined);
+  await laptop.close();
 });

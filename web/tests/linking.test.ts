@@ -163,7 +163,7 @@ describe.concurrent('linking', () => {
     await ui.link(phone, old);
     const companion = await ui.openCompanion(await newProfile(), 'New laptop');
     await ui.scan(phone, companion);
-    await phone.getByLabel(/reached the limit/).selectOption({ label: 'Old laptop' });
+    await phone.getByLabel(/reached the limit/).selectOption({ index: 1 });
     await capture(phone, 'phone-limit');
     await ui.approve(phone, companion);
     await ui.shows(old, 'A newly linked device replaced this one.');

@@ -143,6 +143,23 @@ describe.concurrent('sessions', () => {
     await stayedSignedIn();
   });
 
+  test('a frozen tab keeps no other from learning of its sign-out', async ({ newProfile }) => {
+    const { phone, account } = await ui.register(await newProfile());
+    const profile = await newProfile();
+    const leader = await ui.openCompanion(profile, 'Laptop');
+    const follower = await ui.openCompanion(profile);
+    await ui.link(phone, follower);
+    for (const tab of [leader, follower]) await ui.hasHistory(tab);
+    // A paused debugger stops the tab's scripts, and the tab keeps its locks.
+    const debugging = await profile.newCDPSession(leader);
+    await debugging.send('Debugger.enable');
+    await debugging.send('Debugger.pause');
+    await ctl('account', account, 'unlink', await storedSession(follower));
+    expect(await ui.fact(follower, 'By').textContent()).toMatch(/^An operator/);
+    await debugging.send('Debugger.resume');
+    expect(await ui.fact(leader, 'By').textContent()).toMatch(/^An operator/);
+  });
+
   test('the stored device key cannot be exported', async ({ newProfile }) => {
     const db = await database(await ui.openCompanion(await newProfile()));
     const result = await db.evaluate(async (db) => {

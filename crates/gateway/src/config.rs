@@ -76,10 +76,12 @@ pub struct Limits {
     pub connections_max: usize,
     /// Does not apply to trusted proxies.
     pub connections_per_address_max: usize,
-    /// Requests in progress, including open streams.
+    /// Open streams, and apart from them calls in progress. Unlinks and renewals each have half as many more.
     pub requests_max: usize,
+    /// Calls in progress. A session may have a sixteenth as many watches, and an address four times as many others.
     pub requests_per_address_max: usize,
-    /// Requests that one address may start per minute. It may use a minute's allowance at once.
+    /// Requests that one address may start per minute, and as many unlinks and renewals. It may use a minute's
+    /// allowance at once.
     pub requests_per_minute: u32,
     /// The same for the calls that write to the log without a session: OpenTicket, Register and StartRecovery.
     pub anonymous_writes_per_minute: u32,
@@ -90,8 +92,8 @@ pub struct Limits {
 impl Limits {
     pub const DEFAULT: Self = Self {
         body_bytes_max: 256 * 1024,
-        connections_max: 8_192,
-        connections_per_address_max: 256,
+        connections_max: 16_384,
+        connections_per_address_max: 8_192,
         requests_max: 8_192,
         requests_per_address_max: 256,
         requests_per_minute: 6_000,
@@ -101,7 +103,7 @@ impl Limits {
 
     /// The most connections that the gateway opens to one node.
     pub fn connections_per_node(&self) -> usize {
-        self.requests_max / crate::cluster::CALLS_PER_CONNECTION_MAX + 1
+        3 * self.requests_max / crate::cluster::CALLS_PER_CONNECTION_MAX + 1
     }
 }
 

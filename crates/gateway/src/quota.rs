@@ -1,4 +1,7 @@
-//! Limits on what clients may hold at once and start per minute, in all and for each client address.
+//! Limits on what clients may hold at once and start per minute, in all and for each client address or session.
+//!
+//! **Invariant:** streams and each [`Lane`] of calls have limits of their own, so nothing that is idle or less valuable
+//! can crowd out an unlink (P7).
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
@@ -6,31 +9,71 @@ use std::sync::Arc;
 
 use kindred_admission::{Clock, RateLimit, Refusal, Scope};
 use kindred_core::env::Env;
+use kindred_core::id::SessionId;
 use parking_lot::Mutex;
 
 use crate::{Limits, metrics};
 
+/// A session may have the requests per address divided by this as streams.
+const SESSION_STREAMS_DIVISOR: usize = 16;
+/// An address may have the requests per address times this as streams without a session token.
+const ADDRESS_STREAMS_FACTOR: usize = 4;
+
 pub(crate) struct Quotas {
     pub(crate) connections: Arc<Concurrency>,
-    pub(crate) requests: Arc<Concurrency>,
-    pub(crate) request_rate: AddressRate,
+    pub(crate) streams: Arc<Concurrency>,
+    /// By [`Lane`].
+    lanes: [CallQuota; 3],
     pub(crate) anonymous_write_rate: AddressRate,
+}
+
+#[derive(Clone, Copy)]
+pub(crate) enum Lane {
+    /// Unlinking and validation.
+    Urgent,
+    Renewal,
+    Other,
+}
+
+pub(crate) struct CallQuota {
+    pub(crate) in_progress: Arc<Concurrency>,
+    pub(crate) rate: AddressRate,
 }
 
 impl Quotas {
     pub(crate) fn new(limits: &Limits, env: &Env) -> Self {
         let clock = env.clock.clone();
         let clock = Clock::new(move || clock.monotonic_ms());
+        let (total, per_address) = (limits.requests_max, limits.requests_per_address_max);
+        let lane = |total| CallQuota {
+            in_progress: Concurrency::new(metrics::REQUESTS, total, per_address, 0),
+            rate: AddressRate::new(limits.requests_per_minute, &clock),
+        };
+        let per_session = per_address.div_ceil(SESSION_STREAMS_DIVISOR);
+        let connections_per_address = limits.connections_per_address_max;
         Self {
-            connections: Concurrency::new(
-                metrics::CONNECTIONS,
-                limits.connections_max,
-                limits.connections_per_address_max,
-            ),
-            requests: Concurrency::new(metrics::REQUESTS, limits.requests_max, limits.requests_per_address_max),
-            request_rate: AddressRate::new(limits.requests_per_minute, &clock),
+            connections: Concurrency::new(metrics::CONNECTIONS, limits.connections_max, connections_per_address, 0),
+            streams: Concurrency::new(metrics::REQUESTS, total, per_address * ADDRESS_STREAMS_FACTOR, per_session),
+            lanes: [total.div_ceil(2), total.div_ceil(2), total].map(lane),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),
         }
+    }
+
+    pub(crate) fn calls(&self, lane: Lane) -> &CallQuota {
+        &self.lanes[lane as usize]
+    }
+}
+
+/// Whose limit a connection, call or stream counts against.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Holder {
+    Address(IpAddr),
+    Session(SessionId),
+}
+
+impl Holder {
+    pub(crate) fn address(address: IpAddr) -> Self {
+        Self::Address(subscriber(address))
     }
 }
 
@@ -47,13 +90,14 @@ pub(crate) struct Concurrency {
     gauge: &'static str,
     total_max: usize,
     per_address_max: usize,
+    per_session_max: usize,
     counts: Mutex<Counts>,
 }
 
 #[derive(Default)]
 struct Counts {
     total: usize,
-    by_address: BTreeMap<IpAddr, usize>,
+    by_holder: BTreeMap<Holder, usize>,
 }
 
 /// Which limit was reached.
@@ -61,32 +105,34 @@ struct Counts {
 pub(crate) enum Exceeded {
     Total,
     Address,
+    Session,
 }
 
 /// Counts against the limits until it is dropped.
-pub(crate) struct Permit(Arc<Concurrency>, Option<IpAddr>);
+pub(crate) struct Permit(Arc<Concurrency>, Option<Holder>);
 
 impl Concurrency {
-    fn new(gauge: &'static str, total_max: usize, per_address_max: usize) -> Arc<Self> {
-        Arc::new(Self { gauge, total_max, per_address_max, counts: Mutex::default() })
+    fn new(gauge: &'static str, total_max: usize, per_address_max: usize, per_session_max: usize) -> Arc<Self> {
+        Arc::new(Self { gauge, total_max, per_address_max, per_session_max, counts: Mutex::default() })
     }
 
-    /// Without an address, only the total is limited.
-    pub(crate) fn acquire(self: &Arc<Self>, address: Option<IpAddr>) -> Result<Permit, Exceeded> {
-        let (address, mut counts) = (address.map(subscriber), self.counts.lock());
+    /// Without a holder, only the total is limited.
+    pub(crate) fn acquire(self: &Arc<Self>, holder: Option<Holder>) -> Result<Permit, Exceeded> {
+        let mut counts = self.counts.lock();
         if counts.total >= self.total_max {
             return Err(Exceeded::Total);
         }
-        if let Some(address) = address {
-            let held = counts.by_address.get(&address).copied().unwrap_or(0);
-            if held >= self.per_address_max {
-                return Err(Exceeded::Address);
-            }
-            counts.by_address.insert(address, held + 1);
+        if let Some(holder) = holder {
+            let held = counts.by_holder.get(&holder).copied().unwrap_or(0);
+            match holder {
+                Holder::Address(_) if held >= self.per_address_max => return Err(Exceeded::Address),
+                Holder::Session(_) if held >= self.per_session_max => return Err(Exceeded::Session),
+                _ => counts.by_holder.insert(holder, held + 1),
+            };
         }
         counts.total += 1;
-        ::metrics::gauge!(self.gauge).set(counts.total as f64);
-        Ok(Permit(self.clone(), address))
+        ::metrics::gauge!(self.gauge).increment(1);
+        Ok(Permit(self.clone(), holder))
     }
 }
 
@@ -94,11 +140,11 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.0.counts.lock();
         counts.total -= 1;
-        ::metrics::gauge!(self.0.gauge).set(counts.total as f64);
-        if let Some(address) = self.1
-            && let Some(held @ 2..) = counts.by_address.remove(&address)
+        ::metrics::gauge!(self.0.gauge).decrement(1);
+        if let Some(holder) = self.1
+            && let Some(held @ 2..) = counts.by_holder.remove(&holder)
         {
-            counts.by_address.insert(address, held - 1);
+            counts.by_holder.insert(holder, held - 1);
         }
     }
 }
@@ -130,15 +176,18 @@ mod tests {
 
     #[test]
     fn permits_are_limited_per_subscriber_and_in_all_until_dropped() {
-        let limit = Concurrency::new(metrics::REQUESTS, 3, 2);
-        let mut held = vec![limit.acquire(Some(ip("2001:db8::1"))), limit.acquire(Some(ip("2001:db8::2")))];
-        assert_eq!(limit.acquire(Some(ip("2001:db8::3"))).err(), Some(Exceeded::Address));
-        held.push(limit.acquire(Some(ip("2001:db8:0:1::1"))));
+        let limit = Concurrency::new(metrics::REQUESTS, 3, 2, 0);
+        let mut held = vec![
+            limit.acquire(Some(Holder::address(ip("2001:db8::1")))),
+            limit.acquire(Some(Holder::address(ip("2001:db8::2")))),
+        ];
+        assert_eq!(limit.acquire(Some(Holder::address(ip("2001:db8::3")))).err(), Some(Exceeded::Address));
+        held.push(limit.acquire(Some(Holder::address(ip("2001:db8:0:1::1")))));
         assert!(held.iter().all(Result::is_ok));
         assert_eq!(limit.acquire(None).err(), Some(Exceeded::Total));
         held.clear();
         let counts = limit.counts.lock();
-        assert_eq!((counts.total, counts.by_address.len()), (0, 0));
+        assert_eq!((counts.total, counts.by_holder.len()), (0, 0));
     }
 
     #[test]

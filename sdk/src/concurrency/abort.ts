@@ -1,6 +1,9 @@
 import { KindredError } from '../errors.js';
 import { TIMER_MS_MAX } from '../limits.js';
 
+/** Aborted work gets this long to report a better reason than the signal's. */
+const GRACE_MS = 1_000;
+
 const listeners = new WeakMap<AbortSignal, Set<() => void>>();
 
 /** Returns a function that removes the listener. Node warns about more than ten on a signal, so they share one. */
@@ -75,6 +78,17 @@ export function sleep(ms: number, signal: AbortSignal): Promise<void> {
   return waitFor(signal, (resolve) => {
     const timer = setTimeout(resolve, Math.min(ms, TIMER_MS_MAX));
     return () => clearTimeout(timer);
+  });
+}
+
+/** Runs `work`, but waits only briefly for it once the signal has aborted. It may be stuck behind a frozen tab. */
+export function abandonable<T>(signal: AbortSignal, work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+  return new Promise((resolve, reject) => {
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const unfollow = onAbort(signal, () => (timer = setTimeout(() => reject(signal.reason as Error), GRACE_MS)));
+    const settled = async () => work(signal);
+    const cleanUp = () => (unfollow(), clearTimeout(timer));
+    settled().finally(cleanUp).then(resolve, reject);
   });
 }
 

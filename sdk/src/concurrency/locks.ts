@@ -1,13 +1,26 @@
+import { KindredError, messageOf } from '../errors.js';
 import { waitFor } from './abort.js';
 
 /** The waiters of each held lock, where Web Locks are missing. In Node 20, all clients of a storage share a process. */
 const queues = new Map<string, Set<() => void>>();
 
+export function webLocks(): LockManager | undefined {
+  return (globalThis.navigator as Partial<Navigator> | undefined)?.locks;
+}
+
 /** Runs `work` under an exclusive lock that spans all tabs of the origin. The signal aborts only the wait. */
 export async function withLock<T>(name: string, signal: AbortSignal, work: () => Promise<T>): Promise<T> {
   signal.throwIfAborted();
-  const locks = (globalThis.navigator as Partial<Navigator> | undefined)?.locks;
-  if (locks) return await locks.request(name, { signal }, work);
+  const locks = webLocks();
+  if (locks) {
+    try {
+      return await locks.request(name, { signal }, work);
+    } catch (cause) {
+      if (!(cause instanceof DOMException) || cause.name !== 'SecurityError') throw cause;
+      const advice = `the browser denies this page its storage (${messageOf(cause)}); allow cookies and site data`;
+      throw new KindredError('STORAGE_FAILED', advice, { cause });
+    }
+  }
 
   let isHeld = !queues.has(name);
   const queue = queues.get(name) ?? new Set();

@@ -1,35 +1,68 @@
-import { withLock } from './locks.js';
+import { firstOf, forever, Scope, sleep } from './abort.js';
+import { webLocks, withLock } from './locks.js';
 
-type Message<T> = { kind: 'join' } | { kind: 'value'; value: T };
+/** Release 0.2.0 ignores `isPing`, and answers with its value. */
+type Message<T> = { kind: 'join'; isPing?: boolean } | { kind: 'alive' } | { kind: 'value'; value: T };
+
+const PING_MS = 1_500;
+/** Pings are counted instead of time, because the waiting tab may itself have been frozen. */
+const UNANSWERED_PINGS_MAX = 2;
 
 /**
  * Runs one producer for all tabs that use `name`. The tab that holds the lock produces, and every tab receives the
- * values, starting with the latest. When that tab leaves or closes, the next one takes over.
+ * values, starting with the latest. When that tab leaves, closes or is frozen, another takes over.
  *
- * Returns when this tab's own producer does.
+ * Returns when this tab's own producer does. The producer's signal aborts if another tab has taken over.
  */
 export async function share<T>(
   name: string,
   signal: AbortSignal,
-  produce: (publish: (value: T) => void) => Promise<void>,
+  produce: (publish: (value: T) => void, signal: AbortSignal) => Promise<void>,
   receive: (value: T) => void,
 ): Promise<void> {
   const channel = new BroadcastChannel(name);
+  const post = (message: Message<T>) => channel.postMessage(message);
+  let [isProducer, unanswered] = [false, 0];
   let published: Message<T> | undefined;
   channel.onmessage = ({ data }: MessageEvent<Message<T>>) => {
-    if (data.kind === 'join' && published) channel.postMessage(published);
+    if (data.kind !== 'join') unanswered = 0;
+    else if (isProducer) post(published && !data.isPing ? published : { kind: 'alive' });
     // Once this tab produces, a value from another is a late one from its predecessor.
     if (data.kind === 'value' && !published) receive(data.value);
   };
-  const publish = (value: T) => {
-    if (signal.aborted) return;
-    published = { kind: 'value', value };
-    channel.postMessage(published);
-    receive(value);
+  const lead = (signal: AbortSignal) => {
+    isProducer = true;
+    const publish = (value: T) => {
+      if (signal.aborted) return;
+      post((published = { kind: 'value', value }));
+      receive(value);
+    };
+    return produce(publish, signal);
+  };
+  /** Returns once the producer seems frozen. Without Web Locks, all clients are in one process. */
+  const watchProducer = async (signal: AbortSignal) => {
+    while (webLocks() && !isProducer) {
+      if (unanswered++ >= UNANSWERED_PINGS_MAX) return;
+      post({ kind: 'join', isPing: true });
+      await sleep(PING_MS, signal);
+    }
+    await forever(signal);
   };
   try {
-    channel.postMessage({ kind: 'join' } satisfies Message<T>);
-    await withLock(name, signal, () => produce(publish));
+    for (;;) {
+      [isProducer, unanswered, published] = [false, 0, undefined];
+      post({ kind: 'join' });
+      try {
+        await firstOf(signal, [(signal) => withLock(name, signal, () => lead(signal)), watchProducer]);
+        if (isProducer) return;
+        return await new Scope([signal]).run(async (signal) => {
+          await webLocks()?.request(name, { steal: true }, () => lead(signal));
+        });
+      } catch (error) {
+        const wasTakenOver = error instanceof DOMException && error.name === 'AbortError' && !signal.aborted;
+        if (!wasTakenOver) throw error;
+      }
+    }
   } finally {
     channel.close();
   }

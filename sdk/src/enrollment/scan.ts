@@ -11,7 +11,7 @@ import { ENVELOPE_BYTES_MAX } from '../limits.js';
 import { currentApp } from '../rpc/app.js';
 import { required } from '../rpc/status.js';
 import { callAs } from '../session/calls.js';
-import { fromNow, toDescription } from '../session/convert.js';
+import { fromNow, toDescription, toDevice } from '../session/convert.js';
 import type { Identity } from '../session/identity.js';
 import { withDiagnosis } from '../status/diagnose.js';
 import type { Attempt } from '../status/types.js';
@@ -63,6 +63,11 @@ export async function scan(me: Identity, text: string, signal: AbortSignal): Pro
     expiresAt: fromNow(reply.ticketTtlMs),
     companions: reply.companions,
     companionLimit: reply.companionLimit,
+    lookalikes: me.phase.devices
+      .filter((it) => it.role === 'companion' && !it.pinned && it.id !== me.id)
+      .filter((it) => it.name === device.name && it.platform === device.platform)
+      .map((it) => toDevice(it, me.id, ctx.store.record.value.clockAheadMs))
+      .sort((a, b) => a.lastSeenAt - b.lastSeenAt),
     approve: (options = {}) =>
       ctx.run(options, (signal) => decision.approve(options, signal)).catch(failedAt(approval)),
     deny: (options) => ctx.run(options, (signal) => decision.deny(signal)),

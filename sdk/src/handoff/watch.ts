@@ -25,7 +25,7 @@ export function followHandoff(
     const backoff = new Backoff();
     // The stream ends with its attempt, which may be an earlier one than the caller is waiting for.
     for (;;) {
-      await share<HandoffStatus>(name, signal, (publish) => stream(me, companion, publish, signal), report);
+      await share<HandoffStatus>(name, signal, (publish, signal) => stream(me, companion, publish, signal), report);
       await backoff.wait(signal);
     }
   };

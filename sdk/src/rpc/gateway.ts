@@ -10,7 +10,8 @@ import { ATTEMPT_TIMEOUT_MS, REPAIRS_MAX, STREAM_IDLE_MS } from '../limits.js';
 import type { Busy } from '../types.js';
 import { withOptionalApp } from './app.js';
 import { Backoff } from './backoff.js';
-import { fromStatus, isBusy, unreachable } from './status.js';
+import { Polling, type StreamTimes } from './polling.js';
+import { fromIntermediary, fromStatus, isBusy, unreachable } from './status.js';
 
 /** One logical call, which may take several attempts. */
 export interface Call<M extends DescMethod> {
@@ -39,6 +40,10 @@ export function methodName(method: DescMethod): string {
  */
 async function abortableFetch(input: RequestInfo | URL, init?: RequestInit): Promise<Response> {
   const response = await fetch(input, init);
+  if (!response.headers.has('grpc-status') && !response.headers.get('content-type')?.startsWith('application/grpc')) {
+    await response.body?.cancel();
+    throw fromIntermediary(response, input instanceof Request ? input.url : String(input));
+  }
   if (response.status !== 200 || !response.body || !init?.signal) return response;
   return new Response(response.body.pipeThrough(new TransformStream(), { signal: init.signal }), response);
 }
@@ -50,6 +55,7 @@ export class Gateway {
   readonly busy = new Observable<Busy | undefined>(undefined);
   readonly #busyCalls = new Map<object, Busy>();
   readonly #transport: Transport;
+  readonly #polling = new Polling();
 
   constructor(url: URL) {
     this.url = url.origin + url.pathname.replace(/\/$/, '');
@@ -124,27 +130,42 @@ export class Gateway {
     const retries = new Retries(this.url, call, signal, observer);
     for (;;) {
       const attempt = new Scope([signal], ATTEMPT_TIMEOUT_MS);
-      let openedMs: number | undefined;
+      const [times, streamMs] = [{} as StreamTimes, this.#polling.streamMs(call.method)];
+      const firstEventMs = this.#polling.firstEventMs(call.method);
+      let isSent = false;
       // A stream that breaks right after it opens must not be reopened at full speed.
-      const resetIfStable = () => performance.now() - (openedMs ?? Infinity) > ATTEMPT_TIMEOUT_MS && retries.reset();
+      const resetIfStable = () =>
+        performance.now() - (times.openedMs ?? Infinity) > ATTEMPT_TIMEOUT_MS && retries.reset();
       try {
-        const { message, headers } = await call.prepare(attempt.signal);
-        const input = createAsyncIterable([message]);
+        const prepared = await call.prepare(attempt.signal);
+        const [input, headers] = [createAsyncIterable([prepared.message]), new Headers(prepared.headers)];
+        if (streamMs) headers.set('kindred-stream-ms', String(streamMs));
+        attempt.setDeadline(firstEventMs ?? ATTEMPT_TIMEOUT_MS);
+        isSent = true;
+        const sentMs = performance.now();
         const stream = await this.#transport.stream(call.method, attempt.signal, undefined, headers, input);
-        openedMs = performance.now();
+        times.openedMs = performance.now();
         call.onHeaders?.(stream.header);
         observer.onOpen?.();
-        attempt.setDeadline(STREAM_IDLE_MS);
+        attempt.setDeadline(firstEventMs ?? STREAM_IDLE_MS);
         for await (const reply of stream.message) {
+          times.firstEventMs ??= performance.now();
           attempt.setDeadline(STREAM_IDLE_MS);
           yield reply;
         }
         resetIfStable();
-        await retries.backoff.wait(signal);
+        if (streamMs && performance.now() - sentMs > streamMs / 2) {
+          this.#polling.ended(times, streamMs);
+          retries.reset();
+        } else {
+          await retries.backoff.wait(signal);
+        }
       } catch (error) {
         resetIfStable();
+        const isTimedOut = isSent && attempt.signal.aborted && !signal.aborted;
+        if (isTimedOut && !streamMs) this.#polling.timedOut(times);
         // Silence is not a failure yet: only an account's watch has heartbeats. The next attempt tells.
-        const isIdle = openedMs !== undefined && attempt.signal.aborted && !signal.aborted;
+        const isIdle = isTimedOut && (times.openedMs !== undefined || firstEventMs !== undefined);
         if (!isIdle) await retries.afterFailure(error, attempt.signal);
       } finally {
         attempt.end();
@@ -157,6 +178,7 @@ function decode(thrown: unknown, attempt: AbortSignal, url: string): unknown {
   if (attempt.aborted && (thrown instanceof ConnectError || thrown === attempt.reason)) {
     return unreachable(url, 'timed out');
   }
+  if (thrown instanceof ConnectError && thrown.cause instanceof KindredError) return thrown.cause;
   return thrown instanceof ConnectError ? fromStatus(thrown, url) : thrown;
 }
 

@@ -25,6 +25,21 @@ export function unreachable(url: string, detail: string, cause?: unknown): Kindr
   return new KindredError('UNREACHABLE', advice, { retryable: true, cause });
 }
 
+/** An HTTP response that is not the gateway's. The call is retried, because a proxy's fault may pass. */
+export function fromIntermediary({ status, headers, redirected }: Response, url: string): KindredError {
+  const type = /^[\w.+-]+\/[\w.+-]+/.exec(headers.get('content-type') ?? '')?.[0] ?? 'no content type';
+  const cause = (): string => {
+    if (status >= 500 && status !== 511) return 'a proxy cannot reach the gateway; try again later';
+    if (status === 429) return 'a proxy limits the rate of requests; try again later';
+    if (status === 413) return "the request is too large for a proxy; its operator must raise the proxy's limit";
+    if ([401, 403, 407].includes(status)) return 'a proxy or firewall refuses the request; ask its operator';
+    if (status === 511 || redirected) return 'the network may want you to sign in first; open any web page';
+    return "check the URL, and that the site's proxy forwards /kindred. paths to the gateway";
+  };
+  const advice = `${url} answered HTTP ${status} (${type}) instead of gRPC-Web; ${cause()}`;
+  return new KindredError('UNREACHABLE', advice, { retryable: true, metadata: { http_status: String(status) } });
+}
+
 /** Decodes a gRPC status. One without Kindred's details came from a proxy or a broken connection. */
 export function fromStatus(status: ConnectError, url: string): KindredError {
   const info = status.findDetails(ErrorInfoSchema).find(({ domain }) => domain === 'kindred');

@@ -31,6 +31,8 @@ export function runSession(
 ) {
   const maintain = async (signal: AbortSignal) => {
     for (;;) {
+      // Restores an evicted record before the tab is closed.
+      await me.ctx.store.reload().catch(() => {});
       // A refusal here would also reach the watch, which reports it.
       await settleRotation(me, signal).catch(() => {});
       await tokens.refresh(me, signal).catch(() => {});

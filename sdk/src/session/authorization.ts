@@ -10,6 +10,8 @@ import type { Token, Tokens } from './tokens.js';
 const UNAUTHORIZED = 401;
 /** One for each of: the first nonce, a renewed token, and a nonce that changed meanwhile. */
 const FETCH_RETRIES_MAX = 3;
+const REDIRECTS_MAX = 20;
+const REDIRECT_STATUSES = [301, 302, 303, 307, 308];
 
 export type AuthorizationHeaders = { Authorization: string; DPoP: string };
 
@@ -50,10 +52,55 @@ export function readCall<M extends DescMethod>(
 }
 
 /**
- * Sends a request with the token and a proof. After a 401, repeats it with the server's nonce or a renewed token.
- * The default deadline applies only to obtaining a token.
+ * Follows redirects with a new proof for each URL of the same origin. Nothing is sent again that may have been
+ * executed. The default deadline applies only to obtaining a token.
  */
-export async function authorizedFetch(
+export async function authorizedFetch(me: Identity, tokens: Tokens, request: Request, signal: AbortSignal | undefined) {
+  const { origin } = new URL(request.url);
+  // A browser hides redirects from scripts, and follows them with the first URL's proof.
+  const canSee = typeof location === 'undefined' && request.redirect === 'follow';
+  let next = canSee ? new Request(request, { redirect: 'manual' }) : request;
+  for (let redirects = 0; redirects <= REDIRECTS_MAX; redirects++) {
+    const isOwn = new URL(next.url).origin === origin;
+    if (!isOwn) for (const name of ['authorization', 'cookie', 'dpop']) next.headers.delete(name);
+    const response = isOwn
+      ? await fetchOne(me, tokens, next, signal)
+      : await fetch(next, { redirect: 'follow', signal });
+    const target = redirectTarget(next, response, canSee);
+    if (!target) return redirects ? Object.defineProperty(response, 'redirected', { value: true }) : response;
+    await response.body?.cancel();
+    next = await redirected(next, response.status, target);
+  }
+  throw new TypeError(`${request.url} redirects more than ${REDIRECTS_MAX} times`);
+}
+
+function redirectTarget({ method, url }: Request, response: Response, canSee: boolean): URL | undefined {
+  const location = canSee && REDIRECT_STATUSES.includes(response.status) && response.headers.get('location');
+  if (location) return new URL(location, url);
+  // Only for these methods is it known which one the browser has used at the last URL.
+  const isRefused = response.redirected && response.status === UNAUTHORIZED && ['GET', 'HEAD'].includes(method);
+  return isRefused && new URL(response.url).origin === new URL(url).origin ? new URL(response.url) : undefined;
+}
+
+/** The next request, by the rules of the Fetch standard. */
+async function redirected(request: Request, status: number, target: URL): Promise<Request> {
+  const becomesGet = status === 303 ? request.method !== 'HEAD' : status <= 302 && request.method === 'POST';
+  const { method, credentials, mode, cache, redirect } = request;
+  const headers = new Headers([...request.headers].filter(([name]) => !(becomesGet && name.startsWith('content-'))));
+  const body = becomesGet || !request.body ? undefined : await request.arrayBuffer();
+  return new Request(target, {
+    method: becomesGet ? 'GET' : method,
+    headers,
+    body,
+    credentials,
+    mode,
+    cache,
+    redirect,
+  });
+}
+
+/** Sends a request with the token and a proof. After a 401, repeats it with the server's nonce or a renewed token. */
+async function fetchOne(
   me: Identity,
   tokens: Tokens,
   request: Request,
@@ -70,8 +117,8 @@ export async function authorizedFetch(
     for (const [name, value] of Object.entries(headers)) attempt.headers.set(name, value);
     const response = await fetch(attempt, { signal });
     const nonce = response.headers.get('dpop-nonce');
-    // After a redirect, the nonce and the refusal may be another server's.
-    if (response.url && new URL(response.url).origin !== url.origin) return response;
+    // The first URL may have executed the request, and the refusal may be another server's.
+    if (response.redirected) return response;
     dpopNonces.set(url.origin, nonce);
     if (response.status !== UNAUTHORIZED || retries === FETCH_RETRIES_MAX) return response;
 

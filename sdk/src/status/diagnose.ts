@@ -143,6 +143,10 @@ function local(error: unknown): Diagnosis {
     const rest = { evidence: [], incidents: [], partial: true };
     return { cause, message, advice: ['KEEP_SESSION', ...advice], source: 'local', ...rest };
   };
+  const httpStatus = error instanceof KindredError ? Number(error.metadata.http_status) : NaN;
+  if ([500, 502, 503, 504].includes(httpStatus)) return result('SERVER', 'A proxy cannot reach the service.', 'WAIT');
+  if (httpStatus)
+    return result('UNKNOWN', `Something else than the service answered, with HTTP ${httpStatus}.`, 'WAIT');
   if (hasReason(error, 'UNREACHABLE')) {
     const isOffline = (globalThis.navigator as Navigator | undefined)?.onLine === false;
     if (isOffline) return result('LOCAL_NETWORK', 'This device is offline.', 'SWITCH_NETWORK');

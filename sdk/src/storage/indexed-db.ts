@@ -9,12 +9,22 @@ export function indexedDbStorage(name = 'kindred'): KindredStorage {
     const advice = "there is no IndexedDB here; set `storage` to fileStorage(directory) from '@kindred/sdk/node'";
     throw new KindredError('UNSUPPORTED', advice);
   }
+  let persistence: Promise<boolean> | undefined;
   return {
     name: `indexeddb:${name}`,
     jsonOnly: false,
     get: (key) => transact(name, 'readonly', (store) => store.get(key)),
-    set: async (key, value) => void (await transact(name, 'readwrite', (store) => store.put(value, key))),
+    async set(key, value) {
+      await transact(name, 'readwrite', (store) => store.put(value, key));
+      // Only a device with a session has a token. Firefox asks the user, so nothing waits for the answer.
+      if (key === 'token' && value) persistence ??= requestPersistence().catch(() => false);
+    },
   };
+}
+
+/** Asks the browser not to evict this site's data. A worker cannot ask. */
+async function requestPersistence(): Promise<boolean> {
+  return (await navigator.storage.persisted()) || navigator.storage.persist();
 }
 
 /** Connects for each transaction. They are rare, and browsers drop idle connections without notice. */

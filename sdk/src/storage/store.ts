@@ -55,9 +55,11 @@ export class Store {
   /** Stores what `change` returns, unless that is its argument. */
   update(change: (record: DeviceRecord) => DeviceRecord | Promise<DeviceRecord>): Promise<DeviceRecord> {
     return this.exclusive('record', this.#closed, async () => {
-      const before = await guard(this.storage, 'read', async () => decode(await this.storage.get('device')));
+      const stored = await guard(this.storage, 'read', () => this.storage.get('device'));
+      // A browser may evict the storage of an open page. That is no sign-out, so the record is written back.
+      const before = stored === undefined ? this.record.value : decode(this.storage, stored);
       const after = await change(before);
-      if (after !== before) {
+      if (after !== before || (stored === undefined && after.key)) {
         await guard(this.storage, 'write', () => this.storage.set('device', after));
         this.#channel.postMessage('changed');
       }
@@ -73,11 +75,14 @@ export class Store {
 }
 
 /** An unreadable record is an error. Starting afresh would overwrite the key of a live session. */
-function decode(value: unknown): DeviceRecord {
-  if (value === undefined) return NEW_RECORD;
+function decode(storage: KindredStorage, value: unknown): DeviceRecord {
   const record = Object(value) as Partial<DeviceRecord>;
-  if (record.format !== 1 || !isUsable(record)) throw new Error('the record is damaged or from a newer SDK');
-  return value as DeviceRecord;
+  if (record.format === 1 && isUsable(record)) return value as DeviceRecord;
+  const problem =
+    Number(record.format) > 1
+      ? 'is from a newer SDK; reload or update the app'
+      : 'is damaged; restore it, or delete it and link again';
+  throw new KindredError('STORAGE_FAILED', `the record in ${storage.name} ${problem}`);
 }
 
 function isUsable({ phase, key }: Partial<DeviceRecord>): boolean {
@@ -106,8 +111,9 @@ async function guard<T>(storage: KindredStorage, verb: string, access: () => Pro
     return await access();
   } catch (cause) {
     if (cause instanceof KindredError) throw cause;
-    // After a failed write the credentials are intact, so deleting them would lose a working session.
-    const remedy = verb === 'read' ? 'repair it, or delete it and link again' : 'check its free space and permissions';
+    // The credentials may be intact, so deleting them would lose a working session.
+    const remedy =
+      verb === 'read' ? 'check the data and its permissions, and try again' : 'check its free space and permissions';
     const advice = `cannot ${verb} ${storage.name} (${messageOf(cause)}); ${remedy}`;
     throw new KindredError('STORAGE_FAILED', advice, { cause });
   }

@@ -43,6 +43,8 @@ export class Proxy {
   address?: string;
   /** Changes the body of a request. */
   alter: (method: string, body: Buffer) => Buffer = (_, body) => body;
+  /** Holds back a response's body, or all of it, until it has ended. */
+  buffers?: 'body' | 'all';
   readonly #requests: { method: string; body: Buffer }[] = [];
   readonly #open = new Map<ServerResponse, { method: string; reply: IncomingMessage }>();
   #toLose?: { method: string; done: () => void };
@@ -114,7 +116,9 @@ export class Proxy {
     }
     if (this.blocks(method, from.headers)) return void to.destroy();
     this.#open.set(to, { method, reply });
-    to.writeHead(reply.statusCode!, reply.headers).flushHeaders();
-    reply.pipe(to);
+    to.writeHead(reply.statusCode!, reply.headers);
+    if (this.buffers !== 'all') to.flushHeaders();
+    if (this.buffers) to.end(await buffer(reply));
+    else reply.pipe(to);
   }
 }

@@ -40,9 +40,7 @@ export function Approval({ request, devices, onDone }: Props) {
         </>
       )}
       <small>It will be able to read your chats. If someone sent you this code, deny it.</small>
-      {request.companions >= request.companionLimit && (
-        <Replacement devices={devices} limit={request.companionLimit} value={replaces} onChange={setReplaces} />
-      )}
+      <Replacement request={request} devices={devices} value={replaces} onChange={setReplaces} />
       <ProblemNotice problem={action.problem} />
       <div class="row fill">
         <Button busy={action.busy && choice === 'deny'} onClick={() => decide('deny')}>
@@ -85,23 +83,29 @@ function Requester({ request: { device, location, expiresAt } }: { request: Scan
 }
 
 interface ReplacementProps {
+  request: ScannedRequest;
   devices: readonly Device[];
-  limit: number;
   value: string;
   onChange: (session: string) => void;
 }
 
-/** Kindred never evicts a device to make room, so at the limit the owner must name one. */
-function Replacement({ devices, limit, value, onChange }: ReplacementProps) {
-  const companions = devices.filter((device) => device.role === 'companion');
+/** Kindred never evicts a device, so the owner names one: at the limit, or if this browser was linked before. */
+function Replacement({ request, devices, value, onChange }: ReplacementProps) {
+  const isFull = request.companions >= request.companionLimit;
+  const companions = isFull ? devices.filter((device) => device.role === 'companion') : (request.lookalikes ?? []);
+  if (companions.length === 0) return null;
   return (
     <div class="field">
-      <label for="replaces">You have reached the limit of linked devices ({limit}). Sign this one out:</label>
+      <label for="replaces">
+        {isFull
+          ? `You have reached the limit of linked devices (${request.companionLimit}). Sign this one out:`
+          : 'A device with this name is already linked. If it is the same one, replace it:'}
+      </label>
       <select id="replaces" value={value} onChange={(event) => onChange(event.currentTarget.value)}>
-        <option value="">Choose a device…</option>
-        {companions.map(({ id, name }) => (
+        <option value="">{isFull ? 'Choose a device…' : 'Keep all devices'}</option>
+        {companions.map(({ id, name, lastSeenAt }) => (
           <option key={id} value={id}>
-            {displayName(name)}
+            {displayName(name)}, last used {new Date(lastSeenAt).toLocaleDateString()}
           </option>
         ))}
       </select>

@@ -1,7 +1,7 @@
 //! What a location holds: backups, and the markers that restores leave beside them.
 
 use kindred_core::id::ClusterId;
-use object_store::{ObjectStoreExt as _, PutMode, PutPayload};
+use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 
 use super::Location;
 use crate::name::Marker;
@@ -112,7 +112,14 @@ impl Location {
     pub fn reserve(&self, cluster: ClusterId, incarnation: u64) -> Result<(), Error> {
         let marker = Marker::Reserved { cluster, incarnation };
         let (path, text) = (self.path(&marker), PutPayload::from(MARKER_TEXT));
-        match self.runtime.block_on(self.store.put_opts(&path, text, PutMode::Create.into())) {
+        let create = |store: &dyn ObjectStore| {
+            self.runtime.block_on(store.put_opts(&path, text.clone(), PutMode::Create.into()))
+        };
+        let created = match (create(&*self.store), &self.with_checksums) {
+            (Err(object_store::Error::Generic { .. }), Some(store)) => create(&**store),
+            (result, _) => result,
+        };
+        match created {
             Ok(_) => Ok(()),
             Err(object_store::Error::AlreadyExists { .. }) => Err(Error::Unavailable(format!(
                 "another restore has just reserved incarnation {incarnation} in {self}; restore only one node"
@@ -128,6 +135,12 @@ impl Location {
     }
 
     fn write_marker(&self, marker: Marker) -> Result<(), Error> {
-        self.call("write a marker to", self.store.put(&self.path(&marker), PutPayload::from(MARKER_TEXT))).map(drop)
+        let path = self.path(&marker);
+        let put =
+            |store: &dyn ObjectStore| self.call("write a marker to", store.put(&path, MARKER_TEXT.into())).map(drop);
+        match (put(&*self.store), &self.with_checksums) {
+            (Err(Error::Rejected(_)), Some(store)) => put(&**store),
+            (result, _) => result,
+        }
     }
 }

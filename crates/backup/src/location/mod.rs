@@ -23,6 +23,9 @@ const DESCRIPTION_CHARS_MAX: usize = 600;
 pub struct Location {
     text: String,
     store: Box<dyn ObjectStore>,
+    /// The same bucket, for writes that `store` was refused. Object Lock needs a checksum on each upload, but some
+    /// servers refuse one.
+    with_checksums: Option<Box<dyn ObjectStore>>,
     prefix: Path,
     is_remote: bool,
     runtime: Runtime,
@@ -31,6 +34,7 @@ pub struct Location {
 impl Location {
     /// Opens an existing directory or `s3://BUCKET/PREFIX`. It sends no request.
     pub fn open(text: &str, settings: &S3Settings) -> Result<Self, Error> {
+        let mut with_checksums: Option<Box<dyn ObjectStore>> = None;
         let (store, prefix): (Box<dyn ObjectStore>, Path) = match text.split_once("://") {
             None => (Box::new(open_directory(text)?), Path::default()),
             Some(("s3", rest)) => {
@@ -38,7 +42,8 @@ impl Location {
                 let prefix = Path::parse(prefix).ok().filter(|_| is_identifier(bucket));
                 let prefix =
                     prefix.ok_or_else(|| Error::Invalid(format!("{text} is not a valid s3://BUCKET/PREFIX")))?;
-                (Box::new(s3::connect(bucket, settings)?), prefix)
+                with_checksums = Some(Box::new(s3::connect(bucket, settings, true)?));
+                (Box::new(s3::connect(bucket, settings, false)?), prefix)
             }
             Some((scheme, _)) => {
                 return Err(Error::Invalid(format!(
@@ -49,7 +54,7 @@ impl Location {
         };
         // The worker keeps connections alive between calls.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        Ok(Self { text: text.to_owned(), store, prefix, is_remote: text.contains("://"), runtime })
+        Ok(Self { text: text.to_owned(), store, with_checksums, prefix, is_remote: text.contains("://"), runtime })
     }
 
     /// Like [`Self::open`], but creates a missing directory. A bucket must exist.

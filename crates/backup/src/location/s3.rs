@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, RetryConfig};
 
 use crate::Error;
@@ -23,7 +23,7 @@ pub struct S3Settings {
     pub use_instance_credentials: bool,
 }
 
-pub(super) fn connect(bucket: &str, settings: &S3Settings) -> Result<AmazonS3, Error> {
+pub(super) fn connect(bucket: &str, settings: &S3Settings, has_checksums: bool) -> Result<AmazonS3, Error> {
     let backoff = BackoffConfig { init_backoff: FIRST_BACKOFF, ..BackoffConfig::default() };
     let retry = RetryConfig { backoff, max_retries: RETRIES_MAX, ..RetryConfig::default() };
     let mut builder = AmazonS3Builder::new().with_client_options(client_options(settings)?).with_retry(retry);
@@ -39,6 +39,9 @@ pub(super) fn connect(bucket: &str, settings: &S3Settings) -> Result<AmazonS3, E
             }
             builder = builder.with_config(key, value);
         }
+    }
+    if has_checksums {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
     }
     check_credentials(&builder, settings)?;
     check_region(&builder)?;

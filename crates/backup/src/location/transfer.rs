@@ -69,8 +69,16 @@ impl Upload<'_> {
         if self.location.is_remote && self.bytes > bytes_max {
             return Err(Error::Failed(format!("a backup in S3 has at most {bytes_max} bytes; save it to a directory")));
         }
-        let part = std::mem::take(&mut self.part);
-        self.location.call("write to", self.multipart.put_part(part.into()))
+        let (location, part) = (self.location, Bytes::from(std::mem::take(&mut self.part)));
+        let is_first = self.bytes == part.len() as u64;
+        match (location.call("write to", self.multipart.put_part(part.clone().into())), &location.with_checksums) {
+            (Err(Error::Rejected(_)), Some(store)) if is_first => {
+                let restarted = location.call("write to", store.put_multipart(&location.path(&self.name)))?;
+                let _ = location.call("write to", std::mem::replace(&mut self.multipart, restarted).abort());
+                location.call("write to", self.multipart.put_part(part.into()))
+            }
+            (result, _) => result,
+        }
     }
 }
 

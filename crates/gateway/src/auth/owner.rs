@@ -22,17 +22,22 @@ use crate::{Error, Ownership};
 /// How far the provider's clock may be ahead of the gateway's, in seconds. An expired JWT gets no such allowance.
 const CLOCK_AHEAD_MAX_S: u32 = 60;
 
+/// The explicit types (RFC 8725, section 3.11) of access and ID tokens. Any other is a JWT for another purpose.
+const OWNER_TYPES: [&str; 3] = ["at+jwt", "id+jwt", "id_token+jwt"];
+/// Keycloak's `typ` claims for JWTs of other purposes.
+const OTHER_TYPE_CLAIMS: [&str; 3] = ["Logout", "Refresh", "Offline"];
+
 /// The service that signs the operator's users in.
 #[derive(Clone, Debug)]
 pub struct IdentityProvider {
-    /// Must equal `iss`.
+    /// Must equal `iss`. Commas separate alternatives, which share the keys and the account ids.
     pub issuer: String,
-    /// Must be in `aud`.
+    /// Must be in `aud`. Commas separate alternatives.
     pub audience: String,
     pub jwks: JwksSource,
     /// The top-level claim whose value is the account id.
     pub account_claim: String,
-    /// How long after its `iat` a JWT can start a recovery.
+    /// How long after its `iat` and its `auth_time` a JWT can start a recovery.
     pub account_recovery_max_age: Duration,
 }
 
@@ -108,14 +113,20 @@ impl IdentityProvider {
             candidates.ok_or_else(|| unavailable("the gateway cannot load the identity provider's keys"))?;
         for key in &candidates {
             match self.decode(jwt, header.alg, key) {
-                Ok(claims) if claims["iss"].is_string() => return Ok(claims),
+                Ok(claims) if claims["iss"].is_string() => {
+                    return check_kind(header.typ.as_deref(), &claims).map(|()| claims);
+                }
                 // The library also accepts a list that contains the issuer.
                 Ok(_) => return Err(invalid("has no valid `iss` claim")),
                 Err(ErrorKind::InvalidSignature) => {}
                 Err(ErrorKind::ExpiredSignature) => return Err(expired()),
                 Err(ErrorKind::ImmatureSignature) => return Err(invalid("is not valid yet")),
-                Err(ErrorKind::InvalidIssuer) => return Err(invalid("has another issuer than the gateway expects")),
-                Err(ErrorKind::InvalidAudience) => return Err(invalid("is for another audience than this gateway")),
+                Err(ErrorKind::InvalidIssuer) => {
+                    return Err(invalid(&format!("has another issuer than {}", self.issuer)));
+                }
+                Err(ErrorKind::InvalidAudience) => {
+                    return Err(invalid(&format!("is for another audience than {}", self.audience)));
+                }
                 Err(ErrorKind::MissingRequiredClaim(name)) => {
                     return Err(invalid(&format!("has no valid `{name}` claim")));
                 }
@@ -127,8 +138,8 @@ impl IdentityProvider {
 
     fn decode(&self, jwt: &str, algorithm: Algorithm, key: &DecodingKey) -> Result<Value, ErrorKind> {
         let mut validation = Validation::new(algorithm);
-        validation.set_issuer(&[&self.issuer]);
-        validation.set_audience(&[&self.audience]);
+        validation.set_issuer(&alternatives(&self.issuer));
+        validation.set_audience(&alternatives(&self.audience));
         // The library checks `iss` and `aud` only if they are present.
         validation.set_required_spec_claims(&["exp", "iss", "aud"]);
         (validation.validate_nbf, validation.leeway) = (true, CLOCK_AHEAD_MAX_S.into());
@@ -141,12 +152,17 @@ impl IdentityProvider {
             return Err(expired());
         }
         let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.account_recovery_max_age.as_secs_f64();
-        if purpose == Purpose::Recover
-            && !claims["iat"].as_f64().is_some_and(|issued_s| recent.contains(&(now_s - issued_s)))
-        {
-            let max_s = self.account_recovery_max_age.as_secs();
+        let is_recent = |name: &str| claims[name].as_f64().is_some_and(|at_s| recent.contains(&(now_s - at_s)));
+        let max_s = self.account_recovery_max_age.as_secs();
+        if purpose == Purpose::Recover && !is_recent("iat") {
             return Err(invalid(&format!(
                 "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again"
+            )));
+        }
+        // A refreshed token is new, but its login is not.
+        if purpose == Purpose::Recover && !claims["auth_time"].is_null() && !is_recent("auth_time") {
+            return Err(invalid(&format!(
+                "comes from a login (`auth_time`) that is older than {max_s} s; sign in again with `max_age=0`"
             )));
         }
         let account = match &claims[&self.account_claim] {
@@ -159,6 +175,25 @@ impl IdentityProvider {
             invalid(&format!("has no `{claim}` claim with an account id of 1 to {ACCOUNT_ID_BYTES_MAX} bytes"))
         })
     }
+}
+
+/// The items of a list, and the whole text, because one value may contain a comma.
+fn alternatives(list: &str) -> Vec<&str> {
+    list.split(',').map(str::trim).filter(|item| !item.is_empty()).chain([list]).collect()
+}
+
+/// Refuses a JWT that the provider has signed, but not as proof of a login that any bearer may use.
+fn check_kind(header_type: Option<&str>, claims: &Value) -> Result<(), Status> {
+    let header_type = header_type.unwrap_or_default().to_ascii_lowercase();
+    let header_type = header_type.trim_start_matches("application/");
+    let is_other_type = header_type.ends_with("+jwt") && !OWNER_TYPES.contains(&header_type);
+    if is_other_type || OTHER_TYPE_CLAIMS.iter().any(|name| claims["typ"] == *name) || !claims["events"].is_null() {
+        return Err(invalid("has the `typ` or `events` of another kind of token; send an ID token or an access token"));
+    }
+    if !claims["cnf"].is_null() {
+        return Err(invalid("is bound to a key (`cnf`) that the gateway cannot check; send an ID token instead"));
+    }
+    Ok(())
 }
 
 fn invalid(problem: &str) -> Status {

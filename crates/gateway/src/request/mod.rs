@@ -22,7 +22,8 @@ use tower_http::cors::{AllowHeaders, AllowOrigin, CorsLayer};
 
 use self::client::Peer;
 use self::origin::PublicUrl;
-use self::rejection::Rejection;
+pub(crate) use self::rejection::Rejection;
+use crate::quota::{Holder, Lane};
 use crate::rpc::{self, methods};
 use crate::{Limits, State, summary};
 
@@ -116,9 +117,11 @@ impl Context {
         let (mut parts, body) = request.into_parts();
         let State { config, quotas, .. } = &*self.state;
         let client = self.peer.client_address(&parts.headers, &config.trusted_proxies);
-        quotas.request_rate.take(client).map_err(Rejection::Rate)?;
-        let permit = quotas.requests.acquire(Some(client)).map_err(Rejection::Concurrency)?;
-        let response = match (self.protocol, methods::find(parts.uri.path(), &config.methods)) {
+        let method = methods::find(parts.uri.path(), &config.methods);
+        let quota = quotas.calls(method.map_or(Lane::Other, methods::Method::lane));
+        quota.rate.take(client).map_err(Rejection::Rate)?;
+        let permit = quota.in_progress.acquire(Some(Holder::address(client))).map_err(Rejection::Concurrency)?;
+        let response = match (self.protocol, method) {
             (Some(_), None) => return Err(Rejection::Method),
             (None, Some(_)) => return Err(Rejection::ContentType),
             (None, None)
@@ -154,7 +157,9 @@ impl Context {
                 call.serve(Request::from_parts(parts, body)).await
             }
         };
-        Ok(keep_until_sent(response, permit))
+        // From its start, a stream has a permit of its own.
+        let is_stream = method.is_some_and(|method| method.kind == methods::Kind::Watch);
+        Ok(keep_until_sent(response, (!is_stream).then_some(permit)))
     }
 }
 

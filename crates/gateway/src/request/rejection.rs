@@ -13,7 +13,7 @@ use crate::metrics;
 use crate::quota::Exceeded;
 
 #[derive(Debug)]
-pub(super) enum Rejection {
+pub(crate) enum Rejection {
     Origin,
     Concurrency(Exceeded),
     Rate(Refusal),
@@ -37,8 +37,13 @@ impl Rejection {
                 ("requests", StatusCode::SERVICE_UNAVAILABLE, failure.after(1_000))
             }
             Self::Concurrency(Exceeded::Address) => {
-                let why = "this address has too many requests in progress; close some streams or try again later";
+                let why = "this address has too many requests in progress; try again later";
                 let failure = failure(Reason::RateLimited, why).with(SCOPE, Scope::Address.name());
+                ("requests", StatusCode::TOO_MANY_REQUESTS, failure.after(1_000))
+            }
+            Self::Concurrency(Exceeded::Session) => {
+                let why = "this session has too many watches open; close some, or share one";
+                let failure = failure(Reason::RateLimited, why).with(SCOPE, Scope::Device.name());
                 ("requests", StatusCode::TOO_MANY_REQUESTS, failure.after(1_000))
             }
             Self::Rate(refusal) => {
@@ -67,6 +72,12 @@ impl Rejection {
                 ("body_incomplete", StatusCode::REQUEST_TIMEOUT, failure)
             }
         }
+    }
+
+    pub(crate) fn into_status(self) -> tonic::Status {
+        let (cause, _, failure) = self.describe();
+        metrics::record_rejection(cause);
+        failure.into()
     }
 
     /// A gRPC client gets an ordinary Kindred error, which needs the HTTP status 200. Others get the status and text.

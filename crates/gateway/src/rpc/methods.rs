@@ -6,6 +6,8 @@ use std::sync::LazyLock;
 use kindred_wire::methods::{self, PublicRule, row_of};
 pub(crate) use kindred_wire::methods::{Access, Kind, Query};
 
+use crate::quota::Lane;
+
 #[derive(Debug)]
 pub(crate) struct Method {
     /// The path that is sent to the node. A request's own path never is.
@@ -28,6 +30,14 @@ impl Method {
         match row.public {
             Some(PublicRule { kind, access }) => Some(Self { path: row.path, kind, access }),
             None => None,
+        }
+    }
+
+    pub(crate) fn lane(&self) -> Lane {
+        match self.name() {
+            "Session/Unlink" | "Session/UnlinkOthers" | "Session/Validate" => Lane::Urgent,
+            "Session/RenewToken" => Lane::Renewal,
+            _ => Lane::Other,
         }
     }
 

@@ -38,6 +38,8 @@ use self::methods::{Access, Kind, Method};
 use self::redact::Redact;
 use crate::State;
 use crate::cluster::{Replies, unavailable};
+use crate::quota::Holder;
+use crate::request::Rejection;
 
 type CallResult = Result<Response<Replies>, Status>;
 
@@ -114,11 +116,24 @@ impl Call {
     }
 
     async fn forward(&self, message: Bytes) -> CallResult {
+        match self.method.kind {
+            Kind::Watch => self.open_stream(message, Holder::address(self.client)).await,
+            Kind::Read | Kind::Write => self.state.cluster.call(self.method, message, self.metadata()?).await,
+        }
+    }
+
+    async fn open_stream(&self, message: Bytes, holder: Holder) -> CallResult {
+        let permit = self.state.quotas.streams.acquire(Some(holder));
+        let permit = permit.map_err(|exceeded| Rejection::Concurrency(exceeded).into_status())?;
         let response = self.state.cluster.call(self.method, message, self.metadata()?).await?;
-        Ok(match self.method.kind {
-            Kind::Watch => response.map(|events| watch::buffered(events, self.closing.clone())),
-            Kind::Read | Kind::Write => response,
-        })
+        Ok(response.map(|events| {
+            let events = watch::buffered(watch::limited(events, &self.headers), self.closing.clone());
+            events
+                .inspect(move |_| {
+                    let _kept = &permit;
+                })
+                .boxed()
+        }))
     }
 }
 

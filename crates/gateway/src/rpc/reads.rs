@@ -16,6 +16,7 @@ use super::methods::Query;
 use super::redact::Redact as _;
 use super::{Call, CallResult, decode, encode, map_replies, redacted, watch};
 use crate::auth::session::{self, Caller};
+use crate::quota::Holder;
 
 impl Call {
     pub(super) async fn read(&self, query: Query, message: Bytes) -> CallResult {
@@ -40,7 +41,7 @@ impl Call {
                 if request.from_set_version > caller.set_version {
                     return Err(Failure::new(Reason::SetVersionConflict).with("current", caller.set_version).into());
                 }
-                let response = self.forward(message).await?;
+                let response = self.open_stream(message, Holder::Session(caller.claims.session)).await?;
                 Ok(response.map(|events| watch::while_live(self.state.clone(), caller, events)))
             }
             Query::Validate => self.validate(&caller, message).await,

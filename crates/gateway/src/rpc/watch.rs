@@ -1,8 +1,10 @@
 //! Relays streams: shields the node from slow clients, and ends an account's watch when its caller's session ends.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use http::HeaderMap;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::status::Failure;
@@ -20,6 +22,19 @@ use crate::cluster::{Replies, unavailable};
 const UNREAD_BYTES_MAX: u32 = 256 * 1024;
 /// What a buffered event costs besides its bytes.
 const EVENT_OVERHEAD_BYTES: usize = 128;
+
+/// The request header with which a client polls: its stream ends after this many milliseconds. A proxy that holds back
+/// a response until it ends then delivers the events.
+const STREAM_MS_HEADER: &str = "kindred-stream-ms";
+const STREAM_MS_MIN: u32 = 1_000;
+
+/// Ends `events` when the request's headers ask for it.
+pub(super) fn limited(events: Replies, headers: &HeaderMap) -> Replies {
+    match headers.get(STREAM_MS_HEADER).and_then(|value| value.to_str().ok()?.parse::<u32>().ok()) {
+        Some(ms) => events.take_until(tokio::time::sleep(Duration::from_millis(ms.max(STREAM_MS_MIN).into()))).boxed(),
+        None => events,
+    }
+}
 
 /// Reads `events` as they arrive. Left unread, they would fill the flow-control window of a connection that other
 /// clients' calls share. The stream ends with a retryable error if its client falls too far behind, or on `closing`.

@@ -12,6 +12,7 @@ use kindred_wire::accept::{Accept, accept_until};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
+use crate::quota::Holder;
 use crate::request::client::Peer;
 use crate::{State, metrics};
 
@@ -43,7 +44,8 @@ pub(crate) async fn run(
     let (listener, closing) = (LoggingListener { listener, is_failing: false }, CancellationToken::new());
     let mut connections = accept_until(listener, None, shutdown, |_, (stream, address), connections| {
         let peer = Peer::new(address.ip(), &state.config.trusted_proxies);
-        let Ok(permit) = state.quotas.connections.acquire((!peer.is_trusted).then_some(peer.address)) else {
+        let Ok(permit) = state.quotas.connections.acquire((!peer.is_trusted).then_some(Holder::address(peer.address)))
+        else {
             metrics::record_rejection("connections");
             return;
         };

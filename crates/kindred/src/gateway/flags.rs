@@ -31,12 +31,12 @@ pub(super) struct ConfigFlags {
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Account ownership")]
 struct OwnershipFlags {
-    /// The identity provider's issuer. It must equal the `iss` of its JWTs exactly.
+    /// The identity provider's issuer. It must equal the `iss` of its JWTs exactly. List several spellings with commas.
     #[arg(long, value_name = "ISSUER", env = "KINDRED_GATEWAY_JWT_ISSUER")]
-    jwt_issuer: Option<String>,
-    /// The value that a JWT's `aud` must contain.
+    jwt_issuer: Vec<String>,
+    /// The value that a JWT's `aud` must contain, or several, comma-separated, of which it must contain one.
     #[arg(long, value_name = "AUDIENCE", env = "KINDRED_GATEWAY_JWT_AUDIENCE")]
-    jwt_audience: Option<String>,
+    jwt_audience: Vec<String>,
     /// The identity provider's public keys: an https URL, an http URL on loopback, or a file.
     #[arg(long, value_name = "URL|FILE", env = "KINDRED_GATEWAY_JWKS",
           value_parser = |text: &str| JwksSource::parse(text, text_file::read))]
@@ -44,7 +44,7 @@ struct OwnershipFlags {
     /// The claim whose value is the account id.
     #[arg(long, value_name = "NAME", env = "KINDRED_GATEWAY_ACCOUNT_CLAIM", default_value = "sub")]
     account_claim: String,
-    /// How long after its `iat` a JWT can start an account recovery.
+    /// How long after its `iat` and its `auth_time` a JWT can start an account recovery.
     #[arg(long, value_name = "DURATION", env = "KINDRED_GATEWAY_RECOVERY_JWT_MAX_AGE", default_value = "5m",
           value_parser = seconds_in::<u64>(1..=86_400))]
     recovery_jwt_max_age: u64,
@@ -109,11 +109,11 @@ struct LimitFlags {
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.connections_per_address_max, value_parser = up_to::<usize>(1_000_000))]
     max_connections_per_address: usize,
-    /// Requests in progress, including open streams.
+    /// Open streams, and apart from them calls in progress. Unlinks and renewals each have half as many more.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS",
           default_value_t = Limits::DEFAULT.requests_max, value_parser = up_to::<usize>(1_000_000))]
     max_requests: usize,
-    /// Requests in progress from one client address.
+    /// Calls in progress from one client address. The limits on its streams, and on those of a session, follow it.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.requests_per_address_max, value_parser = up_to::<usize>(1_000_000))]
     max_requests_per_address: usize,
@@ -173,7 +173,8 @@ impl ConfigFlags {
 
 impl OwnershipFlags {
     fn into_ownership(self) -> anyhow::Result<Ownership> {
-        let [issuer, audience] = [self.jwt_issuer, self.jwt_audience].map(|text| text.filter(|text| !text.is_empty()));
+        let [issuer, audience] =
+            [self.jwt_issuer, self.jwt_audience].map(|list| Some(list.join(",")).filter(|text| !text.is_empty()));
         match (self.open_registration, issuer, audience, self.jwks) {
             (true, None, None, None) => Ok(Ownership::OpenRegistration),
             (true, ..) => bail!("--open-registration contradicts --jwt-issuer, --jwt-audience and --jwks; remove it"),

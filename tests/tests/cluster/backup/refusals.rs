@@ -4,6 +4,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
+use kindred_backup::Name;
+use kindred_core::id::ClusterId;
 use kindred_tests::{REGIONS, run_test};
 
 use super::{Backups, assert_refused, command, destroy, text};
@@ -84,7 +86,7 @@ async fn a_failed_save_leaves_no_file_and_deletes_none() {
 }
 
 #[tokio::test]
-async fn save_warns_of_a_backup_from_the_future() {
+async fn a_backup_from_the_future_or_of_another_cluster_gets_a_warning() {
     run_test(async {
         let (cluster, _, _) = start_with_users().await;
         let backups = Backups::in_directory(cluster.root());
@@ -92,6 +94,10 @@ async fn save_warns_of_a_backup_from_the_future() {
         let (later, directory) = (format!("9{}", &name[1..]), Path::new(&backups.location));
         std::fs::rename(directory.join(name), directory.join(&later)).unwrap();
         assert_refused(&backups.save_command(&cluster).output().unwrap(), 0, &format!("{later} has a later time"));
+
+        let of_other = Name { time_ms: 1, cluster: ClusterId([7; 16]), incarnation: 0 }.to_string();
+        std::fs::rename(directory.join(later), directory.join(&of_other)).unwrap();
+        assert_refused(&backups.command("verify").output().unwrap(), 0, &format!("pass --name {of_other}"));
     })
     .await;
 }

@@ -210,9 +210,13 @@ async fn sizes_connections_streams_and_rates_are_limited() {
         let [first, second, third] = ["192.0.2.1", "192.0.2.2", "192.0.2.3"]
             .map(|client| gateway.browser().with("x-forwarded-for", client).bearer(&token));
         let first_watch = first.watch(&phone, 1).await.unwrap();
-        assert_eq!(refusal(get_cluster(&first).await), "RATE_LIMITED address");
-        let second_watch = second.http2().watch(&phone, 1).await.unwrap();
-        assert_eq!(refusal(get_cluster(&third).await), "OVERLOADED gateway");
+        assert_eq!(refusal(second.watch(&phone, 1).await), "RATE_LIMITED device");
+        let (bob, cy) = (site.register("bob").await, site.register("cy").await);
+        let from = |client, token: String| gateway.browser().with("x-forwarded-for", client).bearer(&token);
+        // Sessions behind one address have a watch each, and watches never hold back a call.
+        let second_watch = from("192.0.2.1", site.token(&bob).await).http2().watch(&bob, 1).await.unwrap();
+        assert_eq!(refusal(from("192.0.2.3", site.token(&cy).await).watch(&cy, 1).await), "OVERLOADED gateway");
+        get_cluster(&first).await.unwrap();
         drop((first_watch, second_watch));
         gateway.wait_metric("kindred_gateway_requests", "", 0.0).await;
         let open =
@@ -222,10 +226,21 @@ async fn sizes_connections_streams_and_rates_are_limited() {
             wait_for("the rate limit", async || get_cluster(&third).await.err().ok_or_else(String::new)).await;
         assert!(kindred_wire::status::retry_after(&limited).is_some());
         assert_eq!(refusal(Err::<(), _>(limited)), "RATE_LIMITED address");
+        // An unlink has its own allowance, so it reaches the check of its proof.
+        let unlink = UnlinkRequest::default();
+        assert_eq!(refusal(SessionClient::new(third.service()).unlink(unlink).await), "CALLER_NOT_ALLOWED");
 
-        let gateway = site.gateway("--open-registration --read-timeout 1s").await;
         let slow_body =
             format!("POST {GET_CLUSTER} HTTP/1.1\r\ncontent-type: application/grpc-web\r\ncontent-length: 5\r\n\r\n");
+        for (flag, expected) in [("requests", "OVERLOADED gateway"), ("requests-per-address", "RATE_LIMITED address")] {
+            let gateway = site.gateway(&format!("--open-registration --read-timeout 5m --max-{flag} 1")).await;
+            let mut held = TcpStream::connect(&gateway.address).await.unwrap();
+            held.write_all(slow_body.as_bytes()).await.unwrap();
+            gateway.wait_metric("kindred_gateway_requests", "", 1.0).await;
+            assert_eq!(refusal(get_cluster(&gateway.browser()).await), expected);
+        }
+
+        let gateway = site.gateway("--open-registration --read-timeout 1s").await;
         let slow = ["", "POST / HT", &slow_body].map(|sent| read_until_closed(&gateway, sent));
         let responses = futures::future::join_all(slow).await;
         assert!(responses[..2] == ["", ""] && responses[2].contains("grpc-status: 14"), "{responses:?}");
@@ -245,7 +260,8 @@ async fn every_protocol_works_with_and_without_tls() {
     run_test(async {
         let site = Site::start().await;
         let (mut phone, certificate) = (site.register("ann").await, issue_certificate(&site));
-        let plain = site.gateway("--open-registration --max-requests-per-address 2000 --trusted-proxy 127.0.0.1").await;
+        let plain =
+            site.gateway("--open-registration --max-requests-per-address 20000 --trusted-proxy 127.0.0.1").await;
         let secure = site.gateway("--open-registration --public-certificate public.pem --public-key public.key").await;
         let native = Client::connect(Arc::new(Tcp), std::slice::from_ref(&plain.address)).unwrap();
         assert_eq!(native.cluster().await.unwrap().0, site.users.cluster());

@@ -21,7 +21,7 @@ use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use super::browser::{Browser, refusal};
 use super::site::{Site, addresses};
 
-const PROVIDER: &str = "--jwt-issuer https://login.example --jwt-audience kindred";
+const PROVIDER: &str = "--jwt-issuer https://login.example --jwt-audience ios,kindred";
 const INVALID: &str = "PROOF_INVALID owner_token";
 
 struct SigningKey {
@@ -106,7 +106,17 @@ fn invalid_jwts(key: &SigningKey) -> Vec<(&'static str, String)> {
     header.alg = Algorithm::HS256;
     let symmetric = SigningKey { header, key: EncodingKey::from_secret(key.jwks().as_bytes()).unwrap() };
     let none = URL_SAFE_NO_PAD.encode(r#"{"alg":"none","kid":"first"}"#);
+    let typed = |name: &str| {
+        let mut header = key.header.clone();
+        header.typ = Some(name.to_owned());
+        SigningKey { header, key: key.key.clone() }.jwt(json!({}))
+    };
     vec![
+        ("logout token", typed("logout+jwt")),
+        ("security event", typed("application/SecEvent+JWT")),
+        ("untyped logout token", key.jwt(json!({ "events": {} }))),
+        ("refresh token", key.jwt(json!({ "typ": "Refresh" }))),
+        ("key-bound", key.jwt(json!({ "cnf": { "jkt": "A" } }))),
         ("expired", key.jwt(json!({ "exp": now - 3_600 }))),
         ("just expired", key.jwt(json!({ "exp": now - 1 }))),
         ("no expiry", key.jwt(json!({ "exp": null }))),
@@ -131,7 +141,8 @@ async fn register_and_recovery_need_the_owners_jwt() {
         let (url, jwks) = serve_jwks(key.jwks()).await;
         let gateway = site.gateway(&format!("{PROVIDER} --jwks {url}")).await;
         gateway.wait_metric("kindred_gateway_jwks_loads_total", r#"outcome="ok""#, 1.0).await;
-        let (browser, good) = (gateway.browser(), key.jwt(json!({ "aud": ["other", "kindred"] })));
+        let (browser, good) =
+            (gateway.browser(), key.jwt(json!({ "aud": ["other", "kindred"], "auth_time": get_current_timestamp() })));
         assert_eq!(refusal(register(&site, &browser, "ann").await), INVALID);
         for (what, jwt) in invalid_jwts(&key) {
             assert_eq!(refusal(register(&site, &browser.bearer(&jwt), "ann").await), INVALID, "{what}");
@@ -150,7 +161,9 @@ async fn register_and_recovery_need_the_owners_jwt() {
                 INVALID
             );
         }
-        let bob = browser.bearer(&key.jwt(json!({ "sub": "bob", "iat": now - 301 })));
+        let refreshed = browser.bearer(&key.jwt(json!({ "auth_time": now - 86_400 })));
+        assert_eq!(refusal(recover(&site, &refreshed, "ann").await), INVALID);
+        let bob = browser.bearer(&key.jwt(json!({ "sub": "bob", "aud": "ios", "iat": now - 301, "auth_time": 1 })));
         register(&site, &bob, "bob").await.unwrap();
         assert_eq!(refusal(recover(&site, &browser.bearer(&good), "bob").await), "CALLER_NOT_ALLOWED");
         recover(&site, &browser.bearer(&good), "ann").await.unwrap();

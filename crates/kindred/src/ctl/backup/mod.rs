@@ -4,6 +4,7 @@ mod messages;
 mod restore;
 mod save;
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use kindred_backup::{Backup, BackupKey, Error, Listing, Location, Name, Restore, S3Settings};
@@ -179,6 +180,9 @@ impl SourceArgs {
     fn select(&self, listing: &Listing, cluster: Option<ClusterId>) -> anyhow::Result<Backup> {
         let candidates = listing.backups.iter().filter(|backup| self.name.is_none_or(|name| name == backup.name));
         let backup = candidates.max_by_key(|backup| (Some(backup.name.cluster) == cluster, backup.name));
+        if let Some(chosen) = backup.filter(|backup| self.name.is_none() && Some(backup.name.cluster) != cluster) {
+            warn_of_other_clusters(listing, chosen.name.cluster);
+        }
         backup.copied().ok_or_else(|| {
             let location = &self.location.location;
             Exit::refused(match self.name {
@@ -186,6 +190,19 @@ impl SourceArgs {
                 None => format!("{location} has no backups; check the location"),
             })
         })
+    }
+}
+
+/// After a loss, the newest backup may be that of the new, empty cluster.
+fn warn_of_other_clusters(listing: &Listing, chosen: ClusterId) {
+    let others = listing.backups.iter().filter(|backup| backup.name.cluster != chosen);
+    let newest: BTreeMap<_, _> = others.map(|backup| (backup.name.cluster, backup)).collect();
+    for (cluster, Backup { name, bytes }) in newest {
+        eprintln!(
+            "kindred: warning: this is the newest backup, of cluster {chosen}, but the location also has backups of \
+             another cluster, {cluster}. Its newest has {} bytes; to use it, pass --name {name}",
+            thousands(*bytes)
+        );
     }
 }
 
