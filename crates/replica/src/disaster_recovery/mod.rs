@@ -30,7 +30,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::settings::Settings;
-use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
@@ -49,7 +49,7 @@ use crate::identity::StoredIdentity;
 use crate::raft::log_store::{decode_entry, last_log_id};
 use crate::state::AppliedMeta;
 use crate::state::meta::read_meta;
-use crate::state::stored::Verdict;
+use crate::state::stored::{Verdict, stored_shards};
 
 pub use crate::identity::incarnation::{Incarnation, Incarnations};
 pub use lost_shards::LostShard;
@@ -190,6 +190,12 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
     if cluster_identity.bootstrapping {
         return unrecoverable(format!("{node} has not finished bootstrapping its cluster; start it to resume"));
     }
+    if let Some(shard) = unconfigured_shard(engine, map)? {
+        return unrecoverable(format!(
+            "the data directory of {node} holds shard {shard}, which does not exist with the configured \
+             cluster.regions and cluster.shards_per_region; use the settings that the cluster had"
+        ));
+    }
     let mut shards = BTreeMap::new();
     for (shard, _) in map.hosted() {
         if let Some(info) = inspect_replica(engine, shard)? {
@@ -197,6 +203,16 @@ pub fn inspect(engine: &dyn Engine, map: &ShardMap) -> Result<DataDirInfo, Error
         }
     }
     Ok(DataDirInfo { node, cluster, incarnations, shards, registry: applied_registry(engine, map)? })
+}
+
+/// A stored initial shard that the configured map lacks. Cluster version 1 records no settings that would show this,
+/// and the recovered node would delete the shard.
+fn unconfigured_shard(engine: &dyn Engine, map: &ShardMap) -> Result<Option<ShardId>, Error> {
+    if map.epoch > FIRST_EPOCH {
+        return Ok(None);
+    }
+    let configured: BTreeSet<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
+    Ok(stored_shards(engine)?.into_iter().find(|shard| *shard < map.next_shard && !configured.contains(shard)))
 }
 
 fn applied_registry(engine: &dyn Engine, map: &ShardMap) -> Result<Registry, Error> {

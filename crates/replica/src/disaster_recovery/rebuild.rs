@@ -37,7 +37,7 @@ pub(crate) struct Rebuild<'a> {
     /// The survivor's identity, in the incarnation that the staged state comes from.
     identity: StoredIdentity,
     /// Whether the state comes from a backup. The node is then new to the cluster, whatever its name.
-    pub(super) is_restore: bool,
+    is_restore: bool,
     pub(super) env: &'a Env,
     incarnation: u64,
     on_progress: &'a mut dyn FnMut(Progress),

@@ -7,8 +7,9 @@
 use std::collections::BTreeMap;
 
 use kindred_core::cluster::settings::Settings;
-use kindred_core::cluster::shard_map::{FIRST_EPOCH, ShardMap};
+use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::slots::Slots;
+use kindred_core::disaster_recovery::incarnation;
 use kindred_core::id::{ShardId, Slot};
 use kindred_core::limits::{INCARNATION_NUMBERS, SLOT_BATCH_RECORDS_MAX};
 use kindred_core::migration::slots::SlotMigrationStep;
@@ -23,26 +24,28 @@ use super::unrecoverable;
 use crate::error::Error;
 use crate::state::AppliedMeta;
 use crate::state::meta::read_meta;
+use crate::state::stored::stored_shards;
 
 /// Shard ids to skip, since the lost writes may have allocated some.
 const SHARDS_SKIPPED: u32 = 1_000;
 
 /// The newest shard map applied in any of these data directories. `first` is the configured one.
+///
+/// Reads every stored shard, because only a new shard itself may have applied the map that lists it. A replica that an
+/// earlier recovery left behind is in an older incarnation, and so its map loses whatever its epoch.
 pub fn latest_map(disks: &[&dyn Engine], first: &ShardMap) -> Result<ShardMap, Error> {
-    let mut latest = first.clone();
-    loop {
-        let epoch = latest.epoch;
-        for (shard, _) in latest.hosted() {
-            for disk in disks {
-                let Some(applied) = read_meta::<AppliedMeta>(*disk, shard, MetaKey::Applied)? else { continue };
-                let own = ShardMap::of(&StateView::new(*disk, shard, applied.generation))?;
-                latest = own.filter(|own| own.epoch > latest.epoch).unwrap_or(latest);
+    let (mut latest, mut latest_incarnation) = (first.clone(), 0);
+    for disk in disks {
+        for shard in stored_shards(*disk)? {
+            let Some(stored) = read_meta::<AppliedMeta>(*disk, shard, MetaKey::Applied)? else { continue };
+            let own = ShardMap::of(&StateView::new(*disk, shard, stored.generation))?.unwrap_or_else(|| first.clone());
+            let own_incarnation = stored.applied.map_or(0, |id| incarnation::of(id.index));
+            if (own_incarnation, own.epoch) > (latest_incarnation, latest.epoch) {
+                (latest, latest_incarnation) = (own, own_incarnation);
             }
         }
-        if latest.epoch == epoch {
-            return Ok(latest);
-        }
     }
+    Ok(latest)
 }
 
 /// A complete copy of some slots: (map epoch that it is at least as new as, shard, slots).
@@ -116,10 +119,7 @@ impl Rebuild<'_> {
             epoch = epoch.max(own.epoch);
             copies.extend(copies_in(*shard, &own));
         }
-        // A backup can be much older than the first split.
-        if epoch == FIRST_EPOCH && !self.is_restore {
-            return Ok(first);
-        }
+        // The initial map is replaced too, because the lost writes may include the cluster's first split.
         let times = self.incarnations_advanced();
         let skipped = SHARDS_SKIPPED.saturating_mul(u32::try_from(times).unwrap_or(u32::MAX));
         let epoch = epoch.saturating_add(times * INCARNATION_NUMBERS);

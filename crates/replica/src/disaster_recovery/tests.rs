@@ -34,6 +34,7 @@ use super::Incarnations;
 use super::RecoveryReport;
 use super::Space;
 use super::inspect;
+use super::latest_map;
 use super::plan;
 use super::recover;
 use super::recover_without;
@@ -235,7 +236,8 @@ fn survivor_becomes_sole_voter_and_counters_advance() {
     for (shard, kept) in &after.shards {
         let old = &before.shards[shard];
         assert_eq!(kept.voters(), ["a"]);
-        assert!(kept.replica != old.replica && kept.last == INCARNATION_NUMBERS + old.last);
+        // One more entry installs the new shard map.
+        assert!(kept.replica != old.replica && kept.last == INCARNATION_NUMBERS + old.last + 1);
         assert!(kept.term > INCARNATION_NUMBERS && kept.applied == kept.last);
     }
     assert!(plan(&[after], &map()).unwrap().is_lossless(), "the survivor is the only voter");
@@ -379,6 +381,38 @@ fn slots_that_a_new_shard_never_received_must_be_named() {
     let planned = plan(&[inspect(&*without_source.0, &done).unwrap()], &done).unwrap();
     assert!(planned.check_abandoned(&[HOME]).unwrap_err().to_string().contains("part of shard 10000"));
     planned.check_abandoned(&[HOME, NEW]).unwrap();
+}
+
+#[test]
+fn recovery_from_the_initial_map_skips_the_shard_ids_of_lost_splits() {
+    let lost = map().split(HOME).unwrap();
+    let survivor = disk(0, 6, 3).log(map().next_shard, 1, vec![]);
+    survivor.recover(&[]).unwrap();
+    let recovered = latest_map(&[&*survivor.0], &map()).unwrap();
+    assert_eq!((recovered.shards(), recovered.slots(HOME)), (map().shards(), map().slots(HOME)));
+    assert!(recovered.epoch > lost.epoch && recovered.next_shard > lost.next_shard, "{recovered:?}");
+}
+
+#[test]
+fn shard_that_only_its_own_map_lists_is_recovered_unless_an_earlier_recovery_left_it_behind() {
+    let (new, split) = (map().next_shard, map().split(HOME).unwrap().with_stage(Stage::Moving));
+    let survivor = disk(0, 6, 3).log(new, 1, vec![]).with_record(new, Key::Map, Record::Map(Box::new(split.clone())));
+    assert_eq!(latest_map(&[&*survivor.0], &map()).unwrap(), split);
+
+    // Earlier releases kept the initial map and ignored the new shard.
+    let applied = Some(log_id(1, incarnation::with_incarnation(1, 1)));
+    let recovered = AppliedMeta { generation: FIRST_GENERATION, applied, membership: Default::default() };
+    survivor.0.commit(vec![put_meta(METADATA, MetaKey::Applied, &recovered)], Durability::Synced).unwrap();
+    assert_eq!(latest_map(&[&*survivor.0], &map()).unwrap(), map());
+}
+
+#[test]
+fn configuration_that_lacks_a_stored_shard_is_refused() {
+    let survivor = disk(0, 6, 3).log(ShardId(101), 1, vec![]);
+    let untouched = survivor.dump();
+    let refusal = survivor.recover(&[]).unwrap_err().to_string();
+    assert!(refusal.contains("holds shard 101, which does not exist"), "{refusal}");
+    assert_eq!(survivor.dump(), untouched);
 }
 
 #[test]
