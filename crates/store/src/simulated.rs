@@ -63,6 +63,7 @@ struct Disk {
     /// nothing, so a caller that retries loses data at the next crash.
     syncs_are_ignored: bool,
     free_bytes: Option<u64>,
+    refused_write: Option<Write>,
     tear_next_sync: bool,
     torn: bool,
     observer: Option<Arc<dyn Observer>>,
@@ -147,6 +148,12 @@ impl SimEngine {
         self.disk.lock().free_bytes = free;
     }
 
+    /// Makes every commit that contains `write` fail with [`Error::Full`]; `None` ends that. A real disk that is full
+    /// also refuses deletions, which [`Self::set_free_bytes`] lets through.
+    pub fn refuse(&self, write: Option<Write>) {
+        self.disk.lock().refused_write = write;
+    }
+
     /// Flips `bit` (modulo the length) of the value under `key`. Returns false if the value is missing or empty.
     pub fn corrupt(&self, column: Column, key: &[u8], bit: usize) -> bool {
         let mut disk = self.disk.lock();
@@ -210,6 +217,10 @@ impl Engine for SimEngine {
 
 impl Disk {
     fn commit(&mut self, batch: Batch, durability: Durability) -> Result<(), Error> {
+        if self.refused_write.as_ref().is_some_and(|write| batch.contains(write)) {
+            self.faults.commits_refused += 1;
+            return Err(Error::Full);
+        }
         if let Some(free) = self.free_bytes {
             let Some(left) = free.checked_sub(bytes_needed(&batch)) else {
                 self.faults.commits_refused += 1;

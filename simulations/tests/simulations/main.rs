@@ -2,6 +2,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod cross_region;
+mod deletion;
 mod determinism;
 mod log_purge;
 mod mutants;

@@ -1,4 +1,4 @@
-//! An abort without the destination, a throttled snapshot, and a restart with an old shard map, in simulated time.
+//! An abort without the destination and a throttled snapshot, in simulated time.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -13,24 +13,22 @@ use kindred_replica::state::{FIRST_GENERATION, decode_position};
 use kindred_simulations::SimError;
 use kindred_simulations::scenarios::owner::Owner;
 use kindred_simulations::world::{Network, Setup, World};
-use kindred_store::engine::{Column, Durability, Engine as _, Read as _, Write};
+use kindred_store::engine::{Column, Read as _};
 use kindred_store::keys::{self, MetaKey};
-use kindred_store::simulated::SimEngine;
-use kindred_wire::pb::admin::v1::NodeState;
 use kindred_wire::shards::{ClusterView as _, ShardData as _};
 
-const FIRST: ShardId = ShardId(100);
+pub const FIRST: ShardId = ShardId(100);
 const SECOND: ShardId = ShardId(101);
 
 /// One region, and a client of node 0 that runs one step at a time.
-struct Run {
-    world: World,
+pub struct Run {
+    pub world: World,
     owners: Rc<RefCell<Vec<Owner>>>,
     steps: u64,
 }
 
 impl Run {
-    fn start(setup: Setup, accounts: usize) -> Self {
+    pub fn start(setup: Setup, accounts: usize) -> Self {
         let mut world = World::new(Setup { regions: 1, time_limit: Duration::from_secs(400), ..setup }).unwrap();
         world.start_all().unwrap();
         let mut run = Self { world, owners: Rc::default(), steps: 0 };
@@ -44,7 +42,7 @@ impl Run {
         run
     }
 
-    fn spawn(&mut self, step: impl AsyncFnOnce(&Client, &Env, &mut Vec<Owner>) -> Result<(), SimError> + 'static) {
+    pub fn spawn(&mut self, step: impl AsyncFnOnce(&Client, &Env, &mut Vec<Owner>) -> Result<(), SimError> + 'static) {
         self.steps += 1;
         let name = format!("step-{}", self.steps);
         let (connector, env, shared) =
@@ -58,24 +56,24 @@ impl Run {
     }
 
     #[track_caller]
-    fn step(&mut self, step: impl AsyncFnOnce(&Client, &Env, &mut Vec<Owner>) -> Result<(), SimError> + 'static) {
+    pub fn step(&mut self, step: impl AsyncFnOnce(&Client, &Env, &mut Vec<Owner>) -> Result<(), SimError> + 'static) {
         self.spawn(step);
         while !self.world.step().unwrap() {}
     }
 
     #[track_caller]
-    fn until(&mut self, condition: impl Fn(&World) -> bool) {
+    pub fn until(&mut self, condition: impl Fn(&World) -> bool) {
         while !condition(&self.world) {
             self.world.step().unwrap();
         }
     }
 }
 
-fn map(world: &World) -> Arc<ShardMap> {
+pub fn map(world: &World) -> Arc<ShardMap> {
     world.replicas(0).unwrap().map()
 }
 
-fn is_idle(world: &World) -> bool {
+pub fn is_idle(world: &World) -> bool {
     let map = map(world);
     map.transfer.is_none() && map.leftovers.is_empty()
 }
@@ -191,40 +189,5 @@ fn throttled_snapshot_outlasts_the_log_limit_and_is_sent_once() {
     assert!(last - first > 2 * ENTRIES, "the log did not pass its limit: {first} to {last}");
     run.until(|world| position(world, follower).unwrap().1 > last + 4 * ENTRIES);
     assert_eq!(position(&run.world, follower).unwrap().0, generation, "the follower needed a second snapshot");
-    assert_eq!(run.world.violations(), []);
-}
-
-/// A copy of the node's disk without the shards before `first`, as a rebuild of those replicas leaves it.
-fn disk_from_shard(world: &World, node: usize, first: ShardId) -> Arc<SimEngine> {
-    let (disk, copy) = (world.disk(node).unwrap(), SimEngine::new());
-    for column in Column::ALL {
-        let records = disk.scan(column, &first.0.to_be_bytes(), &[u8::MAX; 16], usize::MAX).unwrap();
-        let batch = records.into_iter().map(|(key, value)| Write::Put(column, key, value)).collect();
-        copy.commit(batch, Durability::Synced).unwrap();
-    }
-    copy
-}
-
-#[test]
-fn moved_replica_is_deleted_after_a_restart_with_a_map_that_lacks_its_shard() {
-    let replace_after = Duration::from_secs(8);
-    let mut run = Run::start(Setup { nodes: 6, replace_after, ..Setup::new(3, Network::Messages) }, 8);
-    let is_placed = |world: &World| is_idle(world) && world.placement_problem().is_none();
-    run.until(|world| map(world).due_directory_split(6).is_none() && is_placed(world));
-    let split = map(&run.world).directory[1];
-    let node = (1..6).rfind(|node| run.world.replica_id(*node, split).is_some()).unwrap();
-
-    run.world.crash(node).unwrap();
-    run.world.replace_disk(node, disk_from_shard(&run.world, node, split)).unwrap();
-    run.world.run_for(3 * replace_after).unwrap();
-    // Otherwise the balancer could give the shard back.
-    let name = run.world.setup().name(node);
-    run.step(async move |client, _, _| Ok(client.set_node_state(&name, NodeState::Draining).await?));
-    assert!(run.world.replica_id(node, split).is_some());
-
-    run.world.start(node).unwrap();
-    run.world.run_for(Duration::from_secs(30)).unwrap();
-    assert_eq!(run.world.placement_problem(), None);
-    assert_eq!(run.world.replica_id(node, split), None);
     assert_eq!(run.world.violations(), []);
 }

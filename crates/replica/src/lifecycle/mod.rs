@@ -8,6 +8,7 @@ mod divergence;
 mod events;
 pub(crate) mod factory;
 pub(crate) mod fencing;
+mod records;
 pub(crate) mod shard_sync;
 pub(crate) mod supervisor;
 
@@ -19,8 +20,8 @@ use kindred_core::disaster_recovery::incarnation;
 use kindred_core::env::Env;
 use kindred_core::id::ShardId;
 use kindred_core::mutant;
-use kindred_store::engine::{Batch, Column, Engine, Write};
-use kindred_store::keys::{self, MetaKey};
+use kindred_store::engine::{Batch, Engine};
+use kindred_store::keys::MetaKey;
 use kindred_store::log_writer::LogWriter;
 
 use crate::base::types::log_id;
@@ -76,12 +77,24 @@ impl Lifecycle {
 
     /// Opens stored replicas in shard order. Each may hold a newer shard map that lists more of them.
     pub(crate) async fn open_all_stored(&self) -> Result<(), Error> {
+        if let Err(error) = self.delete_orphaned_records().await {
+            tracing::warn!(%error, "cannot delete records that belong to no replica; will retry at the next start");
+        }
         let mut opened = None;
         while let Some((shard, _)) =
             self.shard_map.latest().hosted().into_iter().find(|(shard, _)| Some(*shard) > opened)
         {
             opened = Some(shard);
             self.open_if_stored(shard).await?;
+        }
+        Ok(())
+    }
+
+    async fn delete_orphaned_records(&self) -> Result<(), Error> {
+        let _guard = self.open_lock.lock().await;
+        for shard in records::orphaned_shards(self.engine.as_ref())? {
+            self.log_writer.write(records::deletion(shard)).await?;
+            tracing::info!(shard = shard.0, "deleted records that belong to no replica");
         }
         Ok(())
     }
@@ -120,7 +133,11 @@ impl Lifecycle {
             None => {
                 let id = random_id(&self.env);
                 mutant!(let id = crate::mutants::reuse_replica_id(id, &self.identity.name, shard));
-                self.log_writer.write(vec![put_meta(shard, MetaKey::Replica, &id)]).await?;
+                // The new replica must not inherit records. A range deletion slows lookups, so write none without need.
+                let has_records = records::has_any(self.engine.as_ref(), shard)?;
+                let mut batch = if has_records { records::deletion(shard) } else { Batch::new() };
+                batch.push(put_meta(shard, MetaKey::Replica, &id));
+                self.log_writer.write(batch).await?;
                 id
             }
         };
@@ -163,16 +180,8 @@ impl Lifecycle {
     /// Deletes a replica's data and id.
     async fn discard(&self, shard: ShardId) -> Result<(), Error> {
         self.close(shard).await;
-        let (first, _) = keys::state_range(shard, 0);
-        let (_, last) = keys::state_range(shard, u32::MAX);
-        let mut batch: Batch = vec![
-            Write::DeleteRange(Column::State, first, last),
-            Write::DeleteRange(Column::Log, keys::log(shard, 0), keys::log_end(shard)),
-        ];
-        // Delete the id in the same batch, so that leftover data is never opened under any id.
-        batch.extend(MetaKey::ALL.map(|key| Write::Delete(Column::Meta, keys::meta(shard, key))));
         // The log writer orders this after everything that the old replica queued.
-        self.log_writer.write(batch).await?;
+        self.log_writer.write(records::deletion(shard)).await?;
         Ok(())
     }
 

@@ -97,6 +97,8 @@ impl ShardSync {
         // A stored replica is closed if the map at startup lacked its shard, or if opening or deleting it failed.
         // Unless it is opened, a replica that is assigned to other nodes cannot vote and is never deleted.
         let mut may_be_closed = true;
+        // An error that repeats is logged once.
+        let mut logged: Option<String> = None;
         loop {
             let registry_changed = self.registry.changed();
             let opened = if may_be_closed { self.lifecycle.open_if_stored(shard).await } else { Ok(()) };
@@ -107,11 +109,18 @@ impl ShardSync {
             };
             may_be_closed = step.is_err();
             let delay = match step {
-                Ok(true) => MEMBERSHIP_CHECK_INTERVAL,
+                Ok(true) => {
+                    logged = None;
+                    MEMBERSHIP_CHECK_INTERVAL
+                }
                 Ok(false) => JOIN_RETRY_INTERVAL,
                 Err(Error::ShardRemoved) => return,
+                // The fencing task reports this for the whole node.
+                Err(Error::Fenced) => MEMBERSHIP_CHECK_INTERVAL,
                 Err(error) => {
-                    tracing::debug!(shard = shard.0, %error, "cannot open or delete the replica");
+                    if logged.replace(error.to_string()) != logged {
+                        tracing::warn!(shard = shard.0, %error, "cannot open or delete the replica; will retry");
+                    }
                     MEMBERSHIP_CHECK_INTERVAL
                 }
             };

@@ -1,6 +1,7 @@
 //! Watches free disk space and the health of each replica. Reopens a replica that stopped, and rebuilds one whose data
 //! is corrupt or has diverged.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -34,6 +35,8 @@ pub(crate) struct Supervisor {
 impl Supervisor {
     pub(crate) async fn run(self) {
         let (mut comparisons, mut events) = (Comparisons::default(), ShardEvents::default());
+        // An error that repeats is logged once.
+        let mut rebuild_errors = BTreeMap::<ShardId, String>::new();
         loop {
             if let Ok(Some(bytes)) = self.engine.free_bytes() {
                 self.disk_space.update(bytes);
@@ -47,6 +50,7 @@ impl Supervisor {
                 self.lifecycle.close(shard).await;
             }
             let failed = self.running.faults();
+            rebuild_errors.retain(|shard, _| failed.contains_key(shard));
             for (shard, fault) in failed.iter().filter(|(_, fault)| fault.is_diverged) {
                 if let Err(error) = self.lifecycle.store_verdict(*shard, &fault.cause).await {
                     tracing::debug!(shard = shard.0, %error, "cannot record that the replica has diverged; will retry");
@@ -57,7 +61,11 @@ impl Supervisor {
                     Ok(true) | Err(Error::ShardRemoved) => self.running.clear_fault(shard),
                     Ok(false) => {}
                     // A failed rebuild, as on a full disk, must not turn into a plain reopening.
-                    Err(error) if fault.needs_rebuild => tracing::debug!(shard = shard.0, %error, "rebuild failed"),
+                    Err(error) if fault.needs_rebuild => {
+                        if rebuild_errors.insert(shard, error.to_string()) != Some(error.to_string()) {
+                            tracing::warn!(shard = shard.0, %error, "cannot rebuild the replica; will retry");
+                        }
+                    }
                     Err(error) => self.running.record_error(shard, &error),
                 }
             }
