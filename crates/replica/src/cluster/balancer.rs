@@ -101,7 +101,9 @@ struct DiskBackoff {
 
 impl DiskBackoff {
     /// Records whether the node is short of disk space. Returns the length of the pause that this begins, if any.
-    fn observe(&mut self, is_short: bool, is_copying: bool, now: Instant) -> Option<Duration> {
+    fn observe(&mut self, is_short: Option<bool>, is_copying: bool, now: Instant) -> Option<Duration> {
+        // A disconnected node has no report, which does not mean that it has space again.
+        let is_short = is_short?;
         let was_short = std::mem::replace(&mut self.was_short, is_short);
         (is_short && is_copying && !was_short).then(|| {
             let recent = self.pause.filter(|(began, _)| now - *began < 2 * DISK_PAUSE_MAX);
@@ -139,11 +141,10 @@ impl NodeHistory {
         let (before, mut health) = (std::mem::take(&mut self.nodes), NodeHealth::default());
         self.disks.retain(|name, _| registry.nodes.contains_key(name));
         for name in registry.nodes.keys() {
-            // A disconnected node has no report, which does not mean that it has space again.
             let is_short = peers.info_of(name).map(|info| info.is_short_of_disk);
             let is_copying = registry.assignments.values().any(|assignment| assignment.joining.contains(name));
             let (disk, now) = (self.disks.entry(name.clone()).or_default(), Instant::now());
-            if let Some(pause) = is_short.and_then(|is_short| disk.observe(is_short, is_copying, now)) {
+            if let Some(pause) = disk.observe(is_short, is_copying, now) {
                 tracing::warn!(
                     node = name,
                     seconds = pause.as_secs(),
@@ -171,16 +172,24 @@ mod tests {
     #[test]
     fn node_that_copies_keep_filling_gets_them_ever_more_rarely() {
         let (mut disk, mut now) = (DiskBackoff::default(), Instant::now());
-        assert_eq!(disk.observe(true, false, now), None, "no copy filled it");
+        assert_eq!(disk.observe(Some(true), false, now), None, "no copy filled it");
         for pause in [5, 20, 80, 320, 1_280, 5_120, 20_480, 21_600, 21_600].map(Duration::from_secs) {
-            assert_eq!(disk.observe(false, false, now), None);
-            assert_eq!(disk.observe(true, true, now), Some(pause));
-            assert_eq!(disk.observe(true, true, now), None, "the same copy counts once");
+            assert_eq!(disk.observe(Some(false), false, now), None);
+            assert_eq!(disk.observe(Some(true), true, now), Some(pause));
+            assert_eq!(disk.observe(Some(true), true, now), None, "the same copy counts once");
             now += pause;
             assert!(disk.is_paused(now - Duration::from_secs(1)) && !disk.is_paused(now), "{pause:?}");
         }
         now += 2 * DISK_PAUSE_MAX;
-        assert_eq!(disk.observe(false, false, now), None);
-        assert_eq!(disk.observe(true, true, now), Some(DISK_PAUSE_MIN), "old failures are forgotten");
+        assert_eq!(disk.observe(Some(false), false, now), None);
+        assert_eq!(disk.observe(Some(true), true, now), Some(DISK_PAUSE_MIN), "old failures are forgotten");
+    }
+
+    #[test]
+    fn reconnect_does_not_lengthen_the_pause() {
+        let (mut disk, now) = (DiskBackoff::default(), Instant::now());
+        let pauses = [Some(true), None, Some(true)].map(|is_short| disk.observe(is_short, true, now));
+        assert_eq!(pauses, [Some(DISK_PAUSE_MIN), None, None]);
+        assert!(!disk.is_paused(now + DISK_PAUSE_MIN));
     }
 }
