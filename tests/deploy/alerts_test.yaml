@@ -514,6 +514,27 @@ tests:
               summary: No backup has completed for 26 hours.
               runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredbackupmissing
 
+  # A restart resets the gauge, and a new pod is a new instance. Neither ends the alert nor starts it.
+  - name: KindredBackupMissing after a node is replaced
+    interval: 1m
+    input_series:
+      - series: 'kindred_frontend_backup_timestamp_seconds{namespace="failing", instance="a"}'
+        values: 0x9 600x1590 stale
+      - series: 'kindred_frontend_backup_timestamp_seconds{namespace="failing", instance="b"}'
+        values: _x1601 0x100
+      - series: 'kindred_frontend_backup_timestamp_seconds{namespace="healthy", instance="a"}'
+        values: 0x1589 95400x10 stale
+      - series: 'kindred_frontend_backup_timestamp_seconds{namespace="healthy", instance="b"}'
+        values: _x1601 0x100
+    alert_rule_test:
+      - alertname: KindredBackupMissing
+        eval_time: 27h
+        exp_alerts:
+          - exp_labels: {severity: warning, namespace: failing}
+            exp_annotations:
+              summary: No backup has completed for 26 hours.
+              runbook_url: https://example.invalid/kindred/blob/main/docs/how-to/runbook.md#kindredbackupmissing
+
   - name: KindredCertificateExpiring
     interval: 1m
     input_series:

@@ -14,6 +14,12 @@ pub enum Error {
     /// The object store rejected a request, and would do so again.
     #[error("{0}")]
     Rejected(String),
+    /// The object store knows the credentials, but they lack the permission for a request.
+    #[error("{0}")]
+    Denied(String),
+    /// The bucket's own rules have locked, archived or expired one backup.
+    #[error("{0}")]
+    Inaccessible(String),
     /// The object store did not respond, or reported a failure of its own.
     #[error("{0}")]
     Unavailable(String),

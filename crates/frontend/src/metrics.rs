@@ -94,7 +94,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         BACKUP_TIMESTAMP,
         "gauge",
         "",
-        "Unix time at which this node last sent a whole backup; 0 if it has not since it started",
+        "Unix time of the last stored backup that was reported to this node; 0 if none since it started",
     ),
 ];
 

@@ -178,6 +178,7 @@ pub const METHODS: &[Method] = {
         row("/kindred.admin.v1.Admin/SetRegionPolicy", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Admin/SweepSessions", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Admin/TransferLeader", OPERATORS, PRIVATE, Exempt, LOGGED),
+        row("/kindred.admin.v1.Backups/ConfirmBackup", OPERATORS, PRIVATE, Exempt, UNLOGGED),
         row("/kindred.admin.v1.Backups/TakeBackup", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Bootstrap/Init", OPERATORS, PRIVATE, Exempt, LOGGED),
         row("/kindred.admin.v1.Linking/ChangeRollout", OPERATORS, PRIVATE, Exempt, LOGGED),

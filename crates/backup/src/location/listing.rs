@@ -3,7 +3,7 @@
 use kindred_core::id::ClusterId;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 
-use super::Location;
+use super::{Action, Location, error_after_checksum};
 use crate::name::Marker;
 use crate::{BackupKey, Error, Name};
 
@@ -55,6 +55,8 @@ pub struct Pruned {
     pub deleted: Vec<Name>,
     /// Files that have the name of an older backup, but were not saved under it with this key.
     pub ignored: Vec<Name>,
+    /// Older backups that the bucket has locked, archived or expired, each with the explanation.
+    pub skipped: Vec<(Name, String)>,
 }
 
 impl Location {
@@ -62,7 +64,7 @@ impl Location {
     pub fn list(&self) -> Result<Listing, Error> {
         let prefix = Some(&self.prefix).filter(|prefix| !prefix.is_root());
         let mut listing = Listing::default();
-        for object in self.call("list", self.store.list_with_delimiter(prefix))?.objects {
+        for object in self.call(Action::List, self.store.list_with_delimiter(prefix))?.objects {
             let file = object.location.filename().unwrap_or_default();
             match (file.parse(), Marker::parse(file)) {
                 (Ok(name), _) => listing.backups.push(Backup { name, bytes: object.size }),
@@ -79,7 +81,7 @@ impl Location {
     }
 
     pub fn delete(&self, name: &Name) -> Result<(), Error> {
-        self.call("delete from", async {
+        self.call(Action::Delete, async {
             match self.store.delete(&self.path(name)).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(()),
                 result => result,
@@ -91,21 +93,26 @@ impl Location {
     ///
     /// A file that `key` does not authenticate is neither counted nor deleted. Otherwise anyone who can add files could
     /// have the real backups deleted.
+    ///
+    /// A failure for one file does not stop the others, because retention ends first for the oldest, which come last.
     pub fn prune(&self, newest: &Name, keep: usize, key: &BackupKey) -> Result<Pruned, Error> {
         let is_older = |backup: &&Backup| backup.name.cluster == newest.cluster && backup.name < *newest;
-        let (mut kept, mut pruned) = (1, Pruned::default());
+        let (mut kept, mut pruned, mut failure) = (1, Pruned::default(), None);
         for backup in self.list()?.backups.iter().rev().filter(is_older) {
-            match self.read(backup, key).map(drop) {
-                Ok(()) if kept < keep => kept += 1,
-                Ok(()) => {
-                    self.delete(&backup.name)?;
-                    pruned.deleted.push(backup.name);
-                }
+            let result = self.read(backup, key).map(drop);
+            if result.is_ok() && kept < keep {
+                kept += 1;
+                continue;
+            }
+            match result.and_then(|()| self.delete(&backup.name)) {
+                Ok(()) => pruned.deleted.push(backup.name),
                 Err(error) if error.is_bad_file() => pruned.ignored.push(backup.name),
-                Err(error) => return Err(error),
+                Err(Error::Inaccessible(explanation)) => pruned.skipped.push((backup.name, explanation)),
+                Err(error @ Error::Unavailable(_)) => return Err(error),
+                Err(error) => failure = failure.or(Some(error)),
             }
         }
-        Ok(pruned)
+        failure.map_or(Ok(pruned), Err)
     }
 
     /// Durably records that a restore is about to use `incarnation`. Fails if another one recorded it first.
@@ -136,10 +143,11 @@ impl Location {
 
     fn write_marker(&self, marker: Marker) -> Result<(), Error> {
         let path = self.path(&marker);
-        let put =
-            |store: &dyn ObjectStore| self.call("write a marker to", store.put(&path, MARKER_TEXT.into())).map(drop);
+        let put = |store: &dyn ObjectStore| self.call(Action::Write, store.put(&path, MARKER_TEXT.into())).map(drop);
         match (put(&*self.store), &self.with_checksums) {
-            (Err(Error::Rejected(_)), Some(store)) => put(&**store),
+            (Err(Error::Rejected(first)), Some(store)) => {
+                put(&**store).map_err(|second| error_after_checksum(first, second))
+            }
             (result, _) => result,
         }
     }

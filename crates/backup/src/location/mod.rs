@@ -1,5 +1,6 @@
 //! A directory, or a prefix in an S3-compatible bucket, that holds backups.
 
+mod diagnosis;
 mod listing;
 mod s3;
 mod transfer;
@@ -12,13 +13,11 @@ use object_store::local::LocalFileSystem;
 use object_store::path::Path;
 use tokio::runtime::{Builder, Runtime};
 
+use self::diagnosis::{Action, directory_advice};
 pub use self::listing::{Backup, Listing, Pruned, Restore};
 pub use self::s3::S3Settings;
 pub use self::transfer::{LocalCopy, Upload};
 use crate::Error;
-
-/// Characters of a server's error that are shown. A proxy may answer with a whole web page.
-const DESCRIPTION_CHARS_MAX: usize = 600;
 
 pub struct Location {
     text: String,
@@ -26,6 +25,8 @@ pub struct Location {
     /// The same bucket, for writes that `store` was refused. Object Lock needs a checksum on each upload, but some
     /// servers refuse one.
     with_checksums: Option<Box<dyn ObjectStore>>,
+    /// The container credential endpoint, whose failures are not the bucket's.
+    credentials_url: Option<String>,
     prefix: Path,
     is_remote: bool,
     runtime: Runtime,
@@ -54,13 +55,17 @@ impl Location {
         };
         // The worker keeps connections alive between calls.
         let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
-        Ok(Self { text: text.to_owned(), store, with_checksums, prefix, is_remote: text.contains("://"), runtime })
+        let credentials_url = settings.variables.get("AWS_CONTAINER_CREDENTIALS_FULL_URI");
+        let (credentials_url, is_remote) = (credentials_url.map(|url| url.trim().to_owned()), text.contains("://"));
+        Ok(Self { text: text.to_owned(), store, with_checksums, credentials_url, prefix, is_remote, runtime })
     }
 
     /// Like [`Self::open`], but creates a missing directory. A bucket must exist.
     pub fn open_or_create(text: &str, settings: &S3Settings) -> Result<Self, Error> {
         if !text.contains("://") && !is_mistyped_url(text) {
-            let failed = |error| Error::Invalid(format!("cannot create the directory {text}: {error}"));
+            let failed = |error: io::Error| {
+                Error::Invalid(format!("cannot create the directory {text}: {error}{}", directory_advice(&error)))
+            };
             std::path::absolute(text).and_then(|path| create_durably(&path)).map_err(failed)?;
         }
         Self::open(text, settings)
@@ -70,21 +75,21 @@ impl Location {
         self.prefix.clone().join(file.to_string())
     }
 
-    /// Runs a request. `action` completes "cannot … LOCATION".
-    fn call<T>(&self, action: &str, request: impl Future<Output = object_store::Result<T>>) -> Result<T, Error> {
+    fn call<T>(&self, action: Action, request: impl Future<Output = object_store::Result<T>>) -> Result<T, Error> {
         self.runtime.block_on(request).map_err(|error| {
-            let cause = describe(&error);
-            let message = format!("cannot {action} {self}: {cause}");
-            // object_store reports the status of a failed listing only as text.
-            let status = cause.split_once("status code: ").and_then(|(_, rest)| rest.get(..3)?.parse::<u16>().ok());
-            match status {
-                _ if !self.is_remote => Error::Failed(message),
-                None if cause.contains("certificate") => Error::Invalid(format!("{message}; check AWS_CA_BUNDLE")),
-                Some(408 | 429 | 500..) | None => Error::Unavailable(format!("{message}; check AWS_ENDPOINT_URL")),
-                Some(_) => Error::Rejected(format!("{message}; check the bucket, AWS_REGION and the credentials")),
+            let message = format!("cannot {} {self}: {}", action.verb(), diagnosis::describe(&error));
+            match self.is_remote {
+                true => diagnosis::bucket_error(&message, &error, action, self.credentials_url.as_deref()),
+                false => diagnosis::directory_error(&message, &error),
             }
         })
     }
+}
+
+/// Chooses the error of a write that also failed with a checksum. The server may just have refused that checksum.
+fn error_after_checksum(first: String, second: Error) -> Error {
+    let lowercase = first.to_ascii_lowercase();
+    if lowercase.contains("checksum") || lowercase.contains("md5") { second } else { Error::Rejected(first) }
 }
 
 impl Display for Location {
@@ -120,14 +125,4 @@ fn create_durably(directory: &std::path::Path) -> io::Result<()> {
     create_durably(parent)?;
     fs::create_dir_all(directory)?;
     fs::File::open(parent)?.sync_all()
-}
-
-/// The error and its root cause, on one line that is safe to print.
-fn describe(error: &object_store::Error) -> String {
-    let mut text: String = error.to_string().chars().take(DESCRIPTION_CHARS_MAX).collect();
-    let root = std::iter::successors(std::error::Error::source(error), |error| error.source()).last();
-    if let Some(root) = root.map(ToString::to_string).filter(|root| !error.to_string().contains(root)) {
-        text = format!("{text}: {root}");
-    }
-    text.replace(char::is_control, " ")
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use object_store::aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey as Key, Checksum};
 use object_store::{BackoffConfig, Certificate, ClientConfigKey, ClientOptions, RetryConfig};
 
+use super::diagnosis::describe;
 use crate::Error;
 
 /// Allows one part to take two minutes, which is 70 kB/s.
@@ -53,10 +54,13 @@ pub(super) fn connect(bucket: &str, settings: &S3Settings, has_checksums: bool) 
             .with_allow_http(true)
             .with_config(Key::Client(ClientConfigKey::NoSystemCertificates), is_static.to_string());
     }
+    if let Some(endpoint) = virtual_hosted_endpoint(&builder, bucket) {
+        builder = builder.with_config(Key::S3Endpoint, endpoint);
+    }
     // Fails only if a provider is installed already.
     let _ = rustls::crypto::ring::default_provider().install_default();
     let built = builder.with_bucket_name(bucket).build();
-    built.map_err(|error| Error::Invalid(format!("cannot set up the S3 client: {}", super::describe(&error))))
+    built.map_err(|error| Error::Invalid(format!("cannot set up the S3 client: {}", describe(&error))))
 }
 
 fn client_options(settings: &S3Settings) -> Result<ClientOptions, Error> {
@@ -112,9 +116,24 @@ fn check_region(builder: &AmazonS3Builder) -> Result<(), Error> {
     }
 }
 
+fn endpoint(builder: &AmazonS3Builder) -> Option<String> {
+    builder.get_config_value(&Key::S3Endpoint).or_else(|| builder.get_config_value(&Key::Endpoint))
+}
+
+/// Adds the bucket to the endpoint's host name, as the AWS SDKs do. object_store expects it to be there, and would
+/// otherwise take the prefix for the bucket.
+fn virtual_hosted_endpoint(builder: &AmazonS3Builder, bucket: &str) -> Option<String> {
+    let style = builder.get_config_value(&Key::VirtualHostedStyleRequest)?.to_ascii_lowercase();
+    let endpoint = endpoint(builder).filter(|_| matches!(style.as_str(), "1" | "true" | "on" | "yes" | "y"))?;
+    let url = reqwest::Url::parse(&endpoint).ok()?;
+    let host = url.domain()?;
+    let names_bucket =
+        format!("{host}.").starts_with(&format!("{bucket}.")) || host.contains(".s3-accesspoint") || url.path() != "/";
+    (!names_bucket).then(|| endpoint.trim_end_matches('/').replacen("://", &format!("://{bucket}."), 1))
+}
+
 fn is_plain_http(builder: &AmazonS3Builder) -> Result<bool, Error> {
-    let endpoint = builder.get_config_value(&Key::S3Endpoint).or_else(|| builder.get_config_value(&Key::Endpoint));
-    let Some(endpoint) = endpoint else { return Ok(false) };
+    let Some(endpoint) = endpoint(builder) else { return Ok(false) };
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-._~:/[]".contains(c);
     match reqwest::Url::parse(&endpoint) {
         Ok(url) if matches!(url.scheme(), "http" | "https") && endpoint.chars().all(is_plain) => {

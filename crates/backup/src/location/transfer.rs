@@ -4,9 +4,9 @@ use std::fs::File;
 use std::io::{self, Read, Seek as _, Write};
 
 use bytes::Bytes;
-use object_store::{MultipartUpload, ObjectStoreExt as _};
+use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 
-use super::{Backup, Location};
+use super::{Action, Backup, Location, error_after_checksum};
 use crate::{BackupKey, Error, Name, PART_BYTES, Reader, S3_PARTS_MAX};
 
 /// Holds the age header and the first encrypted chunk, which is all that [`Reader::open`] needs.
@@ -25,7 +25,7 @@ pub struct Upload<'a> {
 
 impl Location {
     pub fn upload(&self, name: Name) -> Result<Upload<'_>, Error> {
-        let multipart = self.call("write to", self.store.put_multipart(&self.path(&name)))?;
+        let multipart = self.call(Action::Write, self.store.put_multipart(&self.path(&name)))?;
         Ok(Upload { location: self, name, multipart, part: Vec::new(), bytes: 0, is_published: false })
     }
 
@@ -59,7 +59,7 @@ impl Upload<'_> {
         if !self.part.is_empty() {
             self.send_part()?;
         }
-        self.location.call("write to", self.multipart.complete())?;
+        self.location.call(Action::Write, self.multipart.complete())?;
         self.is_published = true;
         Ok(Backup { name: self.name, bytes: self.bytes })
     }
@@ -71,14 +71,21 @@ impl Upload<'_> {
         }
         let (location, part) = (self.location, Bytes::from(std::mem::take(&mut self.part)));
         let is_first = self.bytes == part.len() as u64;
-        match (location.call("write to", self.multipart.put_part(part.clone().into())), &location.with_checksums) {
-            (Err(Error::Rejected(_)), Some(store)) if is_first => {
-                let restarted = location.call("write to", store.put_multipart(&location.path(&self.name)))?;
-                let _ = location.call("write to", std::mem::replace(&mut self.multipart, restarted).abort());
-                location.call("write to", self.multipart.put_part(part.into()))
+        let sent = location.call(Action::Write, self.multipart.put_part(part.clone().into()));
+        match (sent, &location.with_checksums) {
+            (Err(Error::Rejected(first)), Some(store)) if is_first => {
+                self.restart(&**store, part).map_err(|second| error_after_checksum(first, second))
             }
             (result, _) => result,
         }
+    }
+
+    /// Replaces the upload with one to `store`, because S3 fixes the checksum algorithm when an upload begins.
+    fn restart(&mut self, store: &dyn ObjectStore, first_part: Bytes) -> Result<(), Error> {
+        let location = self.location;
+        let restarted = location.call(Action::Write, store.put_multipart(&location.path(&self.name)))?;
+        let _ = location.call(Action::Write, std::mem::replace(&mut self.multipart, restarted).abort());
+        location.call(Action::Write, self.multipart.put_part(first_part.into()))
     }
 }
 
@@ -104,7 +111,7 @@ impl Drop for Upload<'_> {
     fn drop(&mut self) {
         if !self.is_published {
             // If this fails too, the parts remain, but no listing shows them.
-            let _ = self.location.call("write to", self.multipart.abort());
+            let _ = self.location.call(Action::Write, self.multipart.abort());
         }
     }
 }
@@ -125,7 +132,7 @@ impl<'a> Download<'a> {
         let length = if self.offset == 0 { FIRST_READ_BYTES } else { PART_BYTES as u64 };
         let range = self.offset..self.backup.bytes.min(self.offset + length);
         let (location, path) = (self.location, self.location.path(&self.backup.name));
-        let part = location.call("read from", location.store.get_range(&path, range.clone()))?;
+        let part = location.call(Action::Read, location.store.get_range(&path, range.clone()))?;
         if part.len() as u64 != range.end - range.start {
             return Err(Error::damaged("its size changed while it was read"));
         }

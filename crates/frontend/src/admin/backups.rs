@@ -25,13 +25,25 @@ impl BackupsService {
 impl pb::backups_server::Backups for BackupsService {
     type TakeBackupStream = BackupMessages;
 
-    async fn take_backup(&self, _: Request<pb::TakeBackupRequest>) -> Result<Response<BackupMessages>, Status> {
-        let clock = self.env.clock.clone();
+    async fn take_backup(&self, request: Request<pb::TakeBackupRequest>) -> Result<Response<BackupMessages>, Status> {
+        let (env, will_confirm) = (self.env.clone(), request.get_ref().will_confirm);
         let messages = self.node.backup().await?.inspect_ok(move |message| {
-            if matches!(message.part, Some(pb::take_backup_reply::Part::Trailer(_))) {
-                ::metrics::gauge!(crate::metrics::BACKUP_TIMESTAMP).set(clock.wall_ms() as f64 / 1_000.0);
+            if !will_confirm && matches!(message.part, Some(pb::take_backup_reply::Part::Trailer(_))) {
+                count_backup(&env);
             }
         });
         Ok(Response::new(Box::pin(messages)))
     }
+
+    async fn confirm_backup(
+        &self,
+        _: Request<pb::ConfirmBackupRequest>,
+    ) -> Result<Response<pb::ConfirmBackupReply>, Status> {
+        count_backup(&self.env);
+        Ok(Response::new(pb::ConfirmBackupReply {}))
+    }
+}
+
+fn count_backup(env: &Env) {
+    ::metrics::gauge!(crate::metrics::BACKUP_TIMESTAMP).set(env.clock.wall_ms() as f64 / 1_000.0);
 }

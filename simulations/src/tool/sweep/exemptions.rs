@@ -3,12 +3,13 @@
 use kindred_model::conformance::COMMAND_NAMES;
 use kindred_wire::methods::METHODS;
 
-const RPCS: [(&str, &str); 8] = [
+const RPCS: [(&str, &str); 9] = [
     ("grpc.health.v1.Health/Check", "a library serves it; the simulator reads readiness directly"),
     ("grpc.health.v1.Health/List", "a library serves it"),
     ("grpc.health.v1.Health/Watch", "a library serves it"),
     ("grpc.reflection.v1.ServerReflection/ServerReflectionInfo", "a library serves it from a constant"),
     ("grpc.reflection.v1alpha.ServerReflection/ServerReflectionInfo", "a library serves it from a constant"),
+    ("kindred.admin.v1.Backups/ConfirmBackup", "it only sets a metric; the cluster tests call it"),
     ("kindred.admin.v1.Bootstrap/Init", "simulated clusters bootstrap by themselves; the cluster tests call it"),
     ("kindred.testing.v1.Points/Hold", "it serves tests with real processes; the simulator has its own failpoints"),
     ("kindred.testing.v1.Points/Status", "it serves tests with real processes; the simulator has its own failpoints"),

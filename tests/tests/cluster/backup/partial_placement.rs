@@ -173,7 +173,7 @@ async fn start_stalled_backup(cluster: &CustomCluster, node: usize) -> Streaming
     let endpoint = Endpoint::from_shared(format!("http://{}", cluster.nodes[node].gateway)).unwrap();
     let channel = endpoint.initial_stream_window_size(16 << 10).connect().await.unwrap();
     wait_for("a backup to start", async || {
-        let started = BackupsClient::new(channel.clone()).take_backup(TakeBackupRequest {}).await;
+        let started = BackupsClient::new(channel.clone()).take_backup(TakeBackupRequest::default()).await;
         started.map(tonic::Response::into_inner).map_err(|status| status.to_string())
     })
     .await

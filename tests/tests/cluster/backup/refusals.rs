@@ -6,7 +6,8 @@ use std::process::{Command, Output, Stdio};
 
 use kindred_backup::Name;
 use kindred_core::id::ClusterId;
-use kindred_tests::{REGIONS, run_test};
+use kindred_tests::http::{get, metric};
+use kindred_tests::{Cluster, REGIONS, run_test};
 
 use super::{Backups, assert_refused, command, destroy, text};
 use crate::support::{TestAccount, json_output, restart_all, start_with_users, temp_dir};
@@ -97,7 +98,56 @@ async fn a_backup_from_the_future_or_of_another_cluster_gets_a_warning() {
 
         let of_other = Name { time_ms: 1, cluster: ClusterId([7; 16]), incarnation: 0 }.to_string();
         std::fs::rename(directory.join(later), directory.join(&of_other)).unwrap();
-        assert_refused(&backups.command("verify").output().unwrap(), 0, &format!("pass --name {of_other}"));
+        assert_refused(&backups.command("verify").output().unwrap(), 0, "another cluster");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_new_cluster_neither_prunes_nor_hides_the_backups_of_a_lost_one() {
+    run_test(async {
+        let (cluster, _, _) = start_with_users().await;
+        let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("fixtures/backup-v1");
+        let backups = Backups { key: fixture.join("backup.key"), ..Backups::in_directory(cluster.root()) };
+        let old = file_names(&fixture).into_iter().find(|name| name.ends_with(".age")).unwrap();
+        let lost = old.parse::<Name>().unwrap().cluster.to_string();
+        std::fs::create_dir(&backups.location).unwrap();
+        std::fs::copy(fixture.join(&old), Path::new(&backups.location).join(&old)).unwrap();
+
+        let saved = backups.save_command(&cluster).args(["--keep", "1"]).output().unwrap();
+        assert_refused(&saved, 0, &format!("pass --cluster {lost}"));
+        let saved = json_output(&saved);
+        let verify = |id: &str| backups.command("verify").args(["--cluster", id]).output().unwrap();
+        for (id, name) in [(lost, old), (text(&saved["cluster"]), text(&saved["name"]))] {
+            assert_eq!(text(&json_output(&verify(&id))["name"]), name);
+        }
+        assert_refused(&verify(&"0".repeat(32)), 3, "has no backup of cluster");
+    })
+    .await;
+}
+
+/// The latest time in any node's backup metric.
+async fn backup_timestamp(cluster: &Cluster) -> f64 {
+    let mut latest = 0.0_f64;
+    for node in &cluster.nodes {
+        let (_, page) = get(&node.operations, "/metrics").await.unwrap();
+        latest = latest.max(metric(&page, "kindred_frontend_backup_timestamp_seconds", "").unwrap());
+    }
+    latest
+}
+
+#[tokio::test]
+async fn only_a_stored_backup_moves_the_metric() {
+    run_test(async {
+        let (cluster, _, _) = start_with_users().await;
+        let backups = Backups::in_directory(cluster.root());
+        // A small backup is first written after the node has sent all of it.
+        let failed = with_file_size_limit(&backups.save_command(&cluster), 1_024);
+        assert_refused(&failed, 1, "file size limit");
+        assert_refused(&failed, 1, "created the directory");
+        assert!(backup_timestamp(&cluster).await < 1.0);
+        backups.save(&cluster, &[]).await;
+        assert!(backup_timestamp(&cluster).await > 1.7e9);
     })
     .await;
 }

@@ -8,7 +8,7 @@ use kindred_core::id::ClusterId;
 use kindred_tests::run_test;
 
 use super::seaweedfs::SeaweedFs;
-use super::{Backups, assert_refused, destroy};
+use super::{Backups, assert_refused, destroy, text};
 use crate::support::{json_output, start_with_users, temp_dir};
 
 #[tokio::test]
@@ -31,6 +31,22 @@ async fn s3_permissions_and_read_only_locations() {
         assert!(!cluster.nodes[0].dir.join("data").exists());
         let restored = reader.restore(&config, &["--accept-loss", &id, "--no-marker", "--after-incarnation", "100"]);
         assert!(json_output(&restored)["new_incarnation"].as_u64() > Some(100));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn write_only_credentials_save_but_delete_nothing() {
+    run_test(async {
+        let (server, (cluster, _, _)) = (SeaweedFs::start().await, start_with_users().await);
+        let key = Backups::in_directory(cluster.root());
+        let [uploader, reader] = ["uploader", "reader"].map(|user| server.location(&key, user));
+        let saved = uploader.save(&cluster, &[]).await;
+        assert_eq!(saved["read_back"], false);
+        assert_eq!(text(&json_output(&reader.command("verify").output().unwrap())["name"]), text(&saved["name"]));
+        let pruning = uploader.save_command(&cluster).args(["--keep", "1"]).output().unwrap();
+        assert_refused(&pruning, 3, "was saved, but --keep failed");
+        assert_eq!(reader.names().len(), 2);
     })
     .await;
 }

@@ -14,6 +14,7 @@ const SERVICES: [&str; 4] = ["master", "volume", "filer", "s3"];
 const IDENTITIES: &str = r#"{"identities": [
     {"name": "writer", "credentials": [{"accessKey": "writer", "secretKey": "secret"}],
      "actions": ["Read", "Write", "List"]},
+    {"name": "uploader", "credentials": [{"accessKey": "uploader", "secretKey": "secret"}], "actions": ["Write"]},
     {"name": "reader", "credentials": [{"accessKey": "reader", "secretKey": "secret"}], "actions": ["Read", "List"]}
 ]}"#;
 
@@ -57,7 +58,7 @@ impl SeaweedFs {
         format!("127.0.0.1:{}", self.ports[2 * service])
     }
 
-    /// A location in the bucket, with the key of `backups`. `user` is `writer` or `reader`.
+    /// A location in the bucket, with the key of `backups`. `user` is `writer`, `uploader` or `reader`.
     pub(super) fn location(&self, backups: &Backups, user: &str) -> Backups {
         let variables = vec![
             ("AWS_ENDPOINT_URL", format!("http://{}", self.address(3))),

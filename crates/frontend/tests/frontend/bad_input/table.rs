@@ -410,7 +410,20 @@ pub const TABLE: &[Row] = &[
             (C::UnknownRegion, Field("region")),
         ],
     },
-    Row { method: "kindred.admin.v1.Backups/TakeBackup", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
+    Row {
+        method: "kindred.admin.v1.Backups/ConfirmBackup",
+        shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS],
+        own: &[(C::Deadline, NotApplicable("it waits for no shard"))],
+    },
+    Row {
+        method: "kindred.admin.v1.Backups/TakeBackup",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[
+            (C::Empty, Accepted("its only field is optional")),
+            (C::Oversized, NotApplicable("its only field is a flag")),
+            (C::WrongLength, NotApplicable("its only field is a flag")),
+        ],
+    },
     Row {
         method: "kindred.admin.v1.Linking/ChangeRollout",
         shared: &[OPERATOR, CLUSTER_WIDE, HAS_REQUEST_ID],

@@ -4,7 +4,7 @@ mod messages;
 mod restore;
 mod save;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use kindred_backup::{Backup, BackupKey, Error, Listing, Location, Name, Restore, S3Settings};
@@ -13,6 +13,7 @@ use kindred_cli::output::{self, Exit, Output, fields, lines, table, thousands, t
 use kindred_cli::records::printable;
 use kindred_core::id::ClusterId;
 use kindred_replica::restore::BackupSummary;
+use kindred_wire::pasted;
 use serde_json::{Value, json};
 
 #[derive(Debug, clap::Subcommand)]
@@ -26,8 +27,9 @@ pub enum Command {
     /// Save a backup of the running cluster. The command also reads it back.
     ///
     /// In JSON, `cluster` is the id for --accept-loss and `wall_ms` the time of the backup. `deleted` has the backups
-    /// that --keep deleted, and `ignored` the files that it could not authenticate. A signal removes the unfinished
-    /// backup, and the exit code is 1.
+    /// that --keep deleted, `ignored` the files that it could not authenticate, and `skipped` those that the bucket has
+    /// locked, archived or expired. `read_back` is false if the credentials may not read. A signal removes the
+    /// unfinished backup, and the exit code is 1.
     Save(save::Args),
     /// List the backups in a location, oldest first. Needs no cluster and no key, and checks nothing.
     ///
@@ -72,6 +74,13 @@ pub struct SourceArgs {
     /// The backup's name, as `list` prints it. Default: the newest.
     #[arg(long, value_parser = |text: &str| text.trim().parse::<Name>())]
     name: Option<Name>,
+    /// Use only the backups of this cluster, in a location that several share. `list` prints the ids.
+    #[arg(long, value_name = "CLUSTER", value_parser = parse_cluster_id)]
+    cluster: Option<ClusterId>,
+}
+
+fn parse_cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    pasted::hex_id(text).map(ClusterId).ok_or("expected a cluster id, as `kindred ctl backup list` prints")
 }
 
 pub async fn run(nodes: &ClusterArgs, command: Command, output: Output) -> anyhow::Result<()> {
@@ -140,6 +149,11 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
             text = format!("{}\nRestored as incarnation {incarnation}, and since deleted: {backup}", text.trim_end());
         }
     }
+    let clusters = listing.backups.iter().map(|backup| backup.name.cluster).collect::<BTreeSet<_>>().len();
+    if clusters > 1 {
+        let advice = "Choose one for `verify` and `restore` with --cluster.";
+        text = format!("{}\nThese are backups of {clusters} clusters. {advice}", text.trim_end());
+    }
     output.print(&json!({ "location": args.location, "backups": backups, "restores": restores }), text.trim_end())
 }
 
@@ -176,20 +190,28 @@ impl KeyArgs {
 }
 
 impl SourceArgs {
-    /// The named backup, or else the newest. In a location that several clusters share, that of `cluster`.
-    fn select(&self, listing: &Listing, cluster: Option<ClusterId>) -> anyhow::Result<Backup> {
-        let candidates = listing.backups.iter().filter(|backup| self.name.is_none_or(|name| name == backup.name));
-        let backup = candidates.max_by_key(|backup| (Some(backup.name.cluster) == cluster, backup.name));
-        if let Some(chosen) = backup.filter(|backup| self.name.is_none() && Some(backup.name.cluster) != cluster) {
-            warn_of_other_clusters(listing, chosen.name.cluster);
-        }
-        backup.copied().ok_or_else(|| {
+    /// The named backup, or else the newest. In a location that several clusters share, that of `--cluster`, or else
+    /// of `preferred`.
+    fn select(&self, listing: &Listing, preferred: Option<ClusterId>) -> anyhow::Result<Backup> {
+        let candidates = listing.backups.iter().filter(|backup| {
+            self.name.is_none_or(|name| name == backup.name)
+                && self.cluster.is_none_or(|cluster| cluster == backup.name.cluster)
+        });
+        let Some(backup) = candidates.max_by_key(|backup| (Some(backup.name.cluster) == preferred, backup.name)) else {
             let location = &self.location.location;
-            Exit::refused(match self.name {
-                Some(name) => format!("{location} has no backup {name}; `kindred ctl backup list` shows what it has"),
-                None => format!("{location} has no backups; check the location"),
-            })
-        })
+            let name = self.name.map(|name| format!(" {name}")).unwrap_or_default();
+            let cluster = self.cluster.map(|cluster| format!(" of cluster {cluster}")).unwrap_or_default();
+            return Err(Exit::refused(match self.name.is_none() && listing.backups.is_empty() {
+                true => format!("{location} has no backups; check the location, and any rule that expires its files"),
+                false => {
+                    format!("{location} has no backup{name}{cluster}; `kindred ctl backup list` shows what it has")
+                }
+            }));
+        };
+        if self.name.is_none() && self.cluster.is_none() && Some(backup.name.cluster) != preferred {
+            warn_of_other_clusters(listing, backup.name.cluster);
+        }
+        Ok(*backup)
     }
 }
 
@@ -199,8 +221,9 @@ fn warn_of_other_clusters(listing: &Listing, chosen: ClusterId) {
     let newest: BTreeMap<_, _> = others.map(|backup| (backup.name.cluster, backup)).collect();
     for (cluster, Backup { name, bytes }) in newest {
         eprintln!(
-            "kindred: warning: this is the newest backup, of cluster {chosen}, but the location also has backups of \
-             another cluster, {cluster}. Its newest has {} bytes; to use it, pass --name {name}",
+            "kindred: warning: this backup is of cluster {chosen}, but the location also has backups of another \
+             cluster, last taken {} with {} bytes. To verify or restore that one, pass --cluster {cluster}",
+            timestamp(name.time_ms),
             thousands(*bytes)
         );
     }
@@ -210,7 +233,8 @@ fn exit_error(error: Error) -> anyhow::Error {
     let message = error.to_string();
     match error {
         Error::Invalid(_) => Exit::usage(message),
-        Error::Damaged(_) | Error::WrongKey | Error::UnknownVersion(_) | Error::Rejected(_) => Exit::refused(message),
+        Error::Damaged(_) | Error::WrongKey | Error::UnknownVersion(_) => Exit::refused(message),
+        Error::Rejected(_) | Error::Denied(_) | Error::Inaccessible(_) => Exit::refused(message),
         Error::Unavailable(_) => Exit::unavailable(message),
         Error::Failed(_) => Exit::failed(message),
     }

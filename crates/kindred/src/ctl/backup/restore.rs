@@ -14,7 +14,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use anyhow::Context as _;
-use kindred_backup::{Backup, BackupKey, Listing, LocalCopy, Location, Restore};
+use kindred_backup::{Backup, BackupKey, Error, Listing, LocalCopy, Location, Restore};
 use kindred_cli::config::{Config, Overrides};
 use kindred_cli::output::{self, Exit, Output, thousands, timestamp};
 use kindred_cli::region_keys::KekFile;
@@ -215,10 +215,7 @@ impl Job<'_> {
         let summary = messages::verify(&self.backup, copy.read(&self.key))?;
         let incarnation = restore::plan_restore(&summary, &self.target).map_err(disaster_recovery_error)?;
         if !self.args.no_marker && self.reserved != Some(incarnation) {
-            self.location
-                .reserve(summary.cluster, incarnation)
-                .map_err(exit_error)
-                .context("nothing was restored (for a read-only location, pass --no-marker and --after-incarnation)")?;
+            self.location.reserve(summary.cluster, incarnation).map_err(reservation_error)?;
         }
         let restore = Restore { backup: self.backup.name, incarnation };
         let report = self.write(&mut copy, &summary, restore)?;
@@ -273,6 +270,17 @@ impl Job<'_> {
         );
         Ok(())
     }
+}
+
+/// `--no-marker` gives up the protection against a second restore, so only a location that refuses writes suggests it.
+fn reservation_error(error: Error) -> anyhow::Error {
+    let context = match error {
+        Error::Denied(_) | Error::Failed(_) => {
+            "nothing was restored (for a read-only location, pass --no-marker and --after-incarnation)"
+        }
+        _ => "nothing was restored",
+    };
+    exit_error(error).context(context)
 }
 
 fn finish(args: &Args, location: &Location, data_dir: &Path, restore: Restore) -> anyhow::Result<()> {

@@ -1,14 +1,15 @@
 //! `kindred ctl backup save`.
 //!
-//! **Invariant:** a file gets its name only after all its records were checked, and older backups are deleted only
-//! after it was read back.
+//! **Invariant:** a file gets its name only after all its records were checked. The cluster counts the backup only
+//! after it was stored, and older backups are deleted only after it was read back.
 
 use std::iter::{from_fn, once};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::Context as _;
 use futures::FutureExt as _;
-use kindred_backup::{Backup, BackupKey, Location, Name, Pruned, Writer};
+use kindred_backup::{Backup, BackupKey, Error, Listing, Location, Name, Pruned, Writer};
 use kindred_cli::connect::{ClusterArgs, RpcContext as _};
 use kindred_cli::output::{self, Exit, Output};
 use kindred_cli::process::signals::{self, Hangup, unless_interrupted};
@@ -24,7 +25,7 @@ use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::messages::{Progress, consume};
-use super::{Description, KeyArgs, LocationArgs, blocking, exit_error};
+use super::{Description, KeyArgs, LocationArgs, blocking, exit_error, warn_of_other_clusters};
 
 /// Longest wait for the node's next message.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -50,47 +51,84 @@ pub(super) async fn run(nodes: &ClusterArgs, args: Args, output: Output) -> anyh
 
 fn save(node: &Node, args: &Args, output: Output) -> anyhow::Result<()> {
     let (started, key) = (Instant::now(), args.key.load()?);
-    let location = Location::open_or_create(&args.location.location, &args.location.s3_settings());
-    let location = location.map_err(exit_error)?;
-    // Finds a wrong bucket or wrong credentials before the cluster does any work.
-    let existing = location.list().map_err(exit_error)?.backups;
+    let (location, existing) = open(&args.location)?;
     let (backup, summary) = upload(node, &location, &key)?;
-    if let Err(error) = read_back(node, &location, &backup, &key) {
+    let is_read_back = read_back(node, &location, &backup, &key).map_err(|error| {
         let outcome = if location.delete(&backup.name).is_ok() { "was deleted" } else { "could not be deleted" };
-        return Err(error.context(format!("{} was not read back, and {outcome}", backup.name)));
+        error.context(format!("{} was not read back, and {outcome}", backup.name))
+    })?;
+    confirm(node);
+    warn_of_existing(&existing, backup.name);
+    let pruned = match args.keep {
+        None => Ok(Pruned::default()),
+        Some(keep) if is_read_back => location.prune(&backup.name, keep as usize, &key).map_err(exit_error),
+        Some(_) => Err(Exit::refused("it needs to read backups; allow that, or use a lifecycle rule instead")),
+    };
+    let Pruned { deleted, ignored, skipped } =
+        pruned.with_context(|| format!("{} was saved, but --keep failed", backup.name))?;
+    for name in &ignored {
+        eprintln!("kindred: warning: --keep ignored {name}, which is damaged or was not saved with this key");
     }
-    let is_later = |other: &&Backup| other.name.cluster == backup.name.cluster && other.name > backup.name;
-    if let Some(Backup { name, .. }) = existing.iter().rfind(is_later) {
-        eprintln!(
-            "kindred: warning: {name} has a later time than the new backup, so `verify` and `restore` choose it; \
-             check the nodes' clocks, or delete that file"
-        );
+    for (name, explanation) in &skipped {
+        eprintln!("kindred: warning: --keep skipped {name}: {explanation}");
     }
-    let pruned = args.keep.map(|keep| location.prune(&backup.name, keep as usize, &key)).transpose();
-    let pruned = pruned.map_err(exit_error).with_context(|| format!("{} was saved, but --keep failed", backup.name))?;
-    let Pruned { deleted, ignored } = pruned.unwrap_or_default();
     let description = Description { location: &location, backup, summary: &summary };
     if output == Output::Json {
         let mut value = description.json();
         value["deleted"] = deleted.iter().map(Name::to_string).collect();
         value["ignored"] = ignored.iter().map(Name::to_string).collect();
+        value["skipped"] = skipped.iter().map(|(name, _)| name.to_string()).collect();
+        value["read_back"] = json!(is_read_back);
         value["seconds"] = json!(started.elapsed().as_secs_f64());
         return output::json(&value);
     }
-    println!(
-        "{}\nSaved and verified in {}.",
-        description.text(),
-        output::duration(started.elapsed().as_millis() as u64)
-    );
+    let outcome = if is_read_back { "Saved and verified" } else { "Saved" };
+    println!("{}\n{outcome} in {}.", description.text(), output::duration(started.elapsed().as_millis() as u64));
     deleted.iter().for_each(|name| println!("Deleted {name}"));
-    for name in ignored {
-        eprintln!("kindred: warning: --keep ignored {name}, which is damaged or was not saved with this key");
-    }
     Ok(())
 }
 
+/// Also lists the location, which finds a wrong bucket or wrong credentials before the cluster does any work.
+fn open(args: &LocationArgs) -> anyhow::Result<(Location, Listing)> {
+    let is_new = !args.location.contains("://") && !Path::new(&args.location).exists();
+    let location = Location::open_or_create(&args.location, &args.s3_settings()).map_err(exit_error)?;
+    if is_new {
+        eprintln!("kindred: warning: created the directory {location}; check that it is on the intended volume");
+    }
+    let listing = match location.list() {
+        // Write-only credentials.
+        Err(Error::Denied(_)) => Listing::default(),
+        listing => listing.map_err(exit_error)?,
+    };
+    Ok((location, listing))
+}
+
+/// The backup is stored, so a failure here must not fail the command.
+fn confirm(node: &Node) {
+    let cause = match node.wait(node.client.confirm_backup()) {
+        Ok(Ok(())) => return,
+        Ok(Err(error)) => error.to_string(),
+        Err(_) => "the call was interrupted or timed out".to_owned(),
+    };
+    eprintln!(
+        "kindred: warning: the backup was saved, but no node acknowledged that, so KindredBackupMissing may fire \
+         before the next one: {cause}"
+    );
+}
+
+fn warn_of_existing(existing: &Listing, new: Name) {
+    match existing.backups.iter().rfind(|other| other.name.cluster == new.cluster) {
+        Some(Backup { name, .. }) if *name > new => eprintln!(
+            "kindred: warning: {name} has a later time than the new backup, so `verify` and `restore` choose it; \
+             check the nodes' clocks, or delete that file"
+        ),
+        Some(_) => {}
+        None => warn_of_other_clusters(existing, new.cluster),
+    }
+}
+
 fn upload(node: &Node, location: &Location, key: &BackupKey) -> anyhow::Result<(Backup, BackupSummary)> {
-    let mut stream = match node.wait(node.client.take_backup())? {
+    let mut stream = match node.wait(node.client.take_unconfirmed_backup())? {
         Err(error) if error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented) => {
             return Err(Exit::refused("take a backup: this node's release has no backups; upgrade every node first"));
         }
@@ -117,19 +155,30 @@ fn name_of(message: &TakeBackupReply) -> Option<Name> {
     Some(Name { time_ms: header.wall_ms, cluster, incarnation: header.incarnation })
 }
 
-/// The file's tags prove that it holds exactly the messages that [`upload`] checked.
-fn read_back(node: &Node, location: &Location, backup: &Backup, key: &BackupKey) -> anyhow::Result<()> {
-    let listing = location.list().map_err(exit_error)?;
-    if !listing.backups.contains(backup) {
-        return Err(Exit::failed(format!("{location} does not list it with its {} bytes", backup.bytes)));
+/// The file's tags prove that it holds exactly the messages that [`upload`] checked. Returns false if the credentials
+/// may not read it.
+fn read_back(node: &Node, location: &Location, backup: &Backup, key: &BackupKey) -> anyhow::Result<bool> {
+    match location.list() {
+        Ok(listing) if !listing.backups.contains(backup) => {
+            return Err(Exit::failed(format!("{location} does not list it with its {} bytes", backup.bytes)));
+        }
+        Ok(_) | Err(Error::Denied(_)) => {}
+        Err(error) => return Err(exit_error(error)),
     }
+    let reader = match location.read(backup, key) {
+        Err(Error::Denied(cause)) => {
+            eprintln!("kindred: warning: the backup was not read back, so run `verify` with read access: {cause}");
+            return Ok(false);
+        }
+        reader => reader.map_err(exit_error)?,
+    };
     let (mut progress, mut bytes) = (Progress::new("bytes read back"), 0);
-    for message in location.read(backup, key).map_err(exit_error)? {
+    for message in reader {
         bytes += message.map_err(exit_error)?.len() as u64;
         progress.set(bytes);
         node.check_running()?;
     }
-    Ok(())
+    Ok(true)
 }
 
 /// The cluster, as seen from a blocking thread.
