@@ -9,7 +9,7 @@ import { Nonces } from './rpc/nonces.js';
 import { clusterMismatch, Proofs } from './rpc/proofs.js';
 import { indexedDbStorage } from './storage/indexed-db.js';
 import { Store } from './storage/store.js';
-import type { CallOptions, Connection, Failure, KindredOptions, LinkRequest, Pairing } from './types.js';
+import type { Algorithm, CallOptions, Connection, Failure, KindredOptions, LinkRequest, Pairing } from './types.js';
 
 /** What the leading tab knows from its streams. It is sent to the other tabs and never stored. */
 export interface LiveState {
@@ -27,6 +27,8 @@ export type Publish = (change: Partial<LiveState>) => void;
 
 /** What all parts of one client share. */
 export class Context {
+  /** Set once the cluster has refused a P-256 key. */
+  #fallback?: Algorithm;
   readonly live = new Observable<LiveState>({ connection: 'online' });
   /** By origin. */
   readonly dpopNonces = new Nonces<string>();
@@ -90,7 +92,15 @@ export class Context {
     return this.scope(options, Infinity).run((signal) => abandonable(signal, work));
   }
 
-  generateKey(algorithm = this.options.algorithm ?? 'P-256'): Promise<DeviceKey> {
+  /** Whether `error` refuses the default key type. New keys then have the type that the cluster asks for. */
+  fallsBack(error: unknown): boolean {
+    const expected = error instanceof KindredError ? error.metadata.expected : undefined;
+    if (!expected?.startsWith('an Ed25519 key') || this.options.algorithm) return false;
+    this.#fallback = 'Ed25519';
+    return true;
+  }
+
+  generateKey(algorithm = this.options.algorithm ?? this.#fallback ?? 'P-256'): Promise<DeviceKey> {
     return generateKey(algorithm, this.store.storage.jsonOnly);
   }
 

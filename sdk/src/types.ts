@@ -25,7 +25,7 @@ export interface KindredOptions {
   device?: Partial<DeviceDescription>;
   /** Holds one device. Defaults to IndexedDB, so Node programs must set it. */
   storage?: KindredStorage;
-  /** Type of new device keys. Defaults to P-256. */
+  /** Type of new device keys. Defaults to P-256, or to Ed25519 if the cluster refuses that. */
   algorithm?: Algorithm;
   /** The only cluster to sign for, in hexadecimal. Defaults to the first one seen. */
   clusterId?: string;

@@ -25,7 +25,12 @@ pub struct DevCluster {
 impl DevCluster {
     /// Starts `kindred dev` with these flags and waits until its nodes serve.
     pub async fn start(flags: &[&str]) -> anyhow::Result<Self> {
-        let mut command = Command::from(kindred()?);
+        Self::start_as(kindred()?, flags).await
+    }
+
+    /// Like [`Self::start`], with the environment of `kindred`.
+    pub async fn start_as(kindred: std::process::Command, flags: &[&str]) -> anyhow::Result<Self> {
+        let mut command = Command::from(kindred);
         command.args(["dev", "--output", "json"]).args(flags).stdout(Stdio::piped()).kill_on_drop(true);
         let mut child = command.spawn()?;
         let mut lines = BufReader::new(child.stdout.take().context("no standard output")?).lines();

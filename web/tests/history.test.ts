@@ -1,7 +1,7 @@
 import { describe, expect } from 'vitest';
 import { decryptChunk, deriveHistoryKey, encryptChunk, generateAgreementKey, utf8 } from '../src/history/crypto';
 import { SAMPLE_CHUNKS, parseChat } from '../src/history/sample';
-import { capture, test } from './support/browser';
+import { capture, IS_FIREFOX, test } from './support/browser';
 import * as ui from './support/pages';
 
 describe.concurrent('history', () => {
@@ -35,6 +35,17 @@ describe.concurrent('history', () => {
     await companion.close();
     await ui.button(phone, 'Approve').click();
     await ui.shows(phone, 'Waiting for that device');
+    await ui.hasHistory(await ui.openTab(profile, '/'));
+  });
+
+  test.skipIf(IS_FIREFOX)('another tab takes over from a frozen one', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const profile = await newProfile();
+    const first = await ui.openCompanion(profile);
+    await first.route('**/dev/relay/chunk-*', () => {});
+    await ui.link(phone, first);
+    await ui.shows(first, '0 of 12 chats');
+    await ui.freeze(first);
     await ui.hasHistory(await ui.openTab(profile, '/'));
   });
 

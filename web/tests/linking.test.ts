@@ -97,7 +97,8 @@ describe.concurrent('linking', () => {
     await ui.hasHistory(companion);
   });
 
-  test('links through the camera', async ({ newProfile, onTestFinished }) => {
+  // Only Chromium can play a file as a camera.
+  test.skipIf(IS_FIREFOX)('links through the camera', async ({ newProfile, onTestFinished }) => {
     const companion = await ui.openCompanion(await newProfile());
     const directory = await mkdtemp(join(tmpdir(), 'kindred-camera-'));
     onTestFinished(() => rm(directory, { recursive: true }));

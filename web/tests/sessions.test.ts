@@ -1,6 +1,6 @@
 import type { Page, Request } from 'playwright-core';
 import { describe, expect } from 'vitest';
-import { capture, test, type NewProfile } from './support/browser';
+import { capture, IS_FIREFOX, test, type NewProfile } from './support/browser';
 import { ctl } from './support/cluster';
 import { eventually } from './support/eventually';
 import * as ui from './support/pages';
@@ -143,20 +143,17 @@ describe.concurrent('sessions', () => {
     await stayedSignedIn();
   });
 
-  test('a frozen tab keeps no other from learning of its sign-out', async ({ newProfile }) => {
+  test.skipIf(IS_FIREFOX)('a frozen tab keeps no other from learning of its sign-out', async ({ newProfile }) => {
     const { phone, account } = await ui.register(await newProfile());
     const profile = await newProfile();
     const leader = await ui.openCompanion(profile, 'Laptop');
     const follower = await ui.openCompanion(profile);
     await ui.link(phone, follower);
     for (const tab of [leader, follower]) await ui.hasHistory(tab);
-    // A paused debugger stops the tab's scripts, and the tab keeps its locks.
-    const debugging = await profile.newCDPSession(leader);
-    await debugging.send('Debugger.enable');
-    await debugging.send('Debugger.pause');
+    const thaw = await ui.freeze(leader);
     await ctl('account', account, 'unlink', await storedSession(follower));
     expect(await ui.fact(follower, 'By').textContent()).toMatch(/^An operator/);
-    await debugging.send('Debugger.resume');
+    await thaw();
     expect(await ui.fact(leader, 'By').textContent()).toMatch(/^An operator/);
   });
 

@@ -97,7 +97,7 @@ impl Limits {
         requests_max: 8_192,
         requests_per_address_max: 256,
         requests_per_minute: 6_000,
-        anonymous_writes_per_minute: 300,
+        anonymous_writes_per_minute: 1_200,
         read_timeout: Duration::from_secs(10),
     };
 

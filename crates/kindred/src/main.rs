@@ -4,6 +4,7 @@
 
 mod companion;
 mod config;
+mod crash_log;
 mod ctl;
 mod dev;
 mod disaster_recovery;
@@ -11,6 +12,7 @@ mod disaster_recovery;
 mod fuzz;
 mod gateway;
 mod health_files;
+mod kubernetes_zone;
 mod peer_cache;
 mod phone;
 mod probes;

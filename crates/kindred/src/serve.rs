@@ -22,8 +22,9 @@ use kindred_wire::tasks::CriticalTasks;
 use kindred_wire::tls::Tls;
 use tokio::sync::Notify;
 
+use crate::crash_log::CrashLog;
 use crate::health_files::HealthFiles;
-use crate::{peer_cache, telemetry};
+use crate::{kubernetes_zone, peer_cache, telemetry};
 
 /// Shutdown polls for up to three seconds until all other references to the store are dropped.
 const CLOSE_POLLS_MAX: u32 = 300;
@@ -59,7 +60,7 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     }
     let reload = Arc::new(Notify::new());
     signals::install(Hangup::Notifies(reload.clone()))?;
-    let setup = Setup::load(&args.config, args.overrides).map_err(Exit::usage)?;
+    let mut setup = Setup::load(&args.config, args.overrides).map_err(Exit::usage)?;
     telemetry::init(&setup.config.telemetry, telemetry::Component::Node, Some(&setup.config.node.name))?;
     if args.lifeline {
         process::watch_parent();
@@ -68,10 +69,20 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let runtime = process::runtime(setup.config.node.worker_threads)?;
     let tasks = CriticalTasks::default();
     let operations = runtime.block_on(serve_operations(&setup.config.listen.operations, &tasks))?;
+    if setup.config.node.zone.is_empty() {
+        setup.config.node.zone = runtime.block_on(kubernetes_zone::lookup());
+    }
     let data_dir = setup.config.node.data_dir.clone();
     // On another thread, so that the operations port answers meanwhile.
     let engine = runtime.block_on(runtime.spawn_blocking(move || open_store(&data_dir)))??;
-    let served = runtime.block_on(serve(&setup, &engine, tasks, operations, reload));
+    // A parent such as `kindred demo` or `kindred bench` kills its nodes on purpose.
+    let now_ms = kindred_client::env::real().clock.wall_ms();
+    let crashes = (!args.lifeline).then(|| CrashLog::start(&setup.config.node.data_dir, now_ms));
+    let probation = crashes.as_ref().map(CrashLog::probation).unwrap_or_default();
+    let served = runtime.block_on(serve(&setup, &engine, tasks, operations, reload, probation));
+    if let (Some(crashes), Ok(())) = (crashes, &served) {
+        crashes.stop();
+    }
     // Dropping the runtime drops all tasks, which also stops the log writer's thread.
     drop(runtime);
     close(engine);
@@ -235,6 +246,7 @@ async fn serve(
     tasks: CriticalTasks,
     operations: Option<Arc<Operations>>,
     reload: Arc<Notify>,
+    probation: Duration,
 ) -> anyhow::Result<()> {
     let Setup { config, keks, transport, .. } = setup;
     let (env, cache) = (kindred_client::env::real(), peer_cache::load(&config.node.data_dir));
@@ -253,6 +265,7 @@ async fn serve(
         peer_cache: cache.clone(),
         region: config.node.region.clone(),
         zone: config.node.zone.clone(),
+        probation,
         peers: config.cluster.peers.clone(),
         bootstrap_window: keks.bootstrap_window(&env),
         manual_bootstrap: config.cluster.bootstrap == Bootstrap::Manual,
@@ -260,6 +273,7 @@ async fn serve(
         split_above: config.cluster.split_above()?,
         snapshot_rate: config.raft.snapshot_rate()?,
         account_recovery_wait: config.account_recovery.wait()?,
+        features: config.upgrade.features(),
         map: shard_map(config),
         keks: keks.keks(),
         listen_gateway: config.listen.gateway.clone(),

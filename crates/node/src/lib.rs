@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::LocalBoxFuture;
+use kindred_core::cluster::features::Features;
 use kindred_core::cluster::settings::{self, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::Build;
@@ -75,6 +76,8 @@ pub struct Options {
     pub region: String,
     /// The node's availability zone, or empty if it has none.
     pub zone: String,
+    /// How long after this start the node counts as crash-looping, so that leadership does not move to it.
+    pub probation: Duration,
     /// Peer addresses by node name. The listed nodes bootstrap a new cluster; an unlisted node joins it.
     pub peers: BTreeMap<String, String>,
     /// How long after start the node may bootstrap a cluster. After that it can only join one.
@@ -106,6 +109,8 @@ pub struct Options {
     pub tokens: TokenOptions,
     /// Waiting period of the account recoveries that this node starts. `None` disables account recovery.
     pub account_recovery_wait: Option<Duration>,
+    /// What this node may do in a cluster that began at cluster version 1.
+    pub features: Features,
     /// The binary, as reported to peers and operators.
     pub build: Build,
     /// The cluster id to present to devices instead of the one generated at bootstrap.
@@ -221,7 +226,8 @@ impl Node {
         let vault = Arc::new(vault::KekVault { keks: options.keks, env: options.env.clone() });
         let RaftOptions { heartbeat_ms, election_min_ms, election_max_ms, snapshot_every_entries } = options.raft;
         let replicas = Replicas::start(kindred_replica::Options {
-            settings: shared_settings(&options.map, options.cluster_id, &options.tokens, options.raft),
+            settings: shared_settings(&options.map, options.cluster_id, &options.tokens, options.raft)
+                .with_features(&options.features),
             build: options.build,
             public_id: options.cluster_id,
             critical: options.critical.clone(),
@@ -240,6 +246,7 @@ impl Node {
                 direct_address: options.direct_address,
                 region,
                 zone: options.zone,
+                probation: options.probation,
             },
             peer_cache: options.peer_cache,
             replace_after: options.replace_after,

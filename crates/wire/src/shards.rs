@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
 
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{Member, ShardStatus};
 use kindred_core::cluster::registry::Registry;
@@ -77,6 +78,8 @@ pub struct NodeInfo {
     pub is_short_of_disk: bool,
     /// Its key file or its order of regions does not fit the stored region keys.
     pub has_wrong_keys: bool,
+    /// It has crashed repeatedly and started only recently.
+    pub is_crash_looping: bool,
 }
 
 /// What one node knows about the cluster without asking a leader. It may be out of date.
@@ -136,6 +139,8 @@ pub trait ClusterView: Send + Sync + 'static {
     fn instance(&self) -> Instance;
     /// The cluster version that this node has reached, which decides the commands that it may submit.
     fn cluster_version(&self) -> ClusterVersion;
+    /// Whether this node has the feature. One that needs a cluster version must also wait for that.
+    fn has_feature(&self, feature: Feature) -> bool;
     /// This node's copy of the registry, which may be out of date. Cheap to call.
     fn registry(&self) -> Arc<Registry>;
     /// How long a change takes to reach [`Self::registry`] on a healthy node.

@@ -43,6 +43,18 @@ export async function withKey(ctx: Context, record: DeviceRecord): Promise<Devic
   return record.key ? record : { ...record, key: await ctx.generateKey() };
 }
 
+/** Runs a device's first call. If the cluster takes no P-256 keys, it runs again with a new Ed25519 key. */
+export async function withAcceptedKey<T>(ctx: Context, call: () => Promise<T>): Promise<T> {
+  try {
+    return await call();
+  } catch (error) {
+    if (ctx.key.algorithm !== 'P-256' || !ctx.fallsBack(error)) throw error;
+    const key = await ctx.generateKey();
+    await ctx.store.update((record) => (record.phase.kind === 'linked' ? record : { ...record, key }));
+    return call();
+  }
+}
+
 export function alreadyLinked(): KindredError {
   return new KindredError('ALREADY_LINKED', 'this device has another session; sign out, or use another storage');
 }

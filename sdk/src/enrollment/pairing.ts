@@ -17,7 +17,7 @@ import { needsDiagnosis } from '../status/diagnose.js';
 import type { PairingPhase } from '../storage/record.js';
 import type { Pairing } from '../types.js';
 import { attemptOf } from './attempt.js';
-import { fail, linked } from './common.js';
+import { fail, linked, withAcceptedKey } from './common.js';
 
 const TICKET_VERSION_HEADER = 'kindred-ticket-version';
 
@@ -46,7 +46,7 @@ export async function runPairing(
 ): Promise<void> {
   try {
     const isNew = !phase.ticket;
-    if (isNew) phase = await openTicket(ctx, phase, observer, signal);
+    if (isNew) phase = await withAcceptedKey(ctx, () => openTicket(ctx, phase, observer, signal));
     const { ticket = '' } = phase;
     const { account, session, envelope, receipt } = await watchTicket(
       ctx,

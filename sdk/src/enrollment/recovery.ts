@@ -15,7 +15,7 @@ import { fromDescription, toRecovery } from '../session/convert.js';
 import { type DeviceRecord, type LinkedPhase, phaseId, type RecoveringPhase } from '../storage/record.js';
 import type { RecoverOptions } from '../types.js';
 import { alreadyLinked, checkAccount, describeDevice, enroll, fail, linked } from './common.js';
-import { outcomeOf, ownerHeaders, withKey } from './common.js';
+import { outcomeOf, ownerHeaders, withAcceptedKey, withKey } from './common.js';
 import { cancelPairing } from './link.js';
 
 /** An objection is noticed by polling, twenty times over the rest of the waiting period, within these bounds. */
@@ -61,16 +61,19 @@ function start(ctx: Context, options: RecoverOptions, signal: AbortSignal): Prom
       if ((options.endCompanions ?? endCompanions) === endCompanions) return phase;
     }
     await ctx.store.update((record) => withKey(ctx, record));
-    const deviceKey = publicKeyOf(ctx.key);
     const endCompanions = options.endCompanions ?? false;
-    const call = recoveryCall(ctx, AccountRecovery.method.startRecovery, account, {
-      args: argumentsOf.startRecovery(account, deviceKey, device, endCompanions),
-      message: (proof) => ({ proof, deviceKey, device: fromDescription(device), endCompanions }),
-      headers,
-    });
+    const send = () => {
+      const deviceKey = publicKeyOf(ctx.key);
+      const call = recoveryCall(ctx, AccountRecovery.method.startRecovery, account, {
+        args: argumentsOf.startRecovery(account, deviceKey, device, endCompanions),
+        message: (proof) => ({ proof, deviceKey, device: fromDescription(device), endCompanions }),
+        headers,
+      });
+      return ctx.gateway.unary(call, signal);
+    };
     let next: LinkedPhase | RecoveringPhase;
     try {
-      const recovery = toRecovery(required((await ctx.gateway.unary(call, signal)).recovery, 'recovery'));
+      const recovery = toRecovery(required((await withAcceptedKey(ctx, send)).recovery, 'recovery'));
       next = { kind: 'recovering', id: hex(randomId()), account: options.account, recovery };
     } catch (error) {
       if (!hasReason(error, 'DEVICE_KEY_ALREADY_LINKED')) throw error;

@@ -6,7 +6,8 @@ import { Account } from '../gen/kindred/account/v1/account_pb.js';
 import { fromDescription } from '../session/convert.js';
 import type { LinkedPhase } from '../storage/record.js';
 import type { RegisterOptions } from '../types.js';
-import { alreadyLinked, checkAccount, describeDevice, enroll, linked, ownerHeaders, withKey } from './common.js';
+import { alreadyLinked, checkAccount, describeDevice, enroll, linked, ownerHeaders } from './common.js';
+import { withAcceptedKey, withKey } from './common.js';
 import { cancelPairing } from './link.js';
 
 export function register(ctx: Context, options: RegisterOptions, signal: AbortSignal): Promise<LinkedPhase> {
@@ -23,16 +24,18 @@ export function register(ctx: Context, options: RegisterOptions, signal: AbortSi
     // If an earlier call created the account, only its exact repeat gets the session.
     const registration = earlier?.account === options.account ? earlier : fresh;
     await ctx.store.update(async (record) => ({ ...(await withKey(ctx, record)), registration }));
-    const { key } = ctx;
-    const deviceKey = publicKeyOf(key);
-    const call = ctx.proofs.call(Account.method.register, {
-      topic: 'account',
-      signer: () => ({ key, account, requestId: fromHex(registration.requestId) }),
-      args: argumentsOf.register(account, deviceKey, registration.device),
-      message: (proof) => ({ proof, account, deviceKey, device: fromDescription(registration.device) }),
-      headers,
+    const { session, homeRegion, authEpoch } = await withAcceptedKey(ctx, () => {
+      const { key } = ctx;
+      const deviceKey = publicKeyOf(key);
+      const call = ctx.proofs.call(Account.method.register, {
+        topic: 'account',
+        signer: () => ({ key, account, requestId: fromHex(registration.requestId) }),
+        args: argumentsOf.register(account, deviceKey, registration.device),
+        message: (proof) => ({ proof, account, deviceKey, device: fromDescription(registration.device) }),
+        headers,
+      });
+      return ctx.gateway.unary(call, signal);
     });
-    const { session, homeRegion, authEpoch } = await ctx.gateway.unary(call, signal);
     const id = hex(session);
     const primary = linked({ id, account: hex(account), role: 'primary', homeRegion, authEpoch: String(authEpoch) });
     await ctx.store.update((record) => ({ ...record, registration: undefined, phase: primary }));

@@ -52,7 +52,7 @@ export class Handoffs {
       const me = new Identity(ctx);
       const companion = hex(parseId(companionId, 'companion'));
       if (typeof options.sendChunk !== 'function') throw invalid('sendChunk', 'a function');
-      return ctx.store.exclusive(`send/${companion}`, signal, async () => {
+      return ctx.store.exclusiveUnlessFrozen(`send/${companion}`, signal, async (signal) => {
         const transfer = new Transfer(me, companion, options);
         const status = await beginOrResume(me, companion, options, signal);
         transfer.update(status);
@@ -87,7 +87,7 @@ export class Handoffs {
       return firstOf(signal, [
         (signal) => transfer.status.until(hasEnded, signal),
         (signal) => transfer.follow(signal),
-        (signal) => ctx.store.exclusive('receive', signal, () => work(signal)),
+        (signal) => ctx.store.exclusiveUnlessFrozen('receive', signal, work),
       ]);
     });
   }

@@ -11,9 +11,11 @@ import type { Identity } from './identity.js';
 export function rotateKey(me: Identity, algorithm: Algorithm | undefined, signal: AbortSignal): Promise<void> {
   return me.ctx.store.exclusive('rotation', signal, async () => {
     await finish(me, signal);
-    const key = await me.ctx.generateKey(algorithm);
-    await me.update({ rotation: { key, requestId: hex(randomId()) } });
-    await finish(me, signal);
+    const rotate = async () => {
+      await me.update({ rotation: { key: await me.ctx.generateKey(algorithm), requestId: hex(randomId()) } });
+      await finish(me, signal);
+    };
+    await rotate().catch((error: unknown) => (!algorithm && me.ctx.fallsBack(error) ? rotate() : Promise.reject(error)));
   });
 }
 

@@ -73,7 +73,7 @@ export class Tokens {
 
   /** Returns a token other than `outdated`. Throws SIGNED_OUT if the session has ended. */
   renew(me: Identity, outdated: string | undefined, signal: AbortSignal): Promise<Token> {
-    return me.ctx.store.exclusive('token', signal, async () => {
+    return me.ctx.store.exclusiveUnlessFrozen('token', signal, async (signal) => {
       const stored = await this.#read(me);
       const newer = [this.#current(me), stored].find((token) => token && token.jwt !== outdated && !isDue(token));
       return (this.#cached = newer ?? (await this.#request(me, outdated ?? stored?.jwt, signal)));

@@ -1,5 +1,6 @@
 import { withLock } from '../concurrency/locks.js';
 import { Observable } from '../concurrency/observable.js';
+import { share } from '../concurrency/share.js';
 import { KindredError, messageOf } from '../errors.js';
 import { type DeviceRecord, NEW_RECORD, type Phase, phaseId } from './record.js';
 import type { KindredStorage } from './storage.js';
@@ -45,6 +46,14 @@ export class Store {
 
   exclusive<T>(topic: string, signal: AbortSignal, work: () => Promise<T>): Promise<T> {
     return withLock(this.sharedName(topic), signal, work);
+  }
+
+  /** Like `exclusive`, for long work that may be repeated. If this tab freezes, a waiting one takes over. */
+  async exclusiveUnlessFrozen<T>(topic: string, signal: AbortSignal, work: (signal: AbortSignal) => Promise<T>) {
+    let result!: T;
+    const run = async (_: unknown, signal: AbortSignal) => void (result = await work(signal));
+    await share(this.sharedName(topic), signal, run, () => {});
+    return result;
   }
 
   /** Reads the record, which another tab may have changed a moment ago. */

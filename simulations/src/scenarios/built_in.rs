@@ -37,6 +37,7 @@ built_in! {
     "hour-without-nodes",
     "idle-for-weeks",
     "ids-are-not-reused",
+    "keep-after-upgrade",
     "lagging-watch",
     "late-acknowledgements",
     "lost-directory",

@@ -62,6 +62,8 @@ struct RawWorld {
     replace_after: String,
     /// Size above which a shard is split, or `off`.
     split_above: String,
+    /// `upgrade.automatic_placement`.
+    automatic_placement: bool,
     /// How long after the start of the run the cluster may be bootstrapped.
     founds_for: String,
     regions: Choice,
@@ -82,6 +84,7 @@ impl Default for RawWorld {
             founders: Choice::One(0),
             replace_after: "10m".into(),
             split_above: "off".into(),
+            automatic_placement: true,
             founds_for: "1d".into(),
             regions: Choice::One(3),
             shards_per_region: 1,
@@ -242,6 +245,9 @@ impl Scenario {
         }
         setup.bootstrap_nodes = Some(founders).filter(|founders| *founders > 0);
         setup.replace_after = Duration::from_millis(parse_ms(&self.world.replace_after)?);
+        if !self.world.automatic_placement {
+            setup.features.remove(&kindred_core::cluster::features::Feature::AutomaticPlacement);
+        }
         setup.split_above = kindred_cli::size::parse_or_off(&self.world.split_above).map_err(anyhow::Error::msg)?;
         setup.bootstrap_window = Duration::from_millis(parse_ms(&self.world.founds_for)?);
         setup.admission = self.admission.config(seed);

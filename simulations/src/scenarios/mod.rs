@@ -14,6 +14,7 @@
 //! shards_per_region = 2
 //! replace_after = "15s"          # placement.replace_after
 //! split_above = "16KiB"          # cluster.split_above; off by default
+//! automatic_placement = false    # upgrade.automatic_placement; true by default
 //! founds_for = "10s"             # bootstrap window
 //! snapshot_every_entries = 120
 //! networks = ["messages"]
@@ -208,7 +209,7 @@
 //! | `cluster_version` | A member does not support a stored version, or the version fell (I25) |
 //! | `member_deleted` | A node deleted an undamaged replica that was in its shard's committed membership (I37) |
 //! | `node_not_serving` | After healing, a node gave no verdict on a validation for 10 s (I38) |
-//! | `assigned_too_early` | A shard has an assignment before the upgrade is finalized |
+//! | `assigned_too_early` | A shard has an assignment before the upgrade is finalized and placement is enabled |
 //! | `too_many_moves` | A shard began to copy while four others did, and no fault was active (I41) |
 //! | `misplaced` | 60 s after healing, replicas or leaders are not where the policies and an even spread put them |
 //! | `assignment_breaks_rule` | An assignment changed in a way that docs/design/sharding.md rules out |

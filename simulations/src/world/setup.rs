@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_node::RaftOptions;
 use kindred_node::vault::Keks;
@@ -123,6 +124,8 @@ pub struct Setup {
     pub replace_after: Duration,
     /// A shard with more bytes is split. `None` turns that off.
     pub split_above: Option<u64>,
+    /// What every node enables for a cluster that is upgraded from the first release.
+    pub features: Features,
     /// Bytes per second of all snapshots that a node sends.
     pub snapshot_rate: u64,
     /// Number of shards in each region, not counting the metadata shard.
@@ -150,6 +153,7 @@ impl Setup {
             bootstrap_window: Duration::from_secs(24 * 3_600),
             replace_after: Duration::from_secs(600),
             split_above: None,
+            features: Feature::ALL.into(),
             snapshot_rate: 32 << 20,
             shards_per_region: 1,
             time_limit: Duration::from_secs(120),

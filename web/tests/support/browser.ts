@@ -1,9 +1,9 @@
-// Chromium, with one isolated profile per device. A test fails if any of its pages throws, violates the
+// Chromium, or Firefox with KINDRED_BROWSER=firefox, with one isolated profile per device. A test fails if any of its pages throws, violates the
 // Content-Security-Policy or contacts another origin.
 
 import { existsSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
-import { chromium, type Browser, type BrowserContext, type Page } from 'playwright-core';
+import { chromium, firefox, type Browser, type BrowserContext, type Page } from 'playwright-core';
 import { test as base, expect } from 'vitest';
 import { cluster } from './cluster';
 import { WAIT_MS } from './eventually';
@@ -12,12 +12,24 @@ const OFFLINE_FLAGS = ['--disable-gpu', '--disable-quic', '--disable-background-
 export const DESKTOP = { width: 1100, height: 720 };
 export const MOBILE = { width: 390, height: 720 };
 
+export const IS_FIREFOX = process.env.KINDRED_BROWSER === 'firefox';
+
+function findProgram(variable: string, names: string[]): string {
+  const directories = (process.env.PATH ?? '').split(delimiter);
+  const candidates = names.flatMap((name) => directories.map((directory) => join(directory, name)));
+  const path = process.env[variable] ?? candidates.find((path) => existsSync(path));
+  if (!path) throw new Error(`${names[0]} is not on PATH: install it, or set ${variable} to its path`);
+  return path;
+}
+
+/** `flags` are Chromium's. */
 export function launch(flags: string[] = []): Promise<Browser> {
-  const candidates = ['chromium', 'chromium-browser', 'google-chrome'].flatMap((name) =>
-    (process.env.PATH ?? '').split(delimiter).map((directory) => join(directory, name)),
-  );
-  const executablePath = process.env.KINDRED_CHROMIUM ?? candidates.find((path) => existsSync(path));
-  if (!executablePath) throw new Error('Chromium is not on PATH: install it, or set KINDRED_CHROMIUM to its path');
+  if (IS_FIREFOX) {
+    // This channel drives an unpatched Firefox over WebDriver BiDi.
+    const executablePath = findProgram('KINDRED_FIREFOX', ['firefox', 'firefox-esr']);
+    return firefox.launch({ channel: 'moz-firefox', executablePath });
+  }
+  const executablePath = findProgram('KINDRED_CHROMIUM', ['chromium', 'chromium-browser', 'google-chrome']);
   return chromium.launch({ executablePath, args: [...OFFLINE_FLAGS, ...flags] });
 }
 

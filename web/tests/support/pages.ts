@@ -108,3 +108,11 @@ export async function watchSignedIn(page: Page): Promise<() => Promise<void>> {
   });
   return async () => expect(await interruptions.jsonValue()).toEqual([]);
 }
+
+/** Stops a Chromium tab's scripts, while it keeps its locks. Returns the function that lets it go on. */
+export async function freeze(page: Page): Promise<() => Promise<unknown>> {
+  const debugging = await page.context().newCDPSession(page);
+  await debugging.send('Debugger.enable');
+  await debugging.send('Debugger.pause');
+  return () => debugging.send('Debugger.resume');
+}

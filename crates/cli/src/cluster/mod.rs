@@ -233,6 +233,7 @@ impl Cluster {
                 admission: options.admission,
                 raft: raft_config(&options),
                 placement: config::Placement::default(),
+                upgrade: config::Upgrade::default(),
                 telemetry: config::Telemetry { log: options.log.clone(), ..config::Telemetry::default() },
                 testing: config::Testing { points: options.failpoints },
             };

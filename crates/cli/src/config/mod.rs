@@ -10,6 +10,7 @@ mod load;
 mod origin;
 mod preflight;
 mod tls;
+mod upgrade;
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -26,6 +27,7 @@ pub use self::limits::Limits;
 pub use self::load::Overrides;
 pub use self::origin::{Entry, Origin};
 pub use self::tls::{Mode, Tls};
+pub use self::upgrade::Upgrade;
 use crate::log_filter::{self, LogFilter};
 use crate::size;
 
@@ -58,6 +60,8 @@ pub struct Config {
     pub raft: Raft,
     #[serde(default)]
     pub placement: Placement,
+    #[serde(default)]
+    pub upgrade: Upgrade,
     #[serde(default)]
     pub telemetry: Telemetry,
     #[serde(default)]
@@ -316,7 +320,7 @@ impl Telemetry {
     }
 
     fn log_filter(&self) -> anyhow::Result<LogFilter> {
-        LogFilter::parse(&self.log).map_err(|cause| anyhow!("telemetry.log: {cause}"))
+        LogFilter::parse_or_default(&self.log).map_err(|cause| anyhow!("telemetry.log: {cause}"))
     }
 }
 

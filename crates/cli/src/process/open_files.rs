@@ -1,12 +1,11 @@
 //! Fits a server's connection limits into the limit on open files, so that clients cannot take the descriptors that
 //! the store and the health probes need.
 
-use anyhow::bail;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 /// Descriptors for standard streams, the runtime, listening sockets, outgoing connections and short-lived files.
 const PROCESS_FILES: usize = 96;
-/// A server does not start if a connection limit would have to be lowered below this.
+/// No connection limit is lowered below this. If that would be needed, the limits stay as they are.
 const CONNECTIONS_MIN: usize = 16;
 
 /// A listener's name, for messages, and its connection limit.
@@ -17,7 +16,7 @@ pub type ConnectionLimit<'a> = (&'a str, &'a mut usize);
 pub fn fit(reserved: usize, limits: &mut [ConnectionLimit<'_>]) -> anyhow::Result<Option<String>> {
     let reserved = reserved + PROCESS_FILES;
     let open_files_max = raise(reserved + total(limits, usize::MAX));
-    lower(limits, reserved, open_files_max)
+    Ok(lower(limits, reserved, open_files_max))
 }
 
 /// Raises the soft limit as far as possible and returns it.
@@ -39,16 +38,18 @@ fn total(limits: &[ConnectionLimit<'_>], cap: usize) -> usize {
     limits.iter().map(|(_, limit)| cap.min(**limit)).sum()
 }
 
-fn lower(limits: &mut [ConnectionLimit<'_>], reserved: usize, open_files_max: usize) -> anyhow::Result<Option<String>> {
+fn lower(limits: &mut [ConnectionLimit<'_>], reserved: usize, open_files_max: usize) -> Option<String> {
     let needed = reserved + total(limits, usize::MAX);
     if needed <= open_files_max {
-        return Ok(None);
+        return None;
     }
     let advice = format!("raise the hard limit to {needed} (`ulimit -Hn`, or LimitNOFILE in systemd)");
     let fits = |cap: &usize| reserved + total(limits, *cap) <= open_files_max;
     let Some(cap) = (CONNECTIONS_MIN..).take_while(fits).last() else {
         let least = reserved + total(limits, CONNECTIONS_MIN);
-        bail!("the limit on open files is {open_files_max}, but at least {least} are needed; {advice}");
+        return Some(format!(
+            "the limit on open files is {open_files_max}, and below {least} the store may run out of them; {advice}"
+        ));
     };
     let mut changes = Vec::new();
     for (name, limit) in limits.iter_mut().filter(|(_, limit)| **limit > cap) {
@@ -56,9 +57,7 @@ fn lower(limits: &mut [ConnectionLimit<'_>], reserved: usize, open_files_max: us
         **limit = cap;
     }
     let changes = changes.join(", ");
-    Ok(Some(format!(
-        "the limit on open files is {open_files_max}, which lowers connection limits: {changes}; {advice}"
-    )))
+    Some(format!("the limit on open files is {open_files_max}, which lowers connection limits: {changes}; {advice}"))
 }
 
 #[cfg(test)]
@@ -70,12 +69,12 @@ mod tests {
         let lowered = |open_files_max| {
             let (mut large, mut small) = (4_000, 200);
             let warning = lower(&mut [("large", &mut large), ("small", &mut small)], 600, open_files_max);
-            warning.ok().map(|warning| (large, small, warning.is_some()))
+            (large, small, warning.is_some())
         };
-        assert_eq!(lowered(4_800), Some((4_000, 200, false)));
-        assert_eq!(lowered(4_799), Some((3_999, 200, true)));
-        assert_eq!(lowered(801), Some((100, 100, true)));
-        assert_eq!(lowered(632), Some((16, 16, true)));
-        assert_eq!((lowered(631), lowered(0)), (None, None));
+        assert_eq!(lowered(4_800), (4_000, 200, false));
+        assert_eq!(lowered(4_799), (3_999, 200, true));
+        assert_eq!(lowered(801), (100, 100, true));
+        assert_eq!(lowered(632), (16, 16, true));
+        assert_eq!([lowered(631), lowered(0)], [(4_000, 200, true); 2]);
     }
 }

@@ -11,9 +11,9 @@ pub struct Tolerance {
     /// How many more nodes may fail.
     pub(super) nodes: usize,
     /// Whether any one zone may fail. The nodes of a region that name no zone count as one zone.
-    zone: bool,
+    pub(super) zone: bool,
     /// Whether any one region may fail.
-    region: bool,
+    pub(super) region: bool,
 }
 
 impl Tolerance {

@@ -155,6 +155,7 @@ fn node_row(node: &NodeStanding, status: &GetClusterStatusReply, largest_bytes: 
     let state = topology::node_state(node);
     let badge = match node.state() {
         _ if is_unreachable(node) => Cell::badge(Tone::Bad, "unreachable"),
+        _ if details.is_crash_looping => Cell::badge(Tone::Warning, "crash loop").note(state),
         _ if details.is_short_of_disk => Cell::badge(Tone::Warning, "short of disk").note(state),
         NodeState::Active => Cell::badge(Tone::Good, state),
         _ => Cell::badge(Tone::Neutral, state),

@@ -60,8 +60,16 @@ impl Registry {
     pub fn is_partial(&self) -> bool {
         let nodes = || self.nodes.values().filter(|record| record.state != NodeState::Gone).count();
         let is_confined = || self.replica_policies.values().any(|policy| policy.is_confined);
-        self.allows_assignments()
-            && (!self.assignments.is_empty() || nodes() > usize::from(VOTERS_DEFAULT) || is_confined())
+        let has_spare_nodes = || nodes() > usize::from(VOTERS_DEFAULT) && !self.settings.is_upgraded();
+        self.allows_assignments() && (!self.assignments.is_empty() || has_spare_nodes() || is_confined())
+    }
+
+    /// The registry as a balancer plans with it once its operator has enabled automatic placement. In an upgraded
+    /// cluster, only that balancer's first assignments make the placement partial.
+    #[must_use]
+    pub fn with_automatic_placement(mut self) -> Self {
+        self.settings.0.remove(crate::cluster::settings::UPGRADED_FROM);
+        self
     }
 
     /// Whether the shard's assignment lists the node, or the shard has none.

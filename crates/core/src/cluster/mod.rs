@@ -3,6 +3,7 @@
 
 pub mod assignment;
 pub mod balance;
+pub mod features;
 pub mod instance;
 pub mod membership;
 pub mod placement;

@@ -9,6 +9,10 @@ pub const REGIONS: &str = "cluster.regions";
 pub const SHARDS_PER_REGION: &str = "cluster.shards_per_region";
 pub const ISSUER: &str = "tokens.issuer";
 pub const STATUS_LISTS: &str = "tokens.status_lists";
+/// The [features](crate::cluster::features) that a node's configuration enables. The registry does not record it.
+pub const ENABLED_FEATURES: &str = "[upgrade]";
+/// Recorded when an upgrade from cluster version 1 is finalized. No node configures it.
+pub const UPGRADED_FROM: &str = "cluster.upgraded_from_version";
 
 /// Settings that determine where data is stored and what devices sign. They never change.
 pub const FIXED: [&str; 3] = [CLUSTER_ID, REGIONS, SHARDS_PER_REGION];
@@ -47,6 +51,16 @@ impl Settings {
     /// The settings that the node registry records.
     pub fn recorded(&self) -> Self {
         self.only(&[&FIXED[..], &CHANGEABLE[..]].concat())
+    }
+
+    /// The settings that a data directory records.
+    pub fn of_data_dir(&self) -> Self {
+        self.only(&[&FIXED[..], &[UPGRADED_FROM]].concat())
+    }
+
+    /// Whether these recorded settings are those of a cluster that began at cluster version 1.
+    pub fn is_upgraded(&self) -> bool {
+        self.0.contains_key(UPGRADED_FROM)
     }
 
     /// The settings on which the two disagree. A key that only one has belongs to another release and is ignored.

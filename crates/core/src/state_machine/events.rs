@@ -6,7 +6,7 @@
 use crate::handoff::{Handoff, State};
 use crate::id::{AccountId, PublicKey, RegionIndex, RequestId, SessionId, TicketId};
 use crate::linking::terms::TicketTerms;
-use crate::model::{Account, Actor, Device, EndReason, Method, Rejection, SetChange, Ticket, TicketState};
+use crate::model::{Account, Actor, Device, EndReason, Method, Rejection, Session, SetChange, Ticket, TicketState};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
@@ -145,7 +145,9 @@ pub(crate) fn of_change(before: &Account, change: &SetChange) -> impl Iterator<I
     let linked =
         linked.map(|session| Event::Linked(Box::new(Companion { account: before.id.clone(), session: session.id })));
     linked.chain(change.ended.iter().map(|tombstone| {
-        let actor = before.sessions.iter().find(|session| tombstone.actor == Actor::Session(session.id));
+        // An account recovery is the act of the session that it adds.
+        let mut sessions = before.sessions.iter().map(|session| -> &Session { session }).chain(&change.added);
+        let actor = sessions.find(|session| tombstone.actor == Actor::Session(session.id));
         Event::SignedOut(Box::new(SignOut {
             account: before.id.clone(),
             reason: tombstone.reason,

@@ -6,6 +6,7 @@ use std::time::Duration;
 use kindred_core::account::account_recovery::{
     AccountRecovery, AccountRecoveryStatus, AccountRecoveryStep, METHOD_COMPLETE, complete_hash,
 };
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{AccountId, AccountRecoveryId, PublicKey, SessionId};
 use kindred_core::model::{Account, Rejection};
@@ -83,6 +84,8 @@ impl AccountRecoveryService {
         let device = convert::decode_device(request.device)?;
         let (signed, account, device_key) = signed_by_new_key(request.proof, &request.device_key)?;
         self.check_version().await?;
+        self.versions.require_enabled(Feature::AccountRecovery, "account recovery").await?;
+        self.versions.check_new_key(&device_key).await?;
         let wait_ms = u64::try_from(self.enabled_wait()?.as_millis()).unwrap_or(u64::MAX);
         let step = AccountRecoveryStep::Start { device_key, device, end_companions: request.end_companions, wait_ms };
         let submission = signed.submission(Command::AccountRecovery { account: account.clone(), step });

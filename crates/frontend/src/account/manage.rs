@@ -19,17 +19,24 @@ use crate::request::reply::{NonceResult, feed_position, invalid, unexpected};
 use crate::request::submission::SignedRequest;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
+use crate::routing::version_checks::VersionChecks;
 use crate::subsystems::Subsystems;
 
 pub(crate) struct AccountManager {
     router: Arc<ShardRouter>,
     accounts: Arc<AccountRouter>,
+    versions: Arc<VersionChecks>,
     incidents: Incidents,
 }
 
 impl AccountManager {
     pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self { router: shared.router.clone(), accounts: shared.accounts.clone(), incidents: Incidents::new(shared) }
+        Self {
+            router: shared.router.clone(),
+            accounts: shared.accounts.clone(),
+            versions: shared.versions.clone(),
+            incidents: Incidents::new(shared),
+        }
     }
 
     pub(crate) async fn change_limit(
@@ -78,6 +85,7 @@ impl AccountManager {
         let principal =
             RequestPrincipal::from_request(extensions, request.proof, &request.account, &request.request_id)?;
         let device_key = convert::device_key(&request.device_key, "device_key")?;
+        self.versions.check_new_key(&device_key).await?;
         let device = convert::decode_device(request.device)?;
         let keep_companions = request.keep_companions.ok_or_else(|| invalid("keep_companions"))?;
         let possession = possession_proof(request.possession, &device_key)?;
@@ -161,6 +169,7 @@ impl AccountManager {
         let (account, session) = (signed.account()?, signed.session()?);
         let device_key = convert::device_key(&request.device_key, "device_key")?;
         let possession = possession_proof(request.possession, &device_key)?;
+        self.versions.check_new_key(&device_key).await?;
         let command = Command::RotateDeviceKey { account: account.clone(), session, device_key };
         let mut submission = signed.submission(command);
         submission.possession = Some(possession);

@@ -59,7 +59,7 @@ impl Registrar {
             name => self.router.known_region(name, "home_region")?,
         };
         // Before the claim, which would reserve the id.
-        self.versions.check_key_type(&device_key).await?;
+        self.versions.check_new_key(&device_key).await?;
         let claim = derive_claim_id(&proof.request, &device_key);
         let (claim, home) = match self.claim_if_fresh(&account, claim, home, &proof).await {
             Err(exists) if exists.reason == Reason::AccountExists => self.reusable_claim(&account, &device_key).await?,

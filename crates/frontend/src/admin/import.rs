@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use kindred_core::cluster::features::Feature;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId};
 use kindred_core::limits::{BUNDLE_BYTES_MAX, BUNDLE_RECORDS_MAX, COMPANION_LIMIT_MAX, INCARNATION_NUMBERS};
 use kindred_core::model::DirectoryState;
@@ -48,7 +49,10 @@ impl Importer {
         let bundle = decode_bundle(encoded, home)?;
         // Validate first: an unused claim would reserve the id permanently.
         bundle.check().map_err(invalid_bundle)?;
-        self.versions.require_p256_if(has_p256_session(&bundle.account.sessions, &bundle.tombstones)).await?;
+        if has_p256_session(&bundle.account.sessions, &bundle.tombstones) {
+            self.versions.require_p256_if(true).await?;
+            self.versions.require_enabled(Feature::P256Keys, "an account with a P-256 key").await?;
+        }
         let (account, claim) = (bundle.account.id.clone(), bundle.claim(&request, home));
         let (claim, home) = self.claim_for_import(&account, claim, home, request).await?;
         let command = Command::Install { bundle: Box::new(bundle), claim, home };

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kindred_core::cluster::assignment::{Assignment, ReplicaPolicy};
 use kindred_core::cluster::balance::{Cluster, NodeHealth, is_needed};
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::{NodeState, Registry, RegistryStep};
 use kindred_core::cluster::shard_map::ShardMap;
@@ -57,6 +58,7 @@ impl placement_server::Placement for PlacementService {
         });
         let policy = ReplicaPolicy { learners: learners.transpose()?, is_confined: *is_confined };
         self.versions.require(ClusterVersion::PARTIAL_PLACEMENT, "a replica policy").await?;
+        self.versions.require_enabled(Feature::AutomaticPlacement, "a replica policy").await?;
         self.metadata.submit(&operator, Command::Registry(RegistryStep::ReplicaPolicy { region, policy })).await?;
         Ok(Response::new(pb::SetReplicaPolicyReply {}))
     }

@@ -54,8 +54,13 @@ impl Upgrades {
         if registry.cluster_version >= version {
             return Ok(registry.cluster_version);
         }
-        let checked = check_members(&registry, &self.router.shards().local_view());
-        let settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
+        let view = self.router.shards().local_view();
+        let checked = check_members(&registry, &view);
+        let mut settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
+        // The registry of a new cluster is at the first version too, until a node has copied its own there.
+        if view.nodes.values().all(|node| node.cluster_version == ClusterVersion::INITIAL) {
+            settings = settings.with(settings::UPGRADED_FROM, ClusterVersion::INITIAL);
+        }
         let command = Command::Registry(RegistryStep::Finalize { version, settings });
         let submission = cluster_submission(command);
         let committed = self.router.submit(self.metadata.shard()?, submission).await?;
@@ -128,6 +133,7 @@ fn node_to_proto((name, node): (&String, &NodeInfo)) -> pb::NodeDetails {
         supported_version: node.build.supports.0,
         cluster_version: node.cluster_version.0,
         is_short_of_disk: node.is_short_of_disk,
+        is_crash_looping: node.is_crash_looping,
         settings: node.settings.0.clone(),
     }
 }
@@ -155,6 +161,7 @@ mod tests {
                     cluster_version: ClusterVersion::INITIAL,
                     settings,
                     is_short_of_disk: false,
+                    is_crash_looping: false,
                     has_wrong_keys: issuer == "wrong keys",
                 },
             )

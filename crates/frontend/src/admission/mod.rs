@@ -14,6 +14,7 @@ use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
 use kindred_admission::{
     Budgets, Call, Clock, Config, Flow, Gate, Permit, Priority, RateLimit, Refusal, RefusalDelays, Scope,
 };
+use kindred_core::cluster::features::Feature;
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
 use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::env::Env;
@@ -125,6 +126,12 @@ pub(crate) struct Admission {
 impl Admission {
     pub(crate) fn new(shards: &Arc<dyn Shards>, config: &Config, env: &Env) -> Self {
         Self { shards: shards.clone(), controls: config.enabled.then(|| Controls::new(config, env)) }
+    }
+
+    /// `None` if no rate limit applies.
+    fn budgets(&self) -> Option<&Budgets> {
+        let controls = self.controls.as_ref().filter(|_| self.shards.has_feature(Feature::RateLimits));
+        controls.map(|controls| &controls.budgets)
     }
 
     /// Submits a command to a shard and measures its latency. No leader proposes it once the caller has given up.

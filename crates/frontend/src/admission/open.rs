@@ -104,7 +104,7 @@ impl<'a> Place<'a> {
         let is_returning =
             controls.gate.take_pass(applicant.device_key.as_bytes()) || controls.budgets.is_issued(&applicant.ticket.0);
         let priority = if is_returning { Priority::InProgress } else { Priority::NewPairing };
-        let entered = match controls.budgets.check_open(&applicant.keys(0)) {
+        let entered = match admission.budgets().map_or(Ok(()), |budgets| budgets.check_open(&applicant.keys(0))) {
             Ok(()) => {
                 let _queued = applicant.origin.connection.as_ref().map(ConnectionLoad::enter);
                 controls.enter(shard, priority, applicant.flow(app_version)).await
@@ -130,7 +130,8 @@ impl<'a> Place<'a> {
         let applicant = self.applicant;
         let Some(controls) = &self.admission.controls else { return submit(submission).await };
         mutant!(crate::mutants::charge_named_account(&controls.budgets, &submission));
-        let is_chargeable = controls.budgets.limits_tickets() && self.could_open(&submission).await;
+        let is_limited = self.admission.budgets().is_some_and(kindred_admission::Budgets::limits_tickets);
+        let is_chargeable = is_limited && self.could_open(&submission).await;
         let charge = match is_chargeable.then(|| controls.budgets.charge_open(applicant.keys(ttl_ms(&submission)))) {
             Some(Ok(charge)) => charge,
             None => None,

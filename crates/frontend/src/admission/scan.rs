@@ -32,9 +32,9 @@ impl<'a> ScanAttempt<'a> {
     ) -> Result<Self, Failure> {
         let may_count = is_typed || !signed.proof.nonce.is_empty();
         let attempt = Self { admission, signed, account: signed.account()?, arguments, may_count };
-        if let Some(controls) = &admission.controls {
-            controls.budgets.check_scan(&attempt.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?;
-            mutant!(crate::mutants::charge_unverified_scan(&controls.budgets, attempt.keys()));
+        if let Some(budgets) = admission.budgets() {
+            budgets.check_scan(&attempt.keys()).map_err(|refusal| refuse(refusal, Priority::InProgress))?;
+            mutant!(crate::mutants::charge_unverified_scan(budgets, attempt.keys()));
         }
         Ok(attempt)
     }
@@ -50,8 +50,7 @@ impl<'a> ScanAttempt<'a> {
         session_key: &PublicKey,
         scan: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        let budgets = self.admission.controls.as_ref().map(|controls| &controls.budgets);
-        let charge = match budgets.filter(|budgets| budgets.limits_scans() && self.may_count) {
+        let charge = match self.admission.budgets().filter(|budgets| budgets.limits_scans() && self.may_count) {
             Some(budgets)
                 if self
                     .admission

@@ -11,6 +11,7 @@ mod progress;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::registry::RegistryStep;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
@@ -148,6 +149,7 @@ impl LinkingService {
         let request =
             if is_anonymous_dry_run { self.router.random_request_id() } else { decode_request_id(&request_id)? };
         let plan = decode_plan(plan, &self.router.shards().map()).map_err(refusal)?;
+        self.versions.require_enabled(Feature::LinkingPolicies, "a rollout").await?;
         let step = LinkingStep::Start { request, plan: Box::new(plan) };
         let linking = if dry_run {
             self.preview_step(operator, &step).await?.1

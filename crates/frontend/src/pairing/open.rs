@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{PublicKey, Slot, TicketId};
 use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
@@ -73,6 +74,7 @@ impl Opener {
         if proof.account.is_some() || proof.session.is_some() || key != device_key {
             return Err(Failure::new(Reason::ProofInvalid));
         }
+        self.versions.check_new_key(&device_key).await?;
         // The slot is derived from the device key, so a retry through any frontend in the region finds the same ticket.
         let slot = Slot::of(device_key.as_bytes());
         let id = TicketId::compose(self.router.shards().region(), slot, &device_key, &proof.request);
@@ -122,12 +124,13 @@ impl Opener {
         Ok((reply, committed.nonce))
     }
 
-    /// The terms of a new ticket; `None` at cluster version 1.
+    /// The terms of a new ticket; `None` at cluster version 1, and until linking policies are enabled.
     async fn ticket_terms(&self, new: NewTicket<'_>) -> Result<Option<TicketTerms>, Failure> {
-        if self.router.shards().cluster_version() < ClusterVersion::LINKING_POLICY {
+        let shards = self.router.shards();
+        if shards.cluster_version() < ClusterVersion::LINKING_POLICY || !shards.has_feature(Feature::LinkingPolicies) {
             return Ok(None);
         }
-        let registry = self.router.shards().registry();
+        let registry = shards.registry();
         let (policy, trial) = registry.linking.assign(new.id.region(), new.device, new.device_key);
         match policy.terms(new.method, new.device, trial) {
             Ok(terms) if terms.step_up == StepUp::DifferentContext && !new.is_located => {

@@ -1,7 +1,8 @@
-//! Refuses new features until every node supports them (I25).
+//! Refuses new features until every node supports them and, in an upgraded cluster, an operator has enabled them (I25).
 
 use std::sync::Arc;
 
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::id::{KeyType, PublicKey};
 use kindred_core::state_machine::command::Submission;
@@ -11,6 +12,9 @@ use kindred_wire::status::{Failure, WHY};
 
 use super::metadata::Metadata;
 use crate::request::reply::invalid;
+
+/// The SDK recognizes this text, and changes its key type.
+const ED25519_KEY: &str = "an Ed25519 key of 32 bytes";
 
 pub(crate) struct VersionChecks {
     cluster: Arc<dyn ClusterView>,
@@ -39,6 +43,31 @@ impl VersionChecks {
             || Box::pin(self.metadata.registry()).await?.cluster_version >= version)
     }
 
+    /// Fails unless this node has the feature. The error names it as `what`.
+    pub(crate) async fn require_enabled(&self, feature: Feature, what: &str) -> Result<(), Failure> {
+        match self.is_enabled(feature).await? {
+            true => Ok(()),
+            false => Err(Failure::new(Reason::CallerNotAllowed).with(WHY, how_to_enable(feature, what))),
+        }
+    }
+
+    /// A node that has just joined does not know yet how its cluster began.
+    async fn is_enabled(&self, feature: Feature) -> Result<bool, Failure> {
+        let has_version = self.cluster.cluster_version() > ClusterVersion::INITIAL;
+        Ok(self.cluster.has_feature(feature)
+            || (!has_version && !Box::pin(self.metadata.registry()).await?.settings.is_upgraded()))
+    }
+
+    /// Checks a key that is to become a session's. Sessions that have a P-256 key work whatever is enabled.
+    pub(crate) async fn check_new_key(&self, key: &PublicKey) -> Result<(), Failure> {
+        self.check_key_type(key).await?;
+        if key.key_type() != KeyType::P256 || self.is_enabled(Feature::P256Keys).await? {
+            return Ok(());
+        }
+        let why = format!("{}; until then, use an Ed25519 key", how_to_enable(Feature::P256Keys, "a P-256 key"));
+        Err(invalid("device_key").expecting(ED25519_KEY).with(WHY, why))
+    }
+
     pub(crate) async fn check_key_type(&self, key: &PublicKey) -> Result<(), Failure> {
         self.require_p256_if(key.key_type() == KeyType::P256).await
     }
@@ -54,6 +83,10 @@ impl VersionChecks {
         }
         let why = "P-256 device keys are available only after an operator runs `kindred ctl upgrade finalize`; until \
                    then, use an Ed25519 key";
-        Err(invalid("device_key").expecting("an Ed25519 key of 32 bytes").with(WHY, why))
+        Err(invalid("device_key").expecting(ED25519_KEY).with(WHY, why))
     }
+}
+
+fn how_to_enable(feature: Feature, what: &str) -> String {
+    format!("this cluster was upgraded from 0.1.0, so {what} needs {} = true on its nodes", feature.key())
 }

@@ -72,6 +72,17 @@ async fn next_notice(watch: &mut AccountWatch) -> Option<PendingRecovery> {
     }
 }
 
+#[tokio::test(start_paused = true)]
+async fn pairing_health_counts_the_ended_primary_under_the_new_phones_app() {
+    let fixture = Fixture::new().await;
+    fixture.start(false).await;
+    (0..=RECOVERY_WAIT_MS / 1_000).for_each(|_| fixture.cluster.advance(1_000));
+    fixture.complete().await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    let sessions = fixture.cluster.client(&[OPS]).health(3_600).await.unwrap().sessions;
+    assert_eq!(Vec::from_iter(sessions.iter().map(|count| count.platform.as_str())), ["ios"]);
+}
+
 #[tokio::test]
 async fn devices_are_notified_and_polling_writes_nothing() {
     let f = Fixture::new().await;

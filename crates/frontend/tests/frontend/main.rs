@@ -5,6 +5,7 @@
 mod account_recovery;
 mod admin;
 mod bad_input;
+mod features;
 mod handoff;
 mod key_types;
 mod manage;

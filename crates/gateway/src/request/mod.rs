@@ -88,7 +88,8 @@ pub(crate) async fn respond(
     let (parts, body) = request.into_parts();
     let (protocol, version) = (Protocol::of(&parts), parts.version);
     let is_https = state.tls.is_some() || peer.forwards_https(&parts.headers);
-    let url = state.config.public_url.clone().or_else(|| PublicUrl::of_request(&parts, is_https));
+    let url = state.config.public_url.as_ref().map(|urls| urls.for_request(&parts));
+    let url = url.or_else(|| PublicUrl::of_request(&parts, is_https));
     if !origin::is_allowed(&parts, url.as_ref(), &state.config.origins) {
         return Rejection::Origin.into_response(protocol, version);
     }

@@ -22,7 +22,7 @@ impl Origin {
         let (scheme, host, port) = (uri.scheme_str()?.to_ascii_lowercase(), uri.host()?, uri.port_u16());
         // `Uri` ignores a port that it cannot parse, and any text between the host and the port.
         let authority = port.map_or_else(|| host.to_owned(), |port| format!("{host}:{port}"));
-        if host.is_empty() || uri.authority()?.as_str() != authority {
+        if host.is_empty() || host.contains(',') || uri.authority()?.as_str() != authority {
             return None;
         }
         let port = port.filter(|port| !matches!((&*scheme, port), ("http", 80) | ("https", 443)));
@@ -64,31 +64,54 @@ impl AllowedOrigin {
     }
 }
 
-/// The URL under which devices reach the gateway. It may have a path prefix, which a proxy removes.
+/// The URL under which devices reach the gateway. It may have a path prefix, which a proxy removes. Commas separate
+/// the URLs of a gateway with several host names.
 #[derive(Clone, Debug)]
 pub struct PublicUrl {
     origin: Origin,
     prefix: String,
+    others: Vec<PublicUrl>,
 }
 
 impl FromStr for PublicUrl {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let parts = Origin::split(text.trim()).filter(|(origin, _)| matches!(&*origin.scheme, "http" | "https"));
-        let (origin, prefix) =
-            parts.ok_or_else(|| format!("`{text}` is not an http or https URL; example: https://link.example.com"))?;
-        Ok(Self { origin, prefix })
+        // A path may contain a comma too.
+        let items: Vec<_> = text.split(',').filter(|item| !item.trim().is_empty()).collect();
+        let is_list = items.iter().all(|item| item.contains("://"));
+        let (Some((first, others)), true) = (items.split_first(), is_list) else { return Self::parse_one(text) };
+        let others = others.iter().map(|item| Self::parse_one(item)).collect::<Result<_, _>>()?;
+        Ok(Self { others, ..Self::parse_one(first)? })
     }
 }
 
 impl PublicUrl {
+    fn parse_one(text: &str) -> Result<Self, String> {
+        let parts = Origin::split(text.trim()).filter(|(origin, _)| matches!(&*origin.scheme, "http" | "https"));
+        let (origin, prefix) =
+            parts.ok_or_else(|| format!("`{text}` is not an http or https URL; example: https://link.example.com"))?;
+        Ok(Self { origin, prefix, others: Vec::new() })
+    }
+
+    /// The URL whose host the request names, or else the first. Any caller may choose, because all are the operator's.
+    pub(crate) fn for_request(&self, request: &Parts) -> Self {
+        let forwarded = request.headers.get("x-forwarded-host").and_then(|value| value.to_str().ok());
+        let named = [forwarded, authority(request)].into_iter().flatten().find_map(|authority| {
+            let is_named = |url: &&Self| {
+                Origin::parse(&format!("{}://{authority}", url.origin.scheme)).is_some_and(|it| it == url.origin)
+            };
+            std::iter::once(self).chain(&self.others).find(is_named)
+        });
+        let Self { origin, prefix, .. } = named.unwrap_or(self);
+        Self { origin: origin.clone(), prefix: prefix.clone(), others: Vec::new() }
+    }
+
     /// The URL that the request was sent to, according to its `Host` or `:authority`.
     pub(crate) fn of_request(request: &Parts, is_https: bool) -> Option<Self> {
-        let authority = request.uri.authority().map(|authority| authority.as_str());
-        let authority = authority.or_else(|| request.headers.get(HOST)?.to_str().ok())?;
+        let authority = authority(request)?;
         let origin = Origin::parse(&format!("{}://{authority}", if is_https { "https" } else { "http" }))?;
-        Some(Self { origin, prefix: String::new() })
+        Some(Self { origin, prefix: String::new(), others: Vec::new() })
     }
 
     pub(crate) fn join(&self, path: &str) -> String {
@@ -96,6 +119,11 @@ impl PublicUrl {
         let port = port.map(|port| format!(":{port}")).unwrap_or_default();
         format!("{scheme}://{host}{port}{}{path}", self.prefix)
     }
+}
+
+fn authority(request: &Parts) -> Option<&str> {
+    let authority = request.uri.authority().map(http::uri::Authority::as_str);
+    authority.or_else(|| request.headers.get(HOST)?.to_str().ok())
 }
 
 /// Whether the request comes from the gateway's own pages, from a listed origin, or not from a web page at all.
@@ -140,6 +168,22 @@ mod tests {
         for text in ["*", "https://*.example.com", "app.example.com", "https://example.com/app", "https://", "null"] {
             assert!(text.parse::<AllowedOrigin>().unwrap_err().contains("such as https://"), "{text}");
         }
+    }
+
+    #[test]
+    fn a_request_gets_the_public_url_whose_host_it_names() {
+        let urls: PublicUrl = "https://a.example, https://B.example:8443/link,".parse().unwrap();
+        for (header, host, expected) in [
+            ("host", "b.example:8443", "https://b.example:8443/link"),
+            ("x-forwarded-host", "b.example:8443", "https://b.example:8443/link"),
+            ("host", "a.example:443", "https://a.example"),
+            ("host", "10.0.0.7:7480", "https://a.example"),
+        ] {
+            let (request, ()) = http::Request::builder().header(header, host).body(()).unwrap().into_parts();
+            assert_eq!(urls.for_request(&request).join(""), expected, "{header}: {host}");
+        }
+        assert_eq!("https://a.example/b,c".parse::<PublicUrl>().unwrap().join(""), "https://a.example/b,c");
+        assert!("https://a.example,b.example".parse::<PublicUrl>().is_err());
     }
 
     #[test]

@@ -25,7 +25,7 @@ pub struct Args {
     /// Continue an interrupted export to the same file.
     #[arg(long)]
     resume: bool,
-    /// Succeed even if nodes that run release 0.1.0 left the deleted accounts out.
+    /// Do not warn if nodes that run release 0.1.0 left the deleted accounts out.
     #[arg(long)]
     allow_missing_deleted: bool,
 }
@@ -151,23 +151,21 @@ fn print_summary(
     Ok(())
 }
 
-/// Fails if the file lacks anything that the cluster has.
+/// Fails if the file lacks an account that exists.
 fn check_omissions(args: &Args, extent: &Extent) -> anyhow::Result<()> {
-    let mut problems = Vec::new();
-    if extent.too_large > 0 {
-        problems.push(format!("{} accounts were too large and were skipped", extent.too_large));
-    }
     if extent.omits_deleted && !args.allow_missing_deleted {
-        problems.push(
-            "deleted accounts are missing, because a node runs release 0.1.0 (upgrade every node and export again, or \
-             accept this with --allow-missing-deleted)"
-                .into(),
+        eprintln!(
+            "kindred: warning: deleted accounts are missing, because a node runs release 0.1.0; upgrade every node \
+             and export again"
         );
     }
-    if problems.is_empty() {
+    if extent.too_large == 0 {
         return Ok(());
     }
-    Err(Exit::failed(format!("{}; {} is valid and contains all others", problems.join("; "), args.out.display())))
+    let (count, file) = (extent.too_large, args.out.display());
+    Err(Exit::failed(format!(
+        "{count} accounts were too large and were skipped; {file} is valid and contains all others"
+    )))
 }
 
 pub(super) fn format_account(account: &[u8]) -> String {

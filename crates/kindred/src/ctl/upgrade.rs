@@ -7,8 +7,9 @@ use kindred_cli::output::{self, Exit, Output, table};
 use kindred_cli::records::json_list;
 use kindred_cli::topology::balance::Balance;
 use kindred_client::Client;
+use kindred_core::cluster::features::Feature;
+use kindred_core::cluster::settings::{Settings, UPGRADED_FROM};
 use kindred_core::cluster::version::ClusterVersion;
-use kindred_core::limits::VOTERS_DEFAULT;
 use kindred_wire::pb::admin::v1::{GetClusterStatusReply, NodeDetails, NodeStanding, NodeState};
 use serde_json::json;
 
@@ -44,6 +45,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
     }
     let members: Vec<_> = status.topology.nodes.iter().filter(|node| node.state() != NodeState::Gone).collect();
     let GetClusterStatusReply { cluster_version, target_version, blockers, .. } = &status.details;
+    let disabled = disabled_features(&status.details);
     if output == Output::Json {
         let node = |node: &&NodeStanding| {
             let details = status.node(&node.name);
@@ -58,6 +60,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         return output::json(&json!({
             "cluster_version": cluster_version, "target_version": target_version,
             "finalized": cluster_version >= target_version, "blockers": blockers, "nodes": json_list(&members, node),
+            "disabled_features": disabled,
         }));
     }
     let mut rows = table(&["node", "version", "commit", "supports", "data directory"]);
@@ -72,12 +75,22 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
         ]);
     }
     println!("{rows}\n{}", summary(&status.details));
-    if *cluster_version < ClusterVersion::PARTIAL_PLACEMENT.0 && members.len() > usize::from(VOTERS_DEFAULT) {
-        println!("Every node has every shard until then. Finalizing starts to remove the surplus replicas.");
-    } else if !Balance::of(&status.topology).balanced {
+    if !disabled.is_empty() {
+        println!("These stay off until every node enables them (docs/how-to/upgrade.md): {}.", disabled.join(", "));
+    }
+    if !Balance::of(&status.topology).balanced {
         println!("Replicas are moving; `kindred ctl status` shows the progress.");
     }
     Ok(())
+}
+
+/// The keys of the features that some node lacks.
+fn disabled_features(status: &GetClusterStatusReply) -> Vec<&'static str> {
+    let is_upgraded =
+        status.cluster_version == ClusterVersion::INITIAL.0 || status.settings.contains_key(UPGRADED_FROM);
+    let nodes: Vec<_> = status.nodes.iter().map(|node| Settings(node.settings.clone())).collect();
+    let is_disabled = |feature: &Feature| is_upgraded && !nodes.iter().all(|node| feature.is_enabled_in(node));
+    Feature::ALL.into_iter().filter(is_disabled).map(Feature::key).collect()
 }
 
 fn summary(GetClusterStatusReply { cluster_version, target_version, blockers, .. }: &GetClusterStatusReply) -> String {

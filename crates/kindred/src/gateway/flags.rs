@@ -82,7 +82,7 @@ struct NetworkFlags {
     /// The PEM private key of --public-certificate.
     #[arg(long, value_name = "FILE", env = "KINDRED_GATEWAY_PUBLIC_KEY", requires = "public_certificate")]
     public_key: Option<PathBuf>,
-    /// The URL that devices call, which DPoP proofs must name [default: taken from each request's Host].
+    /// The URLs that devices call and DPoP proofs name, comma-separated [default: taken from each request's Host].
     #[arg(long, value_name = "URL", env = "KINDRED_GATEWAY_PUBLIC_URL")]
     public_url: Option<PublicUrl>,
     /// Addresses or networks of proxies whose X-Forwarded-For and X-Forwarded-Proto are believed, comma-separated.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use futures::StreamExt as _;
 use kindred_core::cluster::balance::{Cluster, NodeHealth, is_needed};
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::{Registry, RegistryStep};
 use kindred_core::mutant;
@@ -16,6 +17,7 @@ use tokio::time::{Instant, sleep};
 use crate::cluster::shard_leaders::ShardLeaders;
 use crate::host::registry::RegistryCache;
 use crate::host::running::RunningReplicas;
+use crate::identity::Identity;
 use crate::replica::Replica;
 use crate::replica::internal::propose;
 use crate::state::shard_map::SharedShardMap;
@@ -32,6 +34,7 @@ const DISK_PAUSE_MAX: Duration = Duration::from_secs(6 * 60 * 60);
 
 /// The task that assigns shards to nodes.
 pub(crate) struct Balancer {
+    pub(crate) identity: Arc<Identity>,
     pub(crate) shard_map: SharedShardMap,
     pub(crate) peers: Arc<PeerPool>,
     pub(crate) running: Arc<RunningReplicas>,
@@ -53,8 +56,14 @@ impl Balancer {
         }
     }
 
+    fn latest_registry(&self) -> Arc<Registry> {
+        let registry = self.registry.latest();
+        let is_enabled = registry.settings.is_upgraded() && self.identity.has_feature(Feature::AutomaticPlacement);
+        if is_enabled { Arc::new(Registry::clone(&registry).with_automatic_placement()) } else { registry }
+    }
+
     async fn step(&self, metadata: &Replica, history: &mut NodeHistory) {
-        if !is_needed(&self.registry.latest(), &self.shard_map.latest()) {
+        if !is_needed(&self.latest_registry(), &self.shard_map.latest()) {
             return;
         }
         let shards = futures::stream::iter(self.shard_map.latest().hosted());
@@ -64,7 +73,7 @@ impl Balancer {
         // Every node is a member of the metadata shard, so its status shows which ones respond.
         let Some(nodes) = statuses.get(&metadata.shard()) else { return };
         self.registry.load_local();
-        let (registry, map) = (self.registry.latest(), self.shard_map.latest());
+        let (registry, map) = (self.latest_registry(), self.shard_map.latest());
         let health = history.observe(&self.peers, self.replace_after, &registry, nodes);
         let changes = Cluster { registry: &registry, map: &map, statuses: &statuses, health: &health }.plan();
         mutant!(let changes = crate::mutants::replan_when_idle(changes, &registry, &mut history.idle_rounds));

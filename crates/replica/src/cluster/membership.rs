@@ -118,7 +118,13 @@ impl MembershipDriver {
         if replica.is_short_of_disk() && replica.transfer_leadership_to(&self.peers, &successors(&status)).await {
             return false;
         }
+        let is_stable = |node: &str| !self.peers.info_of(node).is_some_and(|info| info.is_crash_looping);
         match view.plan() {
+            // This leader may stay, so a node that will probably crash again is no improvement.
+            Plan::Do(Step::TransferLeadership(mut to)) if status.blocked_reason.is_empty() => {
+                to.retain(|id| status.members.iter().any(|member| member.replica == *id && is_stable(&member.node)));
+                self.execute_step(replica, Step::TransferLeadership(to), observed.log_id).await
+            }
             Plan::Do(step) => self.execute_step(replica, step, observed.log_id).await,
             Plan::Settled | Plan::Blocked(_) => {
                 if is_metadata {
@@ -126,7 +132,7 @@ impl MembershipDriver {
                 }
                 if monitor.tenure >= BALANCE_LEADER_AFTER {
                     let assigned = registry.assignments.get(&replica.shard()).and_then(|it| it.leader.as_ref());
-                    let others = assigned.filter(|node| **node != status.leader);
+                    let others = assigned.filter(|node| **node != status.leader && is_stable(node));
                     let to = others.map(|node| eligible_replicas(&status, node)).unwrap_or_default();
                     replica.transfer_leadership_to(&self.peers, &to).await;
                 }

@@ -7,8 +7,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use kindred_core::cluster::registry::{Registry, RegistryStep};
-use kindred_core::cluster::settings::{CHANGEABLE, FIXED, Settings};
+use kindred_core::cluster::registry::RegistryStep;
+use kindred_core::cluster::settings::{CHANGEABLE, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::mutant;
@@ -177,8 +177,9 @@ impl SettingsSync {
         loop {
             let is_current = self.registry.load_local();
             let (registry, own) = (self.registry.latest(), self.identity.cluster_version());
-            if registry.cluster_version > own {
-                self.record_version(&registry).await;
+            let format = DataFormat { version: registry.cluster_version, settings: registry.settings.of_data_dir() };
+            if self.identity.is_behind(&format) {
+                self.record_version(format).await;
             } else if registry.cluster_version < own && is_current {
                 self.publish_version(own).await;
             }
@@ -192,8 +193,7 @@ impl SettingsSync {
         }
     }
 
-    async fn record_version(&self, registry: &Registry) {
-        let format = DataFormat { version: registry.cluster_version, settings: registry.settings.only(&FIXED) };
+    async fn record_version(&self, format: DataFormat) {
         if let Err(error) = self.identity.raise_format(&self.log_writer, format).await {
             tracing::error!(%error, "cannot record the cluster version");
         }
@@ -203,7 +203,9 @@ impl SettingsSync {
     /// recovery has set back. A failed attempt is repeated at the next poll.
     async fn publish_version(&self, version: ClusterVersion) {
         let Some(metadata) = self.shard_map.latest().metadata_shard() else { return };
-        let step = RegistryStep::Finalize { version, settings: self.settings.recorded() };
+        let mut settings = self.identity.recorded_settings();
+        settings.0.extend(self.settings.recorded().0);
+        let step = RegistryStep::Finalize { version, settings };
         let _ = timeout(STEP_TIMEOUT, self.router.submit(metadata, internal_submission(Command::Registry(step)))).await;
     }
 }

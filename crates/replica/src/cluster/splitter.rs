@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::registry::NodeState;
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::cluster::version::ClusterVersion;
@@ -65,7 +66,9 @@ impl Splitter {
     /// The shard to split now, and the map that starts it.
     fn due_split(&self, map: &ShardMap) -> Option<(ShardId, ShardMap)> {
         let is_leader = self.running.metadata()?.is_leader();
-        if !is_leader || map.transfer.is_some() || self.identity.cluster_version() < ClusterVersion::AUTOMATIC_SPLITS {
+        let is_enabled = self.identity.cluster_version() >= ClusterVersion::AUTOMATIC_SPLITS
+            && self.identity.has_feature(Feature::AutomaticPlacement);
+        if !is_leader || map.transfer.is_some() || !is_enabled {
             return None;
         }
         let registry = self.registry.latest();

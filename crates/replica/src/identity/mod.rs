@@ -6,6 +6,7 @@ pub(crate) mod hello;
 pub(crate) mod incarnation;
 
 use bytes::{Bytes, BytesMut};
+use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
@@ -27,6 +28,8 @@ pub struct Identity {
     cluster_identity: watch::Sender<ClusterIdentity>,
     incarnations: watch::Sender<Incarnations>,
     format: parking_lot::Mutex<DataFormat>,
+    /// The features that the configuration enables.
+    enabled: Features,
     /// Why the cluster rejects this node, if it does.
     rejection: watch::Sender<Option<String>>,
     /// Serializes identity changes. Held until the change is durable.
@@ -117,9 +120,14 @@ impl Identity {
             cluster_identity: watch::Sender::new(stored.cluster_identity),
             incarnations: watch::Sender::new(stored.incarnations),
             format: parking_lot::Mutex::new(stored.format),
+            enabled: Features::new(),
             rejection: watch::Sender::default(),
             write_lock: Mutex::default(),
         })
+    }
+
+    pub(crate) fn with_features_of(self, settings: &Settings) -> Self {
+        Self { enabled: Feature::ALL.into_iter().filter(|feature| feature.is_enabled_in(settings)).collect(), ..self }
     }
 
     pub fn cluster_identity(&self) -> ClusterIdentity {
@@ -139,10 +147,26 @@ impl Identity {
         self.format.lock().version
     }
 
+    /// The answer follows the data directory, so that it is the same from the moment that a node starts.
+    pub(crate) fn has_feature(&self, feature: Feature) -> bool {
+        let format = self.format.lock();
+        self.enabled.contains(&feature) || (format.version > ClusterVersion::INITIAL && !format.settings.is_upgraded())
+    }
+
+    pub(crate) fn recorded_settings(&self) -> Settings {
+        self.format.lock().settings.clone()
+    }
+
+    /// Whether `format` says more than the data directory. Release 0.2.0 records a version without its origin.
+    pub(crate) fn is_behind(&self, format: &DataFormat) -> bool {
+        let rank = |format: &DataFormat| (format.version, format.settings.is_upgraded());
+        rank(format) > rank(&self.format.lock())
+    }
+
     /// Persists a higher cluster version, after which older binaries refuse the data directory.
     pub(crate) async fn raise_format(&self, writer: &LogWriter, format: DataFormat) -> Result<(), Error> {
         let _guard = self.write_lock.lock().await;
-        if format.version > self.cluster_version() {
+        if self.is_behind(&format) {
             let current = self.to_stored(self.cluster_identity(), self.incarnations());
             StoredIdentity { format: format.clone(), ..current }.save(writer, Batch::new()).await?;
             tracing::info!(cluster_version = format.version.0, "recorded the cluster version in the data directory");

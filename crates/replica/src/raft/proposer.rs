@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
@@ -170,7 +171,8 @@ impl Proposer {
             wall_ms: self.env.clock.wall_ms(),
             entropy: self.env.random(),
             assigns_status_indexes: true,
-            is_compact: self.identity.cluster_version() >= ClusterVersion::COMPACT_TICKETS,
+            is_compact: self.identity.cluster_version() >= ClusterVersion::COMPACT_TICKETS
+                && self.identity.has_feature(Feature::LinkingPolicies),
             commands,
         })
     }

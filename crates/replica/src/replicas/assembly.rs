@@ -46,7 +46,8 @@ pub(super) async fn assemble(options: Options) -> Result<Arc<Replicas>, Error> {
     let raft_config = raft_config(options.timings)?;
     let (engine, name) = (options.engine.as_ref(), &options.node.name);
     check_data_dir(engine, name, &options.settings, &options.map, options.build.supports)?;
-    let identity = Arc::new(Identity::load(engine, &options.log_writer, name, &options.env).await?);
+    let identity = Identity::load(engine, &options.log_writer, name, &options.env).await?;
+    let identity = Arc::new(identity.with_features_of(&options.settings));
     let (verifier, verifier_task) = BatchVerifier::start(&options.critical);
     let base = Base::new(&options, identity, verifier);
     let host = Host::new(&options, &base);

@@ -63,6 +63,7 @@ impl Base {
             settings: options.settings.clone(),
             direct_addresses: DirectAddresses::new(options.node.direct_address, &options.peer_cache.addresses),
             source: replica_reports.clone(),
+            probation_end: tokio::time::Instant::now() + options.node.probation,
         });
         let peers = Arc::new(PeerPool::new(&reports, &options.net, &options.critical, options.timings));
         for (name, address) in &options.bootstrap.seed_peers {

@@ -63,6 +63,8 @@ pub struct NodeOptions {
     pub region: RegionIndex,
     /// The node's availability zone, or empty if it has none.
     pub zone: String,
+    /// How long after this start the node counts as crash-looping.
+    pub probation: Duration,
 }
 
 /// How an empty node gets into a cluster.

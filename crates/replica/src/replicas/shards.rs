@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::ShardStatus;
 use kindred_core::cluster::registry::Registry;
@@ -88,6 +89,10 @@ impl ClusterView for Replicas {
 
     fn cluster_version(&self) -> ClusterVersion {
         self.view.cluster_version()
+    }
+
+    fn has_feature(&self, feature: Feature) -> bool {
+        self.view.has_feature(feature)
     }
 
     fn registry(&self) -> Arc<Registry> {

@@ -81,6 +81,7 @@ pub(super) fn spawn_cluster_tasks(
     let keys =
         KeyManager { keyring: base.keyring.clone(), running: host.running.clone(), router: routing.router.clone() };
     let balancer = Balancer {
+        identity: base.identity.clone(),
         shard_map: base.shard_map.clone(),
         peers: base.peers.clone(),
         running: host.running.clone(),

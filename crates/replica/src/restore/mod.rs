@@ -9,7 +9,7 @@ mod verify;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use kindred_core::cluster::settings::{FIXED, Settings};
+use kindred_core::cluster::settings::Settings;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::region_keys::KeyStage;
 use kindred_core::env::Env;
@@ -143,7 +143,7 @@ fn restore_with(
 fn identity(backup: &BackupSummary, target: &RestoreTarget, env: &Env) -> StoredIdentity {
     let format = match backup.cluster_version {
         ClusterVersion::INITIAL => DataFormat::default(),
-        version => DataFormat { version, settings: backup.settings.only(&FIXED) },
+        version => DataFormat { version, settings: backup.settings.of_data_dir() },
     };
     StoredIdentity {
         format,

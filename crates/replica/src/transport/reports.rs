@@ -16,6 +16,7 @@ use kindred_core::cluster::version::{Build, ClusterVersion};
 use kindred_core::id::ShardId;
 use kindred_wire::shards::NodeInfo;
 use prost::Message as _;
+use tokio::time::Instant;
 
 use crate::identity::Identity;
 use crate::transport::direct_addresses::DirectAddresses;
@@ -47,6 +48,7 @@ impl PeerReport {
             settings: Settings(report.settings),
             is_short_of_disk: report.is_short_of_disk,
             has_wrong_keys: report.has_wrong_keys,
+            is_crash_looping: report.is_crash_looping,
         };
         Some(Self {
             info,
@@ -101,6 +103,8 @@ pub struct Reports {
     pub(crate) settings: Settings,
     pub(crate) direct_addresses: DirectAddresses,
     pub(crate) source: Arc<dyn ReportSource>,
+    /// Until then, the node counts as crash-looping.
+    pub(crate) probation_end: Instant,
 }
 
 impl Reports {
@@ -111,6 +115,7 @@ impl Reports {
             settings: self.settings.clone(),
             is_short_of_disk: self.source.is_short_of_disk(),
             has_wrong_keys: self.source.has_wrong_keys(),
+            is_crash_looping: Instant::now() < self.probation_end,
         }
     }
 
@@ -133,7 +138,8 @@ impl Reports {
     }
 
     fn report(&self) -> NodeReport {
-        let NodeInfo { build, cluster_version, settings, is_short_of_disk, has_wrong_keys } = self.info();
+        let NodeInfo { build, cluster_version, settings, is_short_of_disk, has_wrong_keys, is_crash_looping } =
+            self.info();
         NodeReport {
             version: build.version,
             commit: build.commit,
@@ -142,6 +148,7 @@ impl Reports {
             settings: settings.0,
             is_short_of_disk,
             has_wrong_keys,
+            is_crash_looping,
             map_epoch: self.source.map_epoch(),
             replicas: self.source.replicas(),
             ..NodeReport::default()

@@ -196,7 +196,11 @@ impl Files {
         let now = UnixTime::now();
         let verifier = self.verify(&parts, identity.role, now)?;
         let validity = Validity::of(&parts.chain, &authorities, self, &parts.provider, now);
-        validity.check(now.as_secs())?;
+        // A process starts with a CA that is not valid, but never exchanges a valid one for it.
+        match before {
+            Some(before) if before.validity.check(now.as_secs()).is_ok() => validity.check(now.as_secs())?,
+            _ => validity.check_below_ca(now.as_secs())?,
+        }
         let pair = |why| Error::Pair { certificate: self.certificate.clone(), key: self.key.clone(), why };
         let (server, client) = (parts.server(verifier).map_err(pair)?, parts.client().map_err(pair)?);
         let (server, client) = (Arc::new(server), Arc::new(client));

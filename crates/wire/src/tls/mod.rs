@@ -209,7 +209,7 @@ impl Net for Tls {
     }
 
     fn unready_reason(&self) -> Option<String> {
-        self.material.load().validity.check(UnixTime::now().as_secs()).err().map(|error| error.to_string())
+        self.material.load().validity.check_below_ca(UnixTime::now().as_secs()).err().map(|error| error.to_string())
     }
 
     fn listen(&self, address: String) -> BoxFuture<'static, io::Result<Box<dyn Listener>>> {

@@ -40,11 +40,13 @@ impl Names {
         let uris: Vec<_> = parsed.valid_uri_names().collect();
         let is_spiffe = |uri: &&str| uri.split(':').next().is_some_and(|scheme| scheme.eq_ignore_ascii_case("spiffe"));
         let spiffe_id = uris.iter().copied().find(is_spiffe).map(str::to_owned);
-        if spiffe_id.is_some() && uris.len() > 1 {
-            return Err(format!("the certificate has several URIs ({}); a SPIFFE ID must be the only one", list(uris)));
-        }
         let dns = parsed.valid_dns_names().map(|name| name.trim_end_matches('.').to_ascii_lowercase()).collect();
         let names = Self { spiffe_id, dns };
+        // Release 0.1.0 allowed other URIs beside the built-in form.
+        let rivals = uris.iter().copied().filter(|uri| is_spiffe(uri) || names.built_in().is_none());
+        if names.spiffe_id.is_some() && rivals.count() > 1 {
+            return Err(format!("the certificate has several URIs ({}); a SPIFFE ID must be the only one", list(uris)));
+        }
         if names.iter().next().is_none() {
             return Err("the certificate has no SPIFFE ID or DNS name among its subject alternative names; \
                         its common name is not used"
@@ -56,14 +58,14 @@ impl Names {
 
     /// Path validation has the remaining rule, that the leaf is not a CA.
     fn check(&self, usage: Option<KeyUsage>) -> Result<(), String> {
+        // Release 0.1.0 accepted the built-in form without these rules, and they protect nothing there.
+        if self.built_in().is_some() {
+            return Ok(());
+        }
         if usage.as_ref().is_some_and(|usage| usage.key_cert_sign() || usage.crl_sign()) {
             return Err(format!(
                 "the certificate for {self} has the key usage keyCertSign or cRLSign; use a leaf certificate"
             ));
-        }
-        // Release 0.1.0 accepted the built-in form without the rules below, and they protect nothing there.
-        if self.built_in().is_some() {
-            return Ok(());
         }
         if usage.is_some_and(|usage| !usage.digital_signature()) {
             return Err(format!("the certificate for {self} lacks the key usage digitalSignature; reissue it"));

@@ -15,6 +15,7 @@ use super::material::{Error, Files};
 /// Warnings start in the last fifth of a certificate's lifetime, after cert-manager (a third) and SPIRE (half) would
 /// have renewed it.
 const WARNING_LIFETIME_DIVISOR: u64 = 5;
+const CA: &str = "the CA certificate";
 const WARNING_AHEAD_S_MAX: u64 = 30 * 24 * 60 * 60;
 
 /// One certificate's validity period in Unix seconds, both ends included.
@@ -35,6 +36,14 @@ impl Period {
         let [not_before, not_after] =
             [fields.validity.not_before, fields.validity.not_after].map(|time| time.to_unix_duration().as_secs());
         Some(Self { file: file.to_owned(), name, not_before, not_after })
+    }
+
+    fn check(&self, now: u64) -> Result<(), Error> {
+        if (self.not_before..=self.not_after).contains(&now) {
+            return Ok(());
+        }
+        let cause = if now > self.not_after { expired(self.not_after) } else { not_valid_yet(self.not_before) };
+        Err(Error::File { path: self.file.clone(), why: format!("{} {cause}", self.name) })
     }
 
     fn is_ending(&self, now: u64) -> bool {
@@ -69,7 +78,7 @@ impl Validity {
                     periods.extend(Period::of(&issuer.der(), "the intermediate certificate", &files.certificate));
                 }
                 // webpki ignores the dates of a CA, but OpenSSL and Go clients do not.
-                periods.extend(Period::of(root, "the CA certificate", &files.trust));
+                periods.extend(Period::of(root, CA, &files.trust));
                 paths.borrow_mut().push(Self(periods));
                 // Rejecting the path continues the search.
                 Err(webpki::Error::UnknownIssuer)
@@ -88,15 +97,19 @@ impl Validity {
 
     /// Fails unless every certificate is valid at `now`.
     pub(super) fn check(&self, now: u64) -> Result<(), Error> {
-        let Some(period) = self.0.iter().find(|period| !(period.not_before..=period.not_after).contains(&now)) else {
-            return Ok(());
-        };
-        let cause = if now > period.not_after { expired(period.not_after) } else { not_valid_yet(period.not_before) };
-        Err(Error::File { path: period.file.clone(), why: format!("{} {cause}", period.name) })
+        self.0.iter().try_for_each(|period| period.check(now))
     }
 
-    /// The warning for the first certificate that expires soon, if any.
+    /// Like [`Self::check`], but without the CA, whose dates Kindred's own processes ignore.
+    pub(super) fn check_below_ca(&self, now: u64) -> Result<(), Error> {
+        self.0.iter().filter(|period| !period.name.starts_with(CA)).try_for_each(|period| period.check(now))
+    }
+
+    /// The warning for a CA that is not valid, or for the first certificate that expires soon.
     pub(super) fn warning(&self, now: u64) -> Option<ExpiryWarning> {
+        if let (Err(error), Ok(())) = (self.check(now), self.check_below_ca(now)) {
+            return Some(ExpiryWarning { message: format!("{error}; OpenSSL and Go clients refuse it"), urgency: 0 });
+        }
         let period = self.0.iter().filter(|period| period.is_ending(now)).min_by_key(|period| period.not_after)?;
         let (file, end) = (period.file.display(), timestamp(period.not_after));
         let minutes_left = (period.not_after - now) / 60;

@@ -251,8 +251,6 @@ async fn certificate_that_cannot_serve_is_rejected_with_file_and_cause() {
         (only(ServerAuth), ca.pem.clone(), "cert", "usage for client authentication"),
         (chain(&ca.intermediate(past)), ca.pem.clone(), "cert", "an intermediate expired at 2020"),
         (ca.intermediate(|_| {}).issue(&[NODE_A]), ca.pem.clone(), "cert", "no trusted CA issued"),
-        (good.clone(), ca.reissue(past), "trust", "the CA certificate `CN=one` expired at 2020"),
-        (good.clone(), ca.reissue(future), "trust", "the CA certificate `CN=one` is not valid before 2999"),
     ] {
         dir.write(&cert, &trust);
         for error in [server.reload().unwrap_err(), Tls::new(Arc::new(Tcp), dir.files()).err().unwrap()] {
@@ -261,6 +259,13 @@ async fn certificate_that_cannot_serve_is_rejected_with_file_and_cause() {
             assert!(message.contains(cause), "{message}");
         }
         assert_eq!(server.unready_reason(), None);
+    }
+    for (trust, cause) in [(ca.reissue(past), "`CN=one` expired at 2020"), (ca.reissue(future), "before 2999")] {
+        dir.write(&good, &trust);
+        assert!(server.reload().unwrap_err().to_string().contains(cause));
+        // Release 0.1.0 ran with such a CA.
+        let started = Tls::new(Arc::new(Tcp), dir.files()).unwrap();
+        assert!(started.expiry_warning().unwrap().contains(cause) && started.unready_reason().is_none());
     }
     assert!(connect(&server, &server, Some("a")).await.1.is_ok());
 }
@@ -422,10 +427,11 @@ async fn leaf_rules_of_x509_svid_apply() {
     let authority = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
     for (cert, cause) in [
         (with_usage(ann, &[DigitalSignature, KeyCertSign]), "keyCertSign"),
-        (with_usage(OPERATOR, &[DigitalSignature, CrlSign]), "cRLSign"),
+        (with_usage(ann, &[DigitalSignature, CrlSign]), "cRLSign"),
         (with_usage(ann, &[KeyEncipherment]), "lacks the key usage digitalSignature"),
         (ca.issue_with(&[ann], |params| params.is_ca = authority), "CaUsedAsEndEntity"),
-        (ca.issue(&[OPERATOR, "https://example.org"]), "several URIs"),
+        (ca.issue(&[ann, "https://example.org"]), "several URIs"),
+        (ca.issue(&[OPERATOR, NODE_A]), "several URIs"),
         (ca.issue(&[]), "no SPIFFE ID or DNS name"),
         (issue(&ca, "spiffe://example.org operator.example"), "needs a path"),
         (issue(&ca, "spiffe://example.org:1/a operator.example"), "trust domain"),
@@ -443,7 +449,8 @@ async fn leaf_rules_of_x509_svid_apply() {
     let long_serial = |params: &mut rcgen::CertificateParams| params.serial_number = Some(vec![1_u8; 32].into());
     let client_only = |params: &mut rcgen::CertificateParams| params.extended_key_usages = vec![ClientAuth];
     let old = [ca.issue_with(&[OPERATOR], long_serial), ca.issue_with(&[OPERATOR], client_only)];
-    for cert in old.into_iter().chain([with_usage(OPERATOR, &[KeyEncipherment])]) {
+    let usages = [KeyEncipherment, KeyCertSign, CrlSign].map(|usage| with_usage(OPERATOR, &[usage]));
+    for cert in old.into_iter().chain(usages).chain([ca.issue(&[OPERATOR, "https://example.org"])]) {
         assert_eq!(identify(&server, &cert, &ca).await, Ok(caller(Role::Operator, "ops")));
     }
 }

@@ -137,6 +137,28 @@ fn each_condition_has_its_level() {
 }
 
 #[test]
+fn tolerance_below_the_policy_is_a_notice() {
+    for (sites, survives, expected) in [
+        (["eu ", "eu ", "eu "], pb::Survival::Region, Some("zone_loss_not_survived")),
+        (["eu a", "eu a", "eu b"], pb::Survival::Zone, Some("zone_loss_not_survived")),
+        (["eu a", "eu b", "eu c"], pb::Survival::Zone, None),
+        (["eu a", "eu b", "us a"], pb::Survival::Region, Some("region_loss_not_survived")),
+        (["eu ", "ap ", "us "], pb::Survival::Region, None),
+    ] {
+        let mut status = cluster(3, 1);
+        let topology = status.topology.as_mut().unwrap();
+        topology.regions[0].set_survives(survives);
+        topology.regions.push(pb::RegionStanding { region: "us".into(), ..topology.regions[0].clone() });
+        for (node, (region, zone)) in topology.nodes.iter_mut().zip(sites.map(|site| site.split_once(' ').unwrap())) {
+            (node.region, node.zone) = (region.into(), zone.into());
+        }
+        let report = Report::new(&status, None, None);
+        let notices: Vec<_> = report.notices.iter().map(|notice| notice.kind).collect();
+        assert_eq!((report.status, notices), (Level::Healthy, Vec::from_iter(expected)), "{report}");
+    }
+}
+
+#[test]
 fn new_cluster_is_degraded_until_its_nodes_and_version_are_recorded() {
     let mut status = pb::GetClusterStatusReply { cluster_version: 1, target_version: 2, ..cluster(3, 1) };
     status.nodes[0].cluster_version = 2;

@@ -7,16 +7,15 @@ use super::assert_content;
 use super::fixtures::{Fixtures, start};
 use crate::support::{json_output, wait_for};
 
-fn assert_p256_keys_are_refused(fixtures: &Fixtures, dev: &DevCluster) {
+fn assert_p256_keys_are_refused(fixtures: &Fixtures, dev: &DevCluster, advice: &str) {
     for command in [
         "phone --keys refused.json --key-type p256 register zoe",
         "companion --keys refused.json",
         "phone --keys devices/bob.json rotate-key --key-type p256",
         "phone --keys devices/bob.json replace refused.json --companions keep",
         "ctl account bob replace-primary refused.json --companions keep",
-        "ctl account bob why --device-key 026ff03b949241ce1dadd43519e6960e0a85b41a69a05c328103aa2bce1594ca16",
     ] {
-        fixtures.assert_refused(dev, command, "only after an operator runs `kindred ctl upgrade finalize`");
+        fixtures.assert_refused(dev, command, advice);
     }
     assert!(!fixtures.text("devices/bob.json").contains("key_type"), "the release could no longer read the file");
 }
@@ -39,7 +38,10 @@ async fn released_data_directories_open_and_finalize() {
         assert_content(&fixtures, &dev);
         let status = fixtures.json(&dev, "ctl upgrade status");
         assert!(status["cluster_version"] == 1 && status["finalized"] == false, "{status}");
-        assert_p256_keys_are_refused(&fixtures, &dev);
+        let finalize_first = "only after an operator runs `kindred ctl upgrade finalize`";
+        assert_p256_keys_are_refused(&fixtures, &dev, finalize_first);
+        let key = "026ff03b949241ce1dadd43519e6960e0a85b41a69a05c328103aa2bce1594ca16";
+        fixtures.assert_refused(&dev, &format!("ctl account bob why --device-key {key}"), finalize_first);
         wait_for("the upgrade to be finalized", async || match fixtures.run(&dev, "ctl upgrade finalize") {
             output if output.status.success() => Ok(()),
             output => Err(format!("{output:?}")),
@@ -57,6 +59,13 @@ async fn released_data_directories_open_and_finalize() {
         }
         let unlink = format!("phone --keys devices/bob.json unlink {}", fixtures.session("bob-laptop"));
         assert_eq!(fixtures.json(&dev, &unlink)["tombstone"]["set_version"], 3);
+        assert_p256_keys_are_refused(&fixtures, &dev, "upgrade.p256_keys = true");
+        assert_eq!(fixtures.json(&dev, "ctl upgrade status")["disabled_features"][0], "upgrade.p256_keys");
+        dev.stop().await.unwrap();
+
+        let mut enabled = kindred().unwrap();
+        enabled.env("KINDRED_UPGRADE__P256_KEYS", "true");
+        let dev = DevCluster::start_as(enabled, &["--data", fixtures.path("cluster").to_str().unwrap()]).await.unwrap();
         assert_p256_keys_work(&fixtures, &dev);
         dev.stop().await.unwrap();
     })

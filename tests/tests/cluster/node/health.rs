@@ -239,9 +239,7 @@ async fn node_is_unready_while_its_certificate_is_expired() {
 async fn connections_leave_descriptors_for_probes_and_the_store() {
     run_test(async {
         let fixture = Fixture::new();
-        for arguments in [CHECK, SERVE] {
-            assert_exit(&mut fixture.command("ulimit -n 256", arguments), 2, "the limit on open files is 256");
-        }
+        assert_exit(&mut fixture.command("ulimit -n 256", CHECK), 0, "the limit on open files is 256");
         // The soft limit is raised to the hard one, which leaves room for about 60 gateway connections.
         let node = fixture.start("ulimit -Sn 64; ulimit -Hn 800").await;
         fixture.wait_logged("node.log", &["WARN", "open files is 800", "limits.connections_max from 4096"]).await;

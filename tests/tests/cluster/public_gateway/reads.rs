@@ -167,7 +167,7 @@ async fn a_stolen_token_is_useless_where_dpop_is_required() {
         std::fs::write(site.path("nonce.key"), "0123456789abcdef".repeat(4)).unwrap();
         let flags = "--open-registration --require-dpop --dpop-nonce-key nonce.key";
         let first = site.gateway(&format!("{flags} --trusted-proxy 127.0.0.1")).await;
-        let second = site.gateway(&format!("{flags} --public-url https://link.example")).await;
+        let second = site.gateway(&format!("{flags} --public-url https://other.example,https://link.example")).await;
         let (mut phone, thief) = (site.register("ann").await, site.register("bob").await);
         let laptop = site.link(&mut phone).await;
         let p256 = Device::with_key_type(KeyType::P256, &[7; 32], site.users.cluster());

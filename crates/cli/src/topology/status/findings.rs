@@ -5,11 +5,12 @@ use std::collections::BTreeSet;
 use kindred_core::cluster::settings::{CHANGEABLE, FIXED};
 use kindred_health::outcome::Outcome;
 use kindred_health::snapshot::Anomaly;
-use kindred_wire::pb::admin::v1::{NodeStanding, NodeState, ShardStanding};
+use kindred_wire::pb::admin::v1::{NodeStanding, NodeState, ShardStanding, Survival};
 
 use super::Level::{Degraded, Healthy, Unhealthy};
 use super::{FORMING, Facts, Finding, Level, Linking, is_caught_up};
 use crate::topology::balance::{Balance, assigned, copying_to};
+use crate::topology::tolerance::Tolerance;
 use crate::topology::{has_leader, named, pending_change, progress};
 
 pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> {
@@ -31,6 +32,7 @@ pub(super) fn all(facts: &Facts<'_>, linking: Option<&Linking>) -> Vec<Finding> 
     findings.extend(forming(facts));
     findings.extend(nodes(facts));
     findings.extend(degraded_shards(facts));
+    findings.extend(tolerance(facts));
     findings.extend(settings(facts));
     findings.extend(linking.into_iter().flat_map(linking_notices));
     findings.extend(upgrade(facts));
@@ -167,6 +169,12 @@ fn nodes(facts: &Facts<'_>) -> Vec<Finding> {
         text: "drained",
         next_step: "After the maintenance, run `kindred ctl node undrain NODE`.",
     };
+    let crash_looping = Rule {
+        kind: "node_crash_looping",
+        level: Healthy,
+        text: "restarting after repeated crashes",
+        next_step: "Read its previous log, and look for OOM kills. It gets no leadership until it has run for 2 minutes.",
+    };
     let is_active = |node: &NodeStanding| node.state() == NodeState::Active;
     let is_behind = |node: &NodeStanding| {
         let has_replica = |shard: &ShardStanding| shard.members.iter().any(|m| m.node == node.name && is_caught_up(m));
@@ -187,6 +195,7 @@ fn nodes(facts: &Facts<'_>) -> Vec<Finding> {
         catching_up.for_nodes(facts, |node| is_active(node) && facts.is_reachable(node) && is_behind(node)),
         leaving.for_nodes(facts, |node| node.state() == NodeState::Leaving),
         short_of_disk.for_nodes(facts, |node| facts.details.get(&*node.name).is_some_and(|own| own.is_short_of_disk)),
+        crash_looping.for_nodes(facts, |node| facts.details.get(&*node.name).is_some_and(|own| own.is_crash_looping)),
         drained.for_nodes(facts, |node| node.state() == NodeState::Draining),
     ];
     findings.into_iter().flatten().collect()
@@ -215,6 +224,37 @@ fn degraded_shards(facts: &Facts<'_>) -> Vec<Finding> {
         changing.for_shards(facts, |shard| has_leader(shard) && is_changing(shard)),
     ];
     findings.into_iter().flatten().collect()
+}
+
+/// The shards whose voters are all up, but stand so that they would not survive what their policy promises.
+fn tolerance(facts: &Facts<'_>) -> Vec<Finding> {
+    let zone = Rule {
+        kind: "zone_loss_not_survived",
+        level: Healthy,
+        text: "the loss of one zone may cost the quorum",
+        next_step: "Run the nodes in three zones, and give each its node.zone. `kindred ctl node list` shows the zones.",
+    };
+    let region = Rule {
+        kind: "region_loss_not_survived",
+        level: Healthy,
+        text: "the loss of one region would cost the quorum",
+        next_step: "Run nodes in three regions, or lower the policy; see `kindred ctl region --help`.",
+    };
+    let regions = &facts.topology.regions;
+    let tolerance = |shard: &ShardStanding| {
+        let policy = regions.iter().find(|policy| shard.region.is_empty() || policy.region == shard.region)?;
+        let tolerance = Tolerance::of(shard, facts.topology);
+        // Fewer spare nodes are another finding.
+        (tolerance.nodes > 0 && policy.survives() != Survival::Unspecified).then_some((tolerance, policy))
+    };
+    let lacks_zone = |shard: &ShardStanding| tolerance(shard).is_some_and(|(actual, _)| !actual.zone);
+    let lacks_region = |shard: &ShardStanding| {
+        let is_promised = |(actual, policy): (Tolerance, &kindred_wire::pb::admin::v1::RegionStanding)| {
+            policy.survives() == Survival::Region && !policy.is_confined && actual.zone && !actual.region
+        };
+        regions.len() > 1 && !shard.region.is_empty() && tolerance(shard).is_some_and(is_promised)
+    };
+    [zone.for_shards(facts, lacks_zone), region.for_shards(facts, lacks_region)].into_iter().flatten().collect()
 }
 
 fn settings(facts: &Facts<'_>) -> Vec<Finding> {

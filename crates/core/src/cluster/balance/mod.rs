@@ -48,6 +48,7 @@ pub fn is_needed(registry: &Registry, map: &ShardMap) -> bool {
     };
     registry.is_partial()
         || (registry.allows_assignments()
+            && !registry.settings.is_upgraded()
             && registry.nodes.len() >= usize::from(VOTERS_DEFAULT)
             && (0..).zip(map.regions.iter().map(|region| region.shards.len())).any(shares_leaders))
 }

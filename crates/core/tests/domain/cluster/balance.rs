@@ -177,6 +177,15 @@ impl World {
 }
 
 #[test]
+fn an_upgraded_cluster_keeps_every_replica_until_placement_is_enabled() {
+    let mut world = World::new(3, 2);
+    world.registry.settings = world.registry.settings.clone().with(kindred_core::cluster::settings::UPGRADED_FROM, 1);
+    (3..6).for_each(|number| world.join(number, ""));
+    assert!(!world.registry.is_partial() && !kindred_core::cluster::balance::is_needed(&world.registry, &world.map));
+    assert!(world.registry.clone().with_automatic_placement().is_partial());
+}
+
+#[test]
 fn three_nodes_and_unfinalized_clusters_get_no_assignments() {
     let mut world = World::new(3, 2);
     world.settle();

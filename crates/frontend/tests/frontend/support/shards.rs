@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::cluster::instance::Instance;
 use kindred_core::cluster::membership::{self, ShardStatus};
 use kindred_core::cluster::registry::{Node, Registry, RegistryStep, Site};
@@ -74,6 +75,7 @@ pub struct Groups {
     migration_steps: Mutex<usize>,
     /// The cluster version that the nodes have reached.
     cluster_version: Mutex<ClusterVersion>,
+    features: Mutex<Features>,
     /// How long each submission takes. They then take turns, as on one processor.
     submit_time: tokio::sync::Mutex<Duration>,
     /// If set, only the first node has replicas. Counts the local reads of the others.
@@ -94,6 +96,7 @@ impl Groups {
             auto_deliver: Mutex::new(true),
             migration_steps: Mutex::new(usize::MAX),
             cluster_version: Mutex::new(ClusterVersion::LATEST),
+            features: Mutex::new(Feature::ALL.into()),
             submit_time: tokio::sync::Mutex::default(),
             remote_reads: Mutex::default(),
             observers: Mutex::default(),
@@ -130,6 +133,11 @@ impl Groups {
         let invocation = cluster_invocation(Command::Registry(RegistryStep::Linking(step)));
         let invocation = Invocation { principal: Principal::Operator("root".into()), ..invocation };
         self.propose(self.map.directory[0], 0, vec![invocation]).remove(0).reply.unwrap();
+    }
+
+    /// Leaves the nodes only these features, as in a cluster that began at the first cluster version.
+    pub fn enable_only(&self, features: &[Feature]) {
+        *self.features.lock() = features.iter().copied().collect();
     }
 
     /// Puts the nodes and the registry at the first cluster version, as during an upgrade.
@@ -326,7 +334,8 @@ impl Groups {
 
     fn propose(&self, shard: ShardId, elapsed_ms: u64, commands: Vec<Invocation>) -> Vec<CommitResult> {
         let region = self.region_of(shard);
-        let is_compact = *self.cluster_version.lock() >= ClusterVersion::COMPACT_TICKETS;
+        let is_compact = *self.cluster_version.lock() >= ClusterVersion::COMPACT_TICKETS
+            && self.features.lock().contains(&Feature::LinkingPolicies);
         let mut groups = self.groups.lock();
         let group = groups.get_mut(&shard).unwrap();
         group.index += 1;
@@ -636,6 +645,10 @@ impl ClusterView for MemoryShards {
 
     fn cluster_version(&self) -> ClusterVersion {
         *self.groups.cluster_version.lock()
+    }
+
+    fn has_feature(&self, feature: Feature) -> bool {
+        self.groups.features.lock().contains(&feature)
     }
 
     fn registry(&self) -> Arc<Registry> {

@@ -147,6 +147,8 @@ impl TestNode {
             zone: String::new(),
             replace_after: Duration::from_secs(600),
             split_above: None,
+            probation: std::time::Duration::ZERO,
+            features: kindred_core::cluster::features::Feature::ALL.into(),
             snapshot_rate: 32 << 20,
             account_recovery_wait: None,
             admission: kindred_admission::Config::default(),
