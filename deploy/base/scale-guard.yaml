@@ -1,5 +1,7 @@
-# Refuses to remove pods that may not have been decommissioned. These two objects are cluster-scoped, and cover every
-# Kindred StatefulSet. See docs/how-to/kubernetes.md#use-kustomize.
+# The objects in this file are cluster-scoped, and cover every Kindred StatefulSet. See
+# docs/how-to/kubernetes.md#use-kustomize.
+#
+# Refuses to remove pods that may not have been decommissioned.
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
 metadata:
@@ -45,3 +47,60 @@ metadata:
 spec:
   policyName: kindred-scale-guard
   validationActions: [Deny]
+---
+# Holds a rolling update while a pod is unready. The StatefulSet controller itself waits only for higher ordinals.
+# Do not delete these two objects to create them again: see the chart's update-guard.yaml.
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicy
+metadata:
+  name: kindred-update-guard
+spec:
+  failurePolicy: Ignore
+  paramKind: {apiVersion: apps/v1, kind: StatefulSet}
+  matchConstraints:
+    objectSelector:
+      matchLabels: {app.kubernetes.io/name: kindred}
+    resourceRules:
+      - apiGroups: [""]
+        apiVersions: [v1]
+        operations: [DELETE]
+        resources: [pods]
+  matchConditions:
+    # The controller has one of these identities, depending on how its manager is run. Unlike kubectl, the garbage
+    # collector and the namespace controller, it names no propagation policy.
+    - name: statefulset-controller
+      expression: >-
+        (request.userInfo.username in
+        ['system:serviceaccount:kube-system:statefulset-controller', 'system:kube-controller-manager']
+        || 'system:masters' in request.userInfo.groups)
+        && !has(request.options.propagationPolicy)
+  variables:
+    - name: isOwned
+      expression: oldObject.metadata.?ownerReferences.orValue([]).exists(owner, owner.uid == params.metadata.uid)
+    - name: isReady
+      expression: >-
+        !has(oldObject.metadata.deletionTimestamp) && oldObject.status.phase == 'Running'
+        && oldObject.status.?conditions.orValue([]).exists(it, it.type == 'Ready' && it.status == 'True')
+    - name: isScaledAway
+      expression: int(oldObject.metadata.labels['apps.kubernetes.io/pod-index']) >= params.spec.replicas
+    - name: ready
+      expression: params.status.?readyReplicas.orValue(0)
+  validations:
+    - expression: >-
+        !variables.isOwned || !variables.isReady || variables.isScaledAway
+        || (variables.ready >= params.spec.replicas && variables.ready >= params.status.replicas)
+      message: >-
+        the rolling update waits until every Kindred pod is ready, because stopping a second one can cost a shard its
+        quorum. If an unready pod needs this update, delete that pod. See docs/how-to/kubernetes.md#upgrade
+---
+apiVersion: admissionregistration.k8s.io/v1
+kind: ValidatingAdmissionPolicyBinding
+metadata:
+  name: kindred-update-guard
+spec:
+  policyName: kindred-update-guard
+  validationActions: [Deny]
+  paramRef:
+    selector:
+      matchLabels: {app.kubernetes.io/name: kindred}
+    parameterNotFoundAction: Allow

@@ -55,7 +55,7 @@ spec:
               valueFrom:
                 fieldRef:
                   fieldPath: status.podIP
-            # Kubernetes 1.35 and later set this pod label. Without it the node has no zone.
+            # Kubernetes 1.35 and later set this pod label. For earlier versions, add the component zone-lookup.
             - name: KINDRED_NODE__ZONE
               valueFrom:
                 fieldRef:

@@ -40,7 +40,10 @@ EVERYTHING: Object = {
         "trustedProxies": ["10.0.0.0/8"],
         "requireDpop": True,
         "service": {"type": "LoadBalancer"},
+        "ingress": {"enabled": True, "hosts": ["a.invalid", "b.invalid"], "className": "nginx", "tls": [{}]},
+        "httpRoute": {"enabled": True, "hostnames": ["a.invalid", "b.invalid"], "parentRefs": [{"name": "edge"}]},
     },
+    "caBundle": {"configMap": "private", "key": "roots.pem"},
     "image": {"pullSecrets": ["registry"]},
     "nodes": {"antiAffinity": "preferred", "tolerations": [{"operator": "Exists"}], "nodeSelector": {"pool": "a"}},
     "sidecarExample": {"enabled": True},
@@ -96,7 +99,7 @@ def render(
         directory, chart = Path(name), CHART
         if live:
             chart = shutil.copytree(CHART, directory / "chart")
-            kinds: dict[str, Object] = {}
+            kinds: dict[str, Object] = {"PersistentVolumeClaim": {"": {"items": []}}}
             for item in live:
                 kind = kinds.setdefault(item["kind"], {"": {"items": []}})
                 kind[item["metadata"]["name"]] = item

@@ -6,7 +6,7 @@ from manifests import Object, configurations, kustomize, named, pod_spec, render
 
 @pytest.fixture(scope="module")
 def base() -> list[Object]:
-    return kustomize("client")
+    return kustomize("client", "zone-lookup")
 
 
 @pytest.fixture(scope="module")
@@ -51,7 +51,7 @@ def test_node_pods_are_the_same_except_for_their_files(base: list[Object], chart
         spec = pod_spec(objects, "kindred")
         [container] = spec["containers"]
         container = without(container, "args", "volumeMounts", "imagePullPolicy", "terminationMessagePolicy")
-        container["env"] = [variable for variable in container["env"] if "TLS" not in variable["name"]]
+        container["env"] = {it["name"]: it for it in container["env"] if "TLS" not in it["name"]}
         return {**without(spec, "volumes", "serviceAccountName", "enableServiceLinks"), "containers": container}
 
     assert common(base) == common(chart)

@@ -28,7 +28,7 @@ from manifests import (
     tool,
 )
 
-CUSTOM_KINDS = {"Certificate", "PodMonitor", "PrometheusRule"}
+CUSTOM_KINDS = {"Certificate", "HTTPRoute", "PodMonitor", "PrometheusRule"}
 
 
 @pytest.fixture(scope="module")
@@ -37,7 +37,7 @@ def variants() -> dict[str, list[Object]]:
         **{profile: render(profile=profile) for profile in PROFILES},
         **{source: render({**EVERYTHING, "tls": tls}) for source, tls in TLS_SOURCES.items()},
         "restore": render(RESTORE),
-        "kustomize": kustomize("own-key", "client"),
+        "kustomize": kustomize("own-key", "client", "zone-lookup"),
         "shared-certificate": kustomize("shared-certificate"),
     }
 
@@ -185,6 +185,9 @@ def test_an_image_tag_that_a_file_gives_as_a_number_is_kept() -> None:
         ({"gateway": {"enabled": True}}, "either gateway.jwt"),
         ({"gateway": {"enabled": True, "jwt": {"issuer": "a"}}}, "either gateway.jwt"),
         ({"gateway": {**EVERYTHING["gateway"], "openRegistration": True}}, "either gateway.jwt"),
+        ({"gateway": {**EVERYTHING["gateway"], "ingress": {"enabled": True}}}, "gateway.ingress.hosts"),
+        ({"gateway": {**EVERYTHING["gateway"], "httpRoute": {"enabled": True}}}, "gateway.httpRoute.parentRefs"),
+        ({"gateway": {"publicUrl": ["link.invalid"]}}, "/gateway/publicUrl"),
         ({"backup": {"enabled": True}}, "need backup.location"),
         ({"backup": {"enabled": True, "location": "/backups"}}, "existingClaim"),
         ({"backup": {"location": "/tmp"}}, "/backup/location"),

@@ -38,7 +38,7 @@ nodes:
   resources:
     requests: {cpu: "1", memory: 1Gi}
     limits: {memory: 2Gi}
-  # Kubernetes refuses a change. To grow a volume, edit its claim. An empty className means the default class.
+  # To change the size, see docs/how-to/kubernetes.md#grow-the-volumes. An empty className means the default class.
   storage:
     size: 20Gi
     className: ""
@@ -49,9 +49,15 @@ nodes:
   tolerations: []
   priorityClassName: ""
   podAnnotations: {}
-  # Variables by name. Before Kubernetes 1.35, a node has a zone only from KINDRED_NODE__ZONE.
-  # KINDRED_CLUSTER__SPLIT_ABOVE sets the size at which shards split.
+  # Variables by name. KINDRED_CLUSTER__SPLIT_ABOVE sets the size at which shards split.
   env: {}
+  # Whether nodes read their zone from their machine's label, which they must before Kubernetes 1.35. It creates a
+  # ClusterRole to get Nodes. true, false, or auto: on in a new installation with scaleGuard.enabled, and kept as it is
+  # by upgrades.
+  zoneLookup: auto
+  # extraVolumes and extraVolumeMounts are as a pod's volumes and a container's volumeMounts.
+  extraVolumes: []
+  extraVolumeMounts: []
 
 # Seconds for which a stopping node or gateway keeps serving, while its endpoint is being removed. At most 45.
 preStopSeconds: 5
@@ -66,8 +72,9 @@ bootstrap:
   enabled: true
 
 scaleGuard:
-  # Refuse `kubectl scale` to fewer replicas. Creates two cluster-scoped objects. Turn it off if you may not create
-  # those, which makes `kubectl scale` unsafe.
+  # Refuse `kubectl scale` to fewer replicas, and hold a rolling update while a pod is unready. Turn it off if you may
+  # not create cluster-scoped objects; an administrator can apply deploy/base/scale-guard.yaml instead. Helm never
+  # deletes the policy and binding NAME.NAMESPACE.update-guard.
   enabled: true
 
 keys:
@@ -116,6 +123,12 @@ tls:
     # its own, and needs a restart after a renewal.
     perPod: false
 
+caBundle:
+  # A ConfigMap with private CAs in PEM, and its key. The gateway, backups and restores trust them besides the public
+  # CAs, for the identity provider and S3. The gateway reads them when it starts.
+  configMap: ""
+  key: ca.crt
+
 client:
   # The operator's pod NAME-client, for `kubectl exec`. It also serves the console.
   enabled: true
@@ -129,6 +142,9 @@ tools:
   tolerations: []
   # How long the scaling hook and `helm test` wait for shards to move. Keep Helm's --timeout above it.
   timeout: 4m
+  # extraVolumes and extraVolumeMounts of those pods, except the backup's.
+  extraVolumes: []
+  extraVolumeMounts: []
 
 gateway:
   # The public gateway for browsers and phones, as the Deployment and Service NAME-gateway.
@@ -136,6 +152,7 @@ gateway:
   # Number of its pods.
   replicas: 2
   # The issuer, audience and https URL of the JWKS of your identity provider. Set either this or openRegistration.
+  # issuer, audience and publicUrl each take a string or a list.
   jwt: {issuer: "", audience: "", jwks: ""}
   # Run without an identity provider, so that anyone can take any unused account id.
   openRegistration: false
@@ -155,6 +172,25 @@ gateway:
     type: ClusterIP
     port: 7480
     annotations: {}
+  # With an Ingress or an HTTPRoute, list the proxy's pod network in trustedProxies.
+  ingress:
+    # enabled creates an Ingress for these hosts. className and tls are as its ingressClassName and tls.
+    enabled: false
+    hosts: []
+    className: ""
+    tls: []
+    # Added to those that keep ingress-nginx from buffering or ending streams. Other controllers may need their own.
+    annotations: {}
+  httpRoute:
+    # enabled creates an HTTPRoute of Gateway API 1.2 or later, with these parentRefs, hostnames and annotations and no
+    # request timeout. With publicTlsSecret, it also needs a BackendTLSPolicy.
+    enabled: false
+    parentRefs: []
+    hostnames: []
+    annotations: {}
+  # extraVolumes and extraVolumeMounts, as for a file that extraArgs names.
+  extraVolumes: []
+  extraVolumeMounts: []
   # resources, nodeSelector and tolerations also apply to the sidecar example.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
@@ -185,8 +221,14 @@ backup:
   credentialsSecret: ""
   # More AWS_* variables, by name.
   env: {}
-  # For a cloud role. During a restore, the nodes' service account has them too.
+  # serviceAccountAnnotations, podLabels and podAnnotations are for workload identity. A restore runs in the nodes'
+  # pods, which then have them too, so the cloud role must trust the service accounts NAME-backup and NAME.
   serviceAccountAnnotations: {}
+  podLabels: {}
+  podAnnotations: {}
+  # extraVolumes and extraVolumeMounts of backups and restores, as for a projected token.
+  extraVolumes: []
+  extraVolumeMounts: []
   # deadlineSeconds and resources limit one run.
   deadlineSeconds: 3000
   resources:

@@ -2,7 +2,8 @@
 {{- define "kindred.pod" -}}
 {{- $ := first . -}}
 serviceAccountName: {{ include "kindred.name" $ }}{{ index . 1 }}
-automountServiceAccountToken: false
+{{- $looksUpZone := and (eq (index . 1) "") (include "kindred.looksUpZone" $) }}
+automountServiceAccountToken: {{ not (empty $looksUpZone) }}
 enableServiceLinks: false
 securityContext:
   runAsNonRoot: true
@@ -115,8 +116,12 @@ containers:
     {{- include "kindred.container" (list $ $.Values.tools.resources) | nindent 4 }}
     args: {{ toJson (index . 1) }}
     env: {{- include "kindred.clientEnv" $ | nindent 6 }}
-    volumeMounts: {{- include "kindred.tlsMounts" $ | nindent 6 }}
-volumes: {{- include "kindred.tlsVolumes" (list $ "operator") | nindent 2 }}
+    volumeMounts:
+      {{- include "kindred.tlsMounts" $ | nindent 6 }}
+      {{- include "kindred.items" $.Values.tools.extraVolumeMounts | indent 6 }}
+volumes:
+  {{- include "kindred.tlsVolumes" (list $ "operator") | nindent 2 }}
+  {{- include "kindred.items" $.Values.tools.extraVolumes | indent 2 }}
 {{- end }}
 
 {{- define "kindred.backupMounts" -}}
@@ -127,6 +132,7 @@ volumes: {{- include "kindred.tlsVolumes" (list $ "operator") | nindent 2 }}
 - name: backups
   mountPath: /backups
 {{- end }}
+{{- include "kindred.caMount" . }}
 {{- end }}
 
 {{- define "kindred.backupVolumes" -}}
@@ -138,5 +144,41 @@ volumes: {{- include "kindred.tlsVolumes" (list $ "operator") | nindent 2 }}
 - name: backups
   persistentVolumeClaim:
     claimName: {{ quote . }}
+{{- end }}
+{{- include "kindred.caVolume" . }}
+{{- end }}
+
+{{/* Continues a YAML list with the items of a list, if there are any. */}}
+{{- define "kindred.items" -}}
+{{- with . }}
+{{ toYaml . }}
+{{- end }}
+{{- end }}
+
+{{/* Either variable turns off the search for the system's CAs, so the second names them again. */}}
+{{- define "kindred.caEnv" -}}
+{{- if (.Values.caBundle).configMap }}
+- name: SSL_CERT_FILE
+  value: /etc/kindred/ca-bundle/{{ .Values.caBundle.key | default "ca.crt" }}
+- name: SSL_CERT_DIR
+  value: /etc/ssl/certs
+{{- end }}
+{{- end }}
+
+{{- define "kindred.caMount" -}}
+{{- if (.Values.caBundle).configMap }}
+- name: ca-bundle
+  mountPath: /etc/kindred/ca-bundle
+  readOnly: true
+{{- end }}
+{{- end }}
+
+{{- define "kindred.caVolume" -}}
+{{- with (.Values.caBundle).configMap }}
+{{- $key := $.Values.caBundle.key | default "ca.crt" }}
+- name: ca-bundle
+  configMap:
+    name: {{ quote . }}
+    items: [{key: {{ quote $key }}, path: {{ quote $key }}}]
 {{- end }}
 {{- end }}

@@ -55,3 +55,30 @@ that repairs a failed installation takes over its unfinished job.
 {{- $running := include "kindred.liveNodes" . | fromJson | dig "spec" "replicas" 0 | int -}}
 {{ if and $running (ne $running (int .Values.replicas)) }}true{{ end }}
 {{- end }}
+
+{{/*
+Takes the root, a live Secret and the usual type. Returns the type of a generated Secret that upgrades may change.
+`helm template` cannot see the live Secret, and generates other contents each time. It gives the Secret a unique type,
+which is an immutable field, so that Kubernetes creates the Secret but never replaces one with it.
+*/}}
+{{- define "kindred.secretType" -}}
+{{- if index . 1 -}}
+  {{- (index . 1).type | default (index . 2) -}}
+{{- else if include "kindred.lookup" (list (first .) "v1" "PersistentVolumeClaim" "") | fromJson -}}
+  {{- /* Even an empty list has fields, if a cluster answered. */ -}}
+  {{- index . 2 -}}
+{{- else -}}
+  kindred/generated-once-{{ randAlphaNum 12 | lower }}
+{{- end -}}
+{{- end }}
+
+{{/* By default, an upgrade asks for no more rights than the installation needed. */}}
+{{- define "kindred.looksUpZone" -}}
+{{- $setting := toString .Values.nodes.zoneLookup -}}
+{{- if eq $setting "true" -}}
+  true
+{{- else if and (ne $setting "false") .Values.scaleGuard.enabled (not .Values.nodes.env.KINDRED_NODE__ZONE) -}}
+  {{- $account := include "kindred.lookup" (list . "v1" "ServiceAccount" (include "kindred.name" .)) | fromJson -}}
+  {{- if or .Release.IsInstall (dig "metadata" "labels" "kindred/zone-lookup" "" $account) }}true{{ end -}}
+{{- end -}}
+{{- end }}

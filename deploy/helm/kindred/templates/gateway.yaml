@@ -40,12 +40,12 @@ spec:
             {{- if $gateway.openRegistration }}
             - --open-registration
             {{- else }}
-            - {{ printf "--jwt-issuer=%s" $gateway.jwt.issuer | quote }}
-            - {{ printf "--jwt-audience=%s" $gateway.jwt.audience | quote }}
+            - {{ printf "--jwt-issuer=%s" (join "," $gateway.jwt.issuer) | quote }}
+            - {{ printf "--jwt-audience=%s" (join "," $gateway.jwt.audience) | quote }}
             - {{ printf "--jwks=%s" $gateway.jwt.jwks | quote }}
             {{- end }}
             {{- with $gateway.publicUrl }}
-            - {{ printf "--public-url=%s" . | quote }}
+            - {{ printf "--public-url=%s" (join "," .) | quote }}
             {{- end }}
             {{- with $gateway.allowOrigins }}
             - {{ printf "--allow-origin=%s" (join "," .) | quote }}
@@ -65,6 +65,7 @@ spec:
             {{- end }}
           env:
             {{- include "kindred.clientEnv" . | nindent 12 }}
+            {{- include "kindred.caEnv" . | indent 12 }}
             {{- include "kindred.env" .Values.otel.env | indent 12 }}
           {{- include "kindred.envFrom" .Values.otel.existingSecret | nindent 10 }}
           ports:
@@ -84,6 +85,8 @@ spec:
               mountPath: /etc/kindred/public
               readOnly: true
             {{- end }}
+            {{- include "kindred.caMount" . | indent 12 }}
+            {{- include "kindred.items" $gateway.extraVolumeMounts | indent 12 }}
       volumes:
         {{- include "kindred.tlsVolumes" (list . "gateway") | nindent 8 }}
         - name: nonce
@@ -96,6 +99,8 @@ spec:
             secretName: {{ quote . }}
             defaultMode: 0400
         {{- end }}
+        {{- include "kindred.caVolume" . | indent 8 }}
+        {{- include "kindred.items" $gateway.extraVolumes | indent 8 }}
 ---
 apiVersion: v1
 kind: Service
@@ -130,6 +135,7 @@ spec:
 apiVersion: v1
 kind: Secret
 metadata: {{- include "kindred.metadata" (list . "kindred-gateway" "-gateway-nonce") | nindent 2 }}
+type: {{ include "kindred.secretType" (list . $live "Opaque") }}
 data:
   key: {{ dig "data" "key" (randAlphaNum 48 | b64enc) $live | quote }}
 {{- end }}

@@ -78,7 +78,7 @@ metadata:
     kindred/renew-after: {{ quote $renewAfter }}
     kindred/issuing-ca: {{ quote $issuing }}
     kindred/trusted-cas: {{ join "," $trusted | quote }}
-type: kubernetes.io/tls
+type: {{ include "kindred.secretType" (list $ $live "kubernetes.io/tls") }}
 data:
   tls.crt: {{ get $data "tls.crt" }}
   tls.key: {{ get $data "tls.key" }}

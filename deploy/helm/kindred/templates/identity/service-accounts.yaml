@@ -6,6 +6,9 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "kindred.metadata" (list $ "kindred" .) | nindent 2 }}
+  {{- if and (eq . "") (include "kindred.looksUpZone" $) }}
+    kindred/zone-lookup: "true"
+  {{- end }}
   {{- $usesBackups := or (eq . "-backup") (and (eq . "") (include "kindred.restores" $)) }}
   {{- if and $usesBackups $.Values.backup.serviceAccountAnnotations }}
   annotations: {{- toYaml $.Values.backup.serviceAccountAnnotations | nindent 4 }}

@@ -13,7 +13,11 @@ spec:
       activeDeadlineSeconds: {{ int .deadlineSeconds }}
       template:
         metadata:
-          labels: {{- include "kindred.labels" (list $ "kindred-backup") | nindent 12 }}
+          {{- $labels := include "kindred.labels" (list $ "kindred-backup") | fromYaml }}
+          labels: {{- merge $labels (.podLabels | default dict) | toYaml | nindent 12 }}
+          {{- with .podAnnotations }}
+          annotations: {{- toYaml . | nindent 12 }}
+          {{- end }}
         spec:
           restartPolicy: Never
           {{- include "kindred.pod" (list $ "-backup" $.Values.tools) | nindent 10 }}
@@ -33,14 +37,17 @@ spec:
                 {{- end }}
               env:
                 {{- include "kindred.clientEnv" $ | nindent 16 }}
+                {{- include "kindred.caEnv" $ | indent 16 }}
                 {{- include "kindred.env" $.Values.backup.env | indent 16 }}
               {{- include "kindred.envFrom" $.Values.backup.credentialsSecret | nindent 14 }}
               volumeMounts:
                 {{- include "kindred.tlsMounts" $ | nindent 16 }}
                 {{- include "kindred.backupMounts" $ | nindent 16 }}
+                {{- include "kindred.items" $.Values.backup.extraVolumeMounts | indent 16 }}
           {{- end }}
           volumes:
             {{- include "kindred.tlsVolumes" (list $ "operator") | nindent 12 }}
             {{- include "kindred.backupVolumes" $ | nindent 12 }}
+            {{- include "kindred.items" .extraVolumes | indent 12 }}
 {{- end }}
 {{- end }}

@@ -54,11 +54,18 @@ bootstrap = "manual"
     fieldRef:
       fieldPath: status.podIP
 {{- if not (hasKey .Values.nodes.env "KINDRED_NODE__ZONE") }}
-# Kubernetes 1.35 and later set this pod label. Without it the node has no zone.
+# Kubernetes 1.35 and later set this pod label.
 - name: KINDRED_NODE__ZONE
   valueFrom:
     fieldRef:
       fieldPath: metadata.labels['topology.kubernetes.io/zone']
+{{- end }}
+{{- if include "kindred.looksUpZone" . }}
+# Without a zone, the node reads the label of this machine.
+- name: KINDRED_KUBERNETES_NODE
+  valueFrom:
+    fieldRef:
+      fieldPath: spec.nodeName
 {{- end }}
 {{- include "kindred.env" .Values.nodes.env }}
 {{- end }}

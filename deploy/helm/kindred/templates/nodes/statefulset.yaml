@@ -1,5 +1,6 @@
 {{- $name := include "kindred.name" . }}
 {{- $selector := include "kindred.selector" (list . "kindred") }}
+{{- $restore := ternary .Values.backup dict (not (empty (include "kindred.restores" .))) }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -21,11 +22,13 @@ spec:
     matchLabels: {{- $selector | nindent 6 }}
   template:
     metadata:
-      labels: {{- include "kindred.labels" (list . "kindred") | nindent 8 }}
+      {{- $labels := include "kindred.labels" (list . "kindred") | fromYaml }}
+      labels: {{- merge $labels ($restore.podLabels | default dict) | toYaml | nindent 8 }}
       annotations:
         {{- $own := dict "kindred/settings" (include "kindred.settings" . | sha256sum) }}
         {{- $scrape := dict "prometheus.io/scrape" "true" "prometheus.io/port" "7402" }}
-        {{- merge $own .Values.nodes.podAnnotations $scrape | toYaml | nindent 8 }}
+        {{- $identity := $restore.podAnnotations | default dict }}
+        {{- merge $own $identity .Values.nodes.podAnnotations $scrape | toYaml | nindent 8 }}
     spec:
       {{- include "kindred.pod" (list . "" .Values.nodes) | nindent 6 }}
       terminationGracePeriodSeconds: 60
@@ -72,11 +75,15 @@ spec:
             - --accept-loss={{ required "a restore needs restore.acceptLoss: the cluster id that `kindred ctl backup verify` prints" .Values.restore.acceptLoss }}
           env:
             {{- include "kindred.nodeEnv" . | nindent 12 }}
+            {{- include "kindred.caEnv" . | indent 12 }}
             {{- include "kindred.env" .Values.backup.env | indent 12 }}
           {{- include "kindred.envFrom" .Values.backup.credentialsSecret | nindent 10 }}
           volumeMounts:
             {{- include "kindred.nodeMounts" . | nindent 12 }}
             {{- include "kindred.backupMounts" . | nindent 12 }}
+            {{- $mounts := .Values.nodes.extraVolumeMounts | default list }}
+            {{- $mounts = concat $mounts ($restore.extraVolumeMounts | default list) }}
+            {{- include "kindred.items" (uniq $mounts) | indent 12 }}
       {{- end }}
       containers:
         - name: kindred
@@ -97,7 +104,9 @@ spec:
               containerPort: 7403
           {{- include "kindred.probes" . | nindent 10 }}
           {{- include "kindred.preStop" . | nindent 10 }}
-          volumeMounts: {{- include "kindred.nodeMounts" . | nindent 12 }}
+          volumeMounts:
+            {{- include "kindred.nodeMounts" . | nindent 12 }}
+            {{- include "kindred.items" .Values.nodes.extraVolumeMounts | indent 12 }}
       volumes:
         - name: config
           configMap:
@@ -110,6 +119,8 @@ spec:
         {{- if include "kindred.restores" . }}
         {{- include "kindred.backupVolumes" . | nindent 8 }}
         {{- end }}
+        {{- $volumes := concat (.Values.nodes.extraVolumes | default list) ($restore.extraVolumes | default list) }}
+        {{- include "kindred.items" (uniq $volumes) | indent 8 }}
   volumeClaimTemplates:
     - metadata:
         name: data
