@@ -25,7 +25,7 @@ from scenarios import SCENARIOS
 
 LOCAL_KUBERNETES = str(ROOT / "scripts/local-kubernetes")
 FIRST_RELEASE = "f484e6e"
-# Five replicas on separate machines, and a spare for a drain. A run uses about 40 volumes.
+# Five replicas on separate machines, and a spare for a drain. A run uses about 55 volumes.
 SETTINGS = {"NODES": "6", "VOLUMES": "120", "DNS_SECONDS": "30", "SYNC_SECONDS": "10"}
 CA_BUNDLE = "etc/ssl/certs/ca-certificates.crt"
 NGINX_CONFIG = """daemon off;

@@ -56,7 +56,9 @@ class Context:
             namespaces=$(kubectl get namespaces -o name | sed -n '\\|^namespace/kindred|p')
             [ -z "$namespaces" ] || kubectl delete --ignore-not-found --wait=false $namespaces
             kubectl delete namespace "$NAMESPACE" --ignore-not-found --timeout 3m
-            kubectl delete validatingadmissionpolicies,validatingadmissionpolicybindings --all"""
+            # The update guards stay, as after `helm uninstall`: the chart's update-guard.yaml says why.
+            kubectl get validatingadmissionpolicies,validatingadmissionpolicybindings -o name |
+              sed '/update-guard$/d' | xargs --no-run-if-empty kubectl delete"""
         done = self.shell.attempt(script, {"NAMESPACE": namespace})
         require(done.code == 0, f"could not remove the earlier deployments: {done.stderr}")
         self.deployment = None

@@ -35,12 +35,36 @@ def upgrade(context: Context) -> None:
 
 
 def uninstall(context: Context) -> None:
-    """`helm uninstall` leaves no cluster-scoped object"""
+    """`helm uninstall` leaves no cluster-scoped object but the update guard"""
     kindred = context.chart()
     context.is_usable = False
     kindred.follow("uninstall")
-    left = kindred.sh("kubectl get validatingadmissionpolicies,validatingadmissionpolicybindings -o name")
+    kinds = "validatingadmissionpolicies,validatingadmissionpolicybindings,clusterroles,clusterrolebindings"
+    names = kindred.sh(f"kubectl get {kinds} -o name").split()
+    left = [name for name in names if "/kindred.kindred." in name and not name.endswith("update-guard")]
     require(not left, f"these objects remain: {left}")
+
+
+def second_rendering(context: Context) -> None:
+    """A second `helm template | kubectl apply` replaces no Secret"""
+    kindred = context.new_deployment("kindred-template")
+    render = """helm template kindred deploy/helm/kindred --namespace "$NAMESPACE" --no-hooks \\
+        --values deploy/helm/kindred/profiles/laptop.yaml --set image.repository="$IMAGE",image.tag="$TAG" """
+
+    def secrets() -> dict[str, object]:
+        return {secret["metadata"]["name"]: secret["data"] for secret in kindred.get("secrets")["items"]}
+
+    kindred.sh(f'kubectl create namespace "$NAMESPACE"\n{render} | kubectl apply -f -')
+    kindred.sh("kube rollout status deployment kindred-client --timeout 2m")
+    kindred.await_healthy()
+    before = secrets()
+    kindred.refuses(f"{render} | kubectl apply -f -", "immutable")
+    require(secrets() == before, "the second rendering replaced a Secret")
+    kindred.sh(f"{render} --dry-run=server --take-ownership | kubectl apply -f -")
+    require(secrets() == before, "a rendering that read the cluster replaced a Secret")
+    # Open connections between nodes would hide a certificate that does not work.
+    kindred.sh("kube delete pod kindred-1")
+    kindred.await_healthy()
 
 
 def regions(context: Context) -> None:

@@ -7,6 +7,8 @@ from harness.deployment import Deployment, is_ready
 from harness.shell import require, wait_for
 from harness.storage import seaweedfs
 
+from scenarios.scaling import ACCOUNT_SHARD, DIRECTORY_SHARD, move, voters_by_shard
+
 
 def check_empty_pods_wait(kindred: Deployment, names: list[str]) -> None:
     """Pods that come back without their volumes form no second cluster, and block no drain."""
@@ -23,17 +25,19 @@ def check_empty_pods_wait(kindred: Deployment, names: list[str]) -> None:
     kindred.allow_scheduling()
 
 
-def recover(context: Context, kindred: Deployment, survivor: str, replicas: int) -> None:
-    """Destroys every volume but the survivor's, and recovers by the runbook."""
+def recover(context: Context, kindred: Deployment, survivor: str, replicas: int, also: str | None = None) -> None:
+    """Destroys every volume but those of `survivor` and `also`, and recovers by the runbook."""
     with context.load(kindred, Allow.OUTAGE) as load:
         load.send("checkpoint")
         load.send("pause")
-        lost_pods = [pod for pod in kindred.pods() if pod != survivor]
+        lost_pods = [pod for pod in kindred.pods() if pod not in (survivor, also)]
         kindred.stop_pods(*lost_pods, lose_volumes=True)
         load.send("resume")
         kindred.allow_scheduling()
-        check_empty_pods_wait(kindred, lost_pods)
-        kindred.follow("recover", SURVIVOR=survivor)
+        # Two survivors can be a majority of the metadata shard, and then admit the empty pods.
+        if not also:
+            check_empty_pods_wait(kindred, lost_pods)
+        kindred.follow("recover", SURVIVOR=survivor, FLAGS=f"--also data-{also}" if also else "")
         kindred.await_healthy(replicas)
     lost = load.outcome["recovery"]["late_sessions_lost"]
     require(lost == 0, f"the survivor had every write, but the recovery lost {lost} sessions")
@@ -42,6 +46,25 @@ def recover(context: Context, kindred: Deployment, survivor: str, replicas: int)
 def lost_majority(context: Context) -> None:
     """Two of three volumes are lost, and the runbook recovers the cluster"""
     recover(context, context.chart(), "kindred-1", replicas=3)
+
+
+def lost_majority_of_five(context: Context) -> None:
+    """Three of five volumes are lost, and the runbook recovers from two that each lack a shard"""
+    # A cluster of its own, which has had no recovery and is not scaled down afterwards.
+    context.is_usable = False
+    kindred = context.chart()
+    context.is_usable = False
+    kindred.follow("scale-up")
+    kindred.await_healthy(5)
+    move(kindred, DIRECTORY_SHARD, 0, 1, 2)
+    move(kindred, ACCOUNT_SHARD, 2, 3, 4)
+    kindred.await_healthy(5)
+    shards = voters_by_shard(kindred).values()
+    pairs = [(f"kindred-{low}", f"kindred-{high}") for low in (0, 1) for high in (3, 4)]
+    complete = [pair for pair in pairs if all(voters.intersection(pair) for voters in shards)]
+    require(bool(complete), f"no pair of pods has every shard: {shards}")
+    also, survivor = min(complete, key=lambda pair: sum(len(voters.intersection(pair)) for voters in shards))
+    recover(context, kindred, survivor, replicas=5, also=also)
 
 
 def backup_and_restore(context: Context) -> None:

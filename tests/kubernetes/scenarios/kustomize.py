@@ -5,6 +5,7 @@ from harness.deployment import Deployment
 from harness.shell import require
 
 from scenarios.disasters import recover
+from scenarios.scaling import check_zones
 
 # What the deployment guide of release 0.1.0 describes, with that release's manifests and binary.
 INSTALL_FIRST_RELEASE = """
@@ -46,6 +47,7 @@ def kustomize(context: Context) -> None:
     with context.load(kindred):
         kindred.follow("scale-up-kustomize")
         kindred.await_healthy(5)
+        check_zones(kindred)
         # The overlay still says three replicas.
         kindred.refuses('kubectl apply -k "$WORK/overlay"', "not decommissioned")
         # With three active pods, each has every shard, so one volume is enough for the recovery.

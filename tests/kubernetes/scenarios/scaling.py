@@ -8,13 +8,27 @@ from harness.http import request
 from harness.shell import require, wait_for
 
 ACCOUNT_SHARD, DIRECTORY_SHARD = 100, 1
+ZONE_LABEL = "topology.kubernetes.io/zone"
 FIRST_THREE = ["kindred-0", "kindred-1", "kindred-2"]
 
 
-def voters(kindred: Deployment, shard: int) -> set[str]:
+def voters_by_shard(kindred: Deployment) -> dict[int, set[str]]:
     shards = json.loads(kindred.sh("ctl shard list --output json"))["shards"]
-    members = next(it["members"] for it in shards if it["shard"] == shard)
-    return {member["node"] for member in members if member["votes"]}
+    return {it["shard"]: {member["node"] for member in it["members"] if member["votes"]} for it in shards}
+
+
+def voters(kindred: Deployment, shard: int) -> set[str]:
+    return voters_by_shard(kindred)[shard]
+
+
+def check_zones(kindred: Deployment) -> dict[str, str]:
+    """Every node knows its machine's zone. Returns the zones by pod."""
+    machines = {it["metadata"]["name"]: it["metadata"]["labels"] for it in kindred.get("nodes")["items"]}
+    wanted = {name: machines[pod["spec"]["nodeName"]][ZONE_LABEL] for name, pod in kindred.pods().items()}
+    nodes = json.loads(kindred.sh("ctl node list --output json"))["nodes"]
+    known = {node["name"]: node["zone"] for node in nodes if node["name"] in wanted}
+    require(known == wanted, f"the nodes report the zones {known}, but run in {wanted}")
+    return wanted
 
 
 def move(kindred: Deployment, shard: int, *ordinals: int) -> None:
@@ -44,6 +58,22 @@ def scale(context: Context) -> None:
         kindred.refuses("upgrade --set replicas=2", "Nothing was changed")
         kindred.await_healthy(3)
     require(kindred.pod_ids() == before, "scaling restarted one of the first three pods")
+
+
+def zones(context: Context) -> None:
+    """Five pods without topology labels learn their zones, and no zone holds a shard's majority"""
+    kindred = context.chart()
+    kindred.follow("scale-up")
+    kindred.await_healthy(5)
+    require(all(ZONE_LABEL not in pod["metadata"]["labels"] for pod in kindred.pods().values()), "pods have the label")
+    zone_of = check_zones(kindred)
+
+    def survives_any_zone(pods: set[str]) -> bool:
+        return all(2 * sum(zone_of.get(pod) == zone for pod in pods) < len(pods) for zone in zone_of.values())
+
+    wait_for("the voters to spread", lambda: all(map(survives_any_zone, voters_by_shard(kindred).values())), 240)
+    kindred.follow("scale-down")
+    kindred.await_healthy(3)
 
 
 def decommission(context: Context) -> None:
