@@ -94,7 +94,8 @@ export function invalid(field: string, expected: string): KindredError {
 }
 
 export function messageOf(error: unknown): string {
-  return error instanceof Error ? error.message : String(error);
+  // A browser's QuotaExceededError may have no message.
+  return error instanceof Error ? error.message || error.name : String(error);
 }
 
 /** The part of an error that can be stored and sent to other tabs. */

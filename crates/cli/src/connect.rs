@@ -269,14 +269,7 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
         return match error {
             Error::Status(status) => {
                 let cause = root_cause(status);
-                // The alert that a node sends for a valid certificate without a role.
-                let advice = match cause.contains("CertificateUnknown") {
-                    true => "the node refused this client's certificate; its log names the cause, such as tls.roles",
-                    false => {
-                        "check that it is running and that --address (or KINDRED_ADDRESS) and the TLS flags (--tls, \
-                         --cacert, --cert) are correct, then retry; a node logs why it refuses a connection"
-                    }
-                };
+                let advice = connection_advice(&cause);
                 Exit::unavailable(format!("{operation}: no response from the cluster ({cause}); {advice}"))
             }
             Error::Malformed(_) => {
@@ -300,8 +293,54 @@ pub fn rpc_error(operation: &str, error: &Error) -> anyhow::Error {
     };
     let wait = error.retry_after().filter(|_| matches!(reason, Reason::RateLimited | Reason::Overloaded));
     let wait = wait.map(|wait| format!(" (wait {} s)", wait.as_millis().div_ceil(1_000))).unwrap_or_default();
-    let message = printable(&format!("{operation}: {}{details}: {explanation}{wait}", reason.name()));
+    let advice = refusal_advice(reason, sent, metadata.get("role").map(String::as_str));
+    let message = printable(&format!("{operation}: {}{details}: {explanation}{advice}{wait}", reason.name()));
     Exit::from_cluster(code, message, reason.name(), metadata)
+}
+
+/// The next step after a call without a response. The transport's errors reach this crate only as text.
+fn connection_advice(cause: &str) -> &'static str {
+    let has = |text: &str| cause.contains(text);
+    if has("CertificateUnknown") {
+        // The alert that a node sends for a valid certificate without a role.
+        "the node refused this client's certificate; its log names the cause, such as tls.roles"
+    } else if has("UnknownCA") {
+        "the node does not trust the CA of this client's certificate; use this cluster's files for --tls or --cert"
+    } else if has("UnknownIssuer") {
+        "no CA in --tls or --cacert issued the node's certificate; check that they and --address are for one cluster"
+    } else if has("InvalidContentType") {
+        "this port does not use TLS; check that --address is a node's listen.gateway, and pass --plaintext only if the \
+         nodes have tls.mode = \"plaintext\""
+    } else if has("frame with invalid size") {
+        "this port does not serve plaintext gRPC; if the nodes use TLS, pass --tls instead of --plaintext, and \
+         otherwise check that --address is a node's listen.gateway"
+    } else if has("Connection refused") {
+        "nothing listens at --address (or KINDRED_ADDRESS); check it and that the node is running, then retry"
+    } else if has("failed to lookup address") {
+        "the host name in --address (or KINDRED_ADDRESS) does not resolve; check it and DNS, then retry"
+    } else if has("timed out") {
+        "check that the node is running, that no firewall blocks it, and that --address (or KINDRED_ADDRESS) is its \
+         listen.gateway and not an HTTP port, then retry"
+    } else {
+        "check that it is running and that --address (or KINDRED_ADDRESS) and the TLS flags (--tls, --cacert, --cert) \
+         are correct, then retry; a node logs why it refuses a connection"
+    }
+}
+
+/// What to add to a refusal that the connection flags may have caused, which the node cannot know.
+fn refusal_advice(reason: Reason, sent: &str, role: Option<&str>) -> &'static str {
+    match (reason, role) {
+        (Reason::CallerNotAllowed, Some("node")) => {
+            "; check that --address is a node's listen.gateway, not its listen.node, and that --cert is not a node's"
+        }
+        (Reason::CallerNotAllowed, Some("gateway" | "operator")) => {
+            "; check --tls or --cert: `kindred ctl` needs the operator's certificate, and other commands the gateway's"
+        }
+        (Reason::InvalidRequest, _) if sent == "no such method" => {
+            "; either --address is not a node's listen.gateway, or the node is too old for this command"
+        }
+        _ => "",
+    }
 }
 
 /// Returns the innermost error message, such as a TLS failure.
@@ -382,5 +421,34 @@ mod tests {
         assert!(
             rpc_error("approve", &error).to_string().starts_with("approve: COMPANION_LIMIT_REACHED (max 4, now 4): ")
         );
+    }
+
+    #[test]
+    fn connection_advice_fits_the_cause() {
+        for (cause, advice) in [
+            ("Connection refused (os error 111)", "nothing listens"),
+            ("failed to lookup address information: Name or service not known", "does not resolve"),
+            ("received corrupt message of type InvalidContentType", "does not use TLS"),
+            ("connection error detected: frame with invalid size", "--tls instead of --plaintext"),
+            ("invalid peer certificate: UnknownIssuer", "no CA in --tls"),
+            ("received fatal alert: UnknownCA", "does not trust the CA"),
+            ("received fatal alert: CertificateUnknown", "tls.roles"),
+            ("the attempt timed out", "not an HTTP port"),
+            ("broken pipe", "a node logs why"),
+        ] {
+            let message = rpc_error("test", &Error::from(tonic::Status::unavailable(cause))).to_string();
+            assert!(message.contains(cause) && message.contains(advice), "{message}");
+        }
+    }
+
+    #[test]
+    fn wrong_role_or_port_names_the_flag() {
+        for (role, advice) in [("gateway", "the operator's certificate"), ("node", "not its listen.node")] {
+            let refused = Failure::new(Reason::CallerNotAllowed).with("role", role);
+            let message = rpc_error("test", &Error::from(tonic::Status::from(refused))).to_string();
+            assert!(message.contains(advice), "{message}");
+        }
+        assert!(refusal_advice(Reason::InvalidRequest, "no such method", None).contains("--address"));
+        assert_eq!(refusal_advice(Reason::CallerNotAllowed, "", None), "");
     }
 }

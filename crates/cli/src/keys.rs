@@ -86,7 +86,13 @@ impl KeyFile {
             let hint = if error.kind() == std::io::ErrorKind::NotFound { hint } else { "" };
             anyhow::Error::new(error).context(format!("cannot read key file {}{hint}", path.display()))
         })?;
-        let mut file: Self = serde_json::from_str(&text).with_context(|| format!("key file {}", path.display()))?;
+        let mut file: Self = serde_json::from_str(&text).map_err(|error| {
+            anyhow::anyhow!(
+                "key file {} is damaged, is from a newer release or is not a device's key file ({error}); check the \
+                 path, or restore the file",
+                path.display()
+            )
+        })?;
         file.path = path.to_owned();
         Ok(file)
     }
@@ -278,5 +284,15 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let mut file = KeyFile::open_or_create(&dir.path().join("phone.json")).unwrap();
         assert_ne!(file.begin("unlink a").unwrap(), file.begin("unlink b").unwrap());
+    }
+
+    #[test]
+    fn damaged_file_is_reported_and_left_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("phone.json");
+        std::fs::write(&path, "{").unwrap();
+        let error = KeyFile::open_or_create(&path).err().unwrap();
+        assert!(error.to_string().contains("phone.json is damaged"), "{error}");
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "{");
     }
 }

@@ -2,7 +2,7 @@
 // starts with a zero byte, so an app cannot be tricked into signing any of these.
 import { type Bytes, concat, fromHex, hex } from '../encoding/bytes.js';
 import { canonical } from '../encoding/canonical.js';
-import { invalid } from '../errors.js';
+import { invalid, KindredError } from '../errors.js';
 import { PARAMETERS } from './keys.js';
 
 const P = 2n ** 256n - 2n ** 224n + 2n ** 192n + 2n ** 96n - 1n;
@@ -27,6 +27,10 @@ export async function verifyBytes(deviceKey: Uint8Array, bytes: Bytes, signature
     return await crypto.subtle.verify(parameters, key, new Uint8Array(signature), bytes);
   } catch (error) {
     if (error instanceof DOMException && error.name === 'DataError') return false;
+    if (!globalThis.crypto?.subtle || (error instanceof DOMException && error.name === 'NotSupportedError')) {
+      const advice = `this platform cannot verify ${parameters.name} signatures; update it, and serve pages over HTTPS`;
+      throw new KindredError('UNSUPPORTED', advice, { cause: error });
+    }
     throw error;
   }
 }

@@ -1,5 +1,5 @@
 import { base64url, type Bytes, concat, EMPTY, fromBase64url, fromHex, hex, sha256, utf8 } from '../encoding/bytes.js';
-import { KindredError } from '../errors.js';
+import { KindredError, messageOf } from '../errors.js';
 import type { Algorithm } from '../types.js';
 
 /** WebCrypto's parameters for generating, importing, signing and verifying. */
@@ -53,11 +53,19 @@ export function publicKeyOf(key: DeviceKey): Bytes {
 /** Returns 64 bytes for both algorithms. */
 export async function sign({ algorithm, privateKey }: DeviceKey, bytes: Bytes): Promise<Bytes> {
   const parameters = PARAMETERS[algorithm];
-  const key =
-    typeof privateKey === 'string'
-      ? await crypto.subtle.importKey('pkcs8', fromBase64url(privateKey) ?? EMPTY, parameters, false, ['sign'])
-      : privateKey;
-  return new Uint8Array(await crypto.subtle.sign(parameters, key, bytes));
+  try {
+    const key =
+      typeof privateKey === 'string'
+        ? await crypto.subtle.importKey('pkcs8', fromBase64url(privateKey) ?? EMPTY, parameters, false, ['sign'])
+        : privateKey;
+    return new Uint8Array(await crypto.subtle.sign(parameters, key, bytes));
+  } catch (cause) {
+    if (cause instanceof DOMException && cause.name === 'NotSupportedError') {
+      throw new KindredError('UNSUPPORTED', `this platform cannot sign with ${algorithm} keys; update it`, { cause });
+    }
+    const advice = `cannot sign with the stored key (${messageOf(cause)}); try again, or restore the storage`;
+    throw new KindredError('STORAGE_FAILED', advice, { cause });
+  }
 }
 
 /** The RFC 7638 thumbprint, which tokens carry as `cnf.jkt`. */

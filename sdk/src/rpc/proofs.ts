@@ -35,7 +35,9 @@ export interface SignedRequest<M extends DescMethod> {
 }
 
 export function clusterMismatch(pinned: string, other: string): KindredError {
-  const advice = `this device belongs to cluster ${pinned}, not ${other}; check the URL, or reset the device`;
+  const advice =
+    `this device belongs to cluster ${pinned}, not ${other}; ` +
+    'check `url` and `clusterId`, and keep the session unless its cluster no longer exists';
   return new KindredError('CLUSTER_MISMATCH', advice, { metadata: { pinned, other } });
 }
 

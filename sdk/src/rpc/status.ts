@@ -21,8 +21,35 @@ export function isBusy({ reason }: { reason: ErrorReason }): boolean {
 }
 
 export function unreachable(url: string, detail: string, cause?: unknown): KindredError {
-  const advice = `no answer from the gateway at ${url} (${detail}); check the network, the URL and its allowed origins`;
+  const code = systemCode(cause);
+  const advice = `no answer from the gateway at ${url} (${code ?? detail}); ${networkAdvice(code, cause)}`;
   return new KindredError('UNREACHABLE', advice, { retryable: true, cause });
+}
+
+/** Node's `fetch` says only "fetch failed", and has the code in a nested cause. */
+function systemCode(error: unknown, depth = 4): string | undefined {
+  if (!error || depth === 0) return undefined;
+  const { code, cause } = error as { code?: unknown; cause?: unknown };
+  return typeof code === 'string' ? code : systemCode(cause, depth - 1);
+}
+
+function networkAdvice(code: string | undefined, cause: unknown): string {
+  if (code === 'ECONNREFUSED') return 'nothing listens there; check the URL, and that the gateway is running';
+  if (code === 'ENOTFOUND' || code === 'EAI_AGAIN') return 'its host name does not resolve; check the URL and DNS';
+  if (code === 'CERT_HAS_EXPIRED' || code === 'CERT_NOT_YET_VALID') {
+    return "its certificate is not valid at this device's time; check the clock, or tell the gateway's operator";
+  }
+  if (code === 'ERR_TLS_CERT_ALTNAME_INVALID') return 'its certificate is for another host name; check the URL';
+  if (code?.startsWith('ERR_SSL_')) return 'the TLS handshake failed; check that this port serves https';
+  if (code && /CERT|UNABLE_TO_VERIFY/.test(code)) {
+    return 'its certificate is not trusted; for a private CA, set NODE_EXTRA_CA_CERTS';
+  }
+  if ((globalThis.navigator as Navigator | undefined)?.onLine === false) return 'this device is offline; reconnect it';
+  // A page cannot tell these causes apart. None of them looks like a timeout, which has no `cause`.
+  if (cause !== undefined && typeof location !== 'undefined') {
+    return "check the network, the URL, its certificate and its allowed origins; the browser's console names the cause";
+  }
+  return 'check the network and the URL, and try again';
 }
 
 /** An HTTP response that is not the gateway's. The call is retried, because a proxy's fault may pass. */

@@ -6,7 +6,10 @@ const STORE = 'kindred';
 /** Keeps the device in the IndexedDB database `name`, with a non-extractable key. */
 export function indexedDbStorage(name = 'kindred'): KindredStorage {
   if (typeof indexedDB === 'undefined') {
-    const advice = "there is no IndexedDB here; set `storage` to fileStorage(directory) from '@kindred/sdk/node'";
+    const advice =
+      typeof location === 'undefined'
+        ? "there is no IndexedDB here; set `storage` to fileStorage(directory) from '@kindred/sdk/node'"
+        : 'this browser has no IndexedDB; allow site data or use another browser, or set `storage`';
     throw new KindredError('UNSUPPORTED', advice);
   }
   let persistence: Promise<boolean> | undefined;

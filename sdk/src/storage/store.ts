@@ -36,7 +36,7 @@ export class Store {
   async close(): Promise<void> {
     await withLock(this.sharedName('record'), new AbortController().signal, () => Promise.resolve());
     this.#channel.close();
-    await this.storage.close?.();
+    await guard(this.storage, 'close', async () => this.storage.close?.());
   }
 
   /** Names a lock or channel that all tabs of this device share. */

@@ -168,9 +168,18 @@ impl KeyCache {
         let request = request.body(Empty::new())?;
         let response = self.http.request(request).await?;
         if response.status() != StatusCode::OK {
-            return Err(format!("HTTP status {}; give the provider's exact `jwks_uri`", response.status()).into());
+            return Err(format!("HTTP status {}; {}", response.status(), status_advice(response.status())).into());
         }
         parse(&Limited::new(response.into_body(), BYTES_MAX).collect().await?.to_bytes())
+    }
+}
+
+fn status_advice(status: StatusCode) -> &'static str {
+    match status.as_u16() {
+        300..=399 => "redirects are not followed, so give the URL that this one leads to",
+        401 | 403 | 407 => "the provider or a firewall refuses the gateway, which sends no credentials",
+        408 | 429 | 500..=599 => "the provider is unavailable or busy, and the gateway will try again",
+        _ => "give the provider's exact `jwks_uri`",
     }
 }
 
@@ -189,7 +198,9 @@ fn connector(is_https: bool) -> Result<HttpsConnector<HttpConnector>, BoxError> 
 }
 
 fn describe(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |error| error.source()).map(ToString::to_string).collect::<Vec<_>>().join(": ")
+    let causes = std::iter::successors(Some(error), |error| error.source());
+    let text = causes.map(ToString::to_string).collect::<Vec<_>>().join(": ");
+    if text.contains("UnknownIssuer") { format!("{text}; set SSL_CERT_FILE to the provider's CA bundle") } else { text }
 }
 
 fn read_file(path: &Path, read: ReadText) -> Result<Vec<Key>, BoxError> {
@@ -269,5 +280,14 @@ mod tests {
         for text in ["", "[]", "{}", r#"{"keys":[]}"#, "<html>"] {
             assert!(parse(text.as_bytes()).is_err(), "{text}");
         }
+    }
+
+    #[test]
+    fn advice_fits_the_failure() {
+        for (status, advice) in [(302, "redirects"), (403, "refuses"), (404, "jwks_uri"), (503, "try again")] {
+            assert!(status_advice(StatusCode::from_u16(status).unwrap()).contains(advice), "{status}");
+        }
+        let untrusted = std::io::Error::other("invalid peer certificate: UnknownIssuer");
+        assert!(describe(&untrusted).contains("SSL_CERT_FILE"));
     }
 }

@@ -13,8 +13,8 @@ use kindred_core::limits::ACCOUNT_ID_BYTES_MAX;
 use serde_json::Value;
 use tonic::Status;
 
-use super::Credential;
 use super::jwks::{JwksSource, KeyCache};
+use super::{Credential, quoted_claim};
 use crate::cluster::unavailable;
 use crate::rpc::not_allowed;
 use crate::{Error, Ownership};
@@ -120,13 +120,9 @@ impl IdentityProvider {
                 Ok(_) => return Err(invalid("has no valid `iss` claim")),
                 Err(ErrorKind::InvalidSignature) => {}
                 Err(ErrorKind::ExpiredSignature) => return Err(expired()),
-                Err(ErrorKind::ImmatureSignature) => return Err(invalid("is not valid yet")),
-                Err(ErrorKind::InvalidIssuer) => {
-                    return Err(invalid(&format!("has another issuer than {}", self.issuer)));
-                }
-                Err(ErrorKind::InvalidAudience) => {
-                    return Err(invalid(&format!("is for another audience than {}", self.audience)));
-                }
+                Err(ErrorKind::ImmatureSignature) => return Err(from_the_future("nbf")),
+                Err(ErrorKind::InvalidIssuer) => return Err(mismatch(jwt, "iss", "--jwt-issuer", &self.issuer)),
+                Err(ErrorKind::InvalidAudience) => return Err(mismatch(jwt, "aud", "--jwt-audience", &self.audience)),
                 Err(ErrorKind::MissingRequiredClaim(name)) => {
                     return Err(invalid(&format!("has no valid `{name}` claim")));
                 }
@@ -154,6 +150,13 @@ impl IdentityProvider {
         let recent = -f64::from(CLOCK_AHEAD_MAX_S)..=self.account_recovery_max_age.as_secs_f64();
         let is_recent = |name: &str| claims[name].as_f64().is_some_and(|at_s| recent.contains(&(now_s - at_s)));
         let max_s = self.account_recovery_max_age.as_secs();
+        // Signing in again would not help with these two.
+        if purpose == Purpose::Recover {
+            let issued_s = claims["iat"].as_f64().ok_or_else(|| invalid("has no `iat` claim, which recovery needs"))?;
+            if issued_s - now_s > f64::from(CLOCK_AHEAD_MAX_S) {
+                return Err(from_the_future("iat"));
+            }
+        }
         if purpose == Purpose::Recover && !is_recent("iat") {
             return Err(invalid(&format!(
                 "was not issued (`iat`) in the last {max_s} s, as recovery requires; sign in again"
@@ -202,4 +205,43 @@ fn invalid(problem: &str) -> Status {
 
 fn expired() -> Status {
     invalid("has expired; sign in again")
+}
+
+fn from_the_future(claim: &str) -> Status {
+    invalid(&format!("is not valid yet (`{claim}`); check the clocks of the gateway and the provider"))
+}
+
+fn mismatch(jwt: &str, claim: &str, flag: &str, expected: &str) -> Status {
+    invalid(&format!("has `{claim}` {}, but the gateway expects {expected} ({flag})", quoted_claim(jwt, claim)))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn mismatch_names_the_seen_and_the_expected_value() {
+        // The claims are {"aud":["ios"]}.
+        let status = mismatch("e30.eyJhdWQiOlsiaW9zIl19.AA", "aud", "--jwt-audience", "web");
+        let both = r#"has `aud` ["ios"], but the gateway expects web (--jwt-audience)"#;
+        assert!(status.message().contains(both), "{}", status.message());
+    }
+
+    #[test]
+    fn only_an_old_jwt_is_told_to_sign_in_again() {
+        let provider = IdentityProvider {
+            issuer: String::new(),
+            audience: String::new(),
+            jwks: JwksSource::parse("keys.json", |path| std::fs::read_to_string(path)).unwrap(),
+            account_claim: "sub".to_owned(),
+            account_recovery_max_age: Duration::from_secs(300),
+        };
+        for (issued, advice) in [(json!(1), "sign in again"), (json!(1_500), "clocks"), (Value::Null, "no `iat`")] {
+            let claims = json!({ "sub": "ann", "exp": 2_000, "iat": issued });
+            let status = provider.account(&claims, Purpose::Recover, 1_000.0).err().unwrap();
+            assert!(status.message().contains(advice), "{}", status.message());
+        }
+    }
 }

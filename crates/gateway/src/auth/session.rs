@@ -16,7 +16,7 @@ use prost::Message as _;
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
-use super::Credential;
+use super::{Credential, quoted, quoted_claim};
 use crate::State;
 use crate::cluster::unavailable;
 use crate::rpc::methods::VALIDATE;
@@ -61,7 +61,10 @@ pub(crate) async fn authenticate(call: &Call) -> Result<Caller, Status> {
         Scheme::Bearer => Ok(None),
         Scheme::Dpop => verifier.verify(&request).map(Some),
     };
-    let proof = proof.map_err(|error| dpop_error(verifier, error))?;
+    let proof = proof.map_err(|error| match (error, request.proofs.first()) {
+        (dpop::Error::Url, Some(sent)) => url_error(sent, &call.url),
+        _ => dpop_error(verifier, error),
+    })?;
     let holder = proof.as_ref().map(|proof| *proof.key());
     let pb::ValidateReply { verdict, set_version, .. } = validate(state, request.token, holder).await?;
     let denial = denial(verdict, &claims, state.env.clock.wall_ms() / 1_000)?;
@@ -133,6 +136,14 @@ fn token_error(problem: pb::TokenProblem) -> Status {
     Credential::Token.invalid(TokenError::from_proto(problem).unwrap_or(TokenError::Unreadable))
 }
 
+fn url_error(proof: &str, url: &str) -> Status {
+    let (seen, expected) = (quoted_claim(proof, "htu"), quoted(&serde_json::Value::from(url)));
+    Credential::Dpop.invalid(format!(
+        "the DPoP proof is for another URL: its htu is {seen}, and the gateway expected {expected}; if a proxy changes \
+         the scheme, host or path, the gateway's operator must set --public-url"
+    ))
+}
+
 fn dpop_error(verifier: &dpop::Verifier, error: dpop::Error) -> Status {
     match verifier.nonce().filter(|_| error.needs_nonce()) {
         Some(nonce) => Failure::new(Reason::NonceStale).with("dpop_nonce", nonce).with(WHY, error).into(),
@@ -186,5 +197,13 @@ mod tests {
         for verdict in [None, ended(None), suspended(true, key), doubt(PbReason::SignedOut)] {
             assert_eq!(reason(verdict, 0), Some(Reason::ShardUnavailable));
         }
+    }
+
+    #[test]
+    fn url_error_names_both_urls() {
+        // The claims are {"htu":"https://a.example/x"}.
+        let status = url_error("e30.eyJodHUiOiJodHRwczovL2EuZXhhbXBsZS94In0.AA", "http://b.example/x");
+        let both = r#"is "https://a.example/x", and the gateway expected "http://b.example/x";"#;
+        assert!(status.message().contains(both), "{}", status.message());
     }
 }
