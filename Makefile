@@ -55,7 +55,7 @@ NETWORK ?= messages
 SCENARIO ?= default
 
 .PHONY: help setup env demo kindred programs build release dist image-tools image-test package test test-crate test-deploy test-web \
-	test-affected test-pure test-timed test-docs sim-quick sim-scenarios sim-coverage \
+	test-affected test-firefox test-pure test-timed test-docs sim-quick sim-scenarios sim-coverage \
 	check check-dependencies check-python check-web web references kubernetes-test \
 	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare \
 	bench-scale scale-test
@@ -141,6 +141,11 @@ test-web: export KINDRED_BIN := $(KINDRED)
 test-web: build $(NPM_PACKAGES) ## test the SDK in Node, and the demo app in Chromium
 	@npm --prefix sdk test
 	@npm --prefix web test
+
+test-firefox: export KINDRED_BIN := $(KINDRED)
+test-firefox: build $(NPM_PACKAGES) ## test the demo app in Firefox
+	@scripts/setup firefox
+	@KINDRED_BROWSER=firefox npm --prefix web test
 
 check: tidy check-dependencies check-python check-web ## run all formatters and linters, and buf breaking, without changing files
 	@cargo fmt --all --check

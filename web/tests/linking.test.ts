@@ -4,7 +4,7 @@ import { join } from 'node:path';
 import type { Locator, Page } from 'playwright-core';
 import { PNG } from 'pngjs';
 import { describe, expect } from 'vitest';
-import { MOBILE, capture, launch, test } from './support/browser';
+import { IS_FIREFOX, MOBILE, capture, launch, test } from './support/browser';
 import { ctl } from './support/cluster';
 import { WAIT_MS, eventually } from './support/eventually';
 import * as ui from './support/pages';

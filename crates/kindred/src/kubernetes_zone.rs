@@ -5,42 +5,54 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
+use kindred_cli::config::check_name;
 
 /// Names the pod's machine, and thereby turns the lookup on.
 const MACHINE_VARIABLE: &str = "KINDRED_KUBERNETES_NODE";
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// In the data directory.
+const FILE_NAME: &str = "zone";
 const ZONE_LABEL: &str = "topology.kubernetes.io/zone";
 /// A new role binding, or a new pod's network, can take a few seconds to work.
 const ATTEMPTS_MAX: u32 = 5;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Returns the zone, or an empty string if the lookup is off or fails. A node must start while the API server is down.
-pub async fn lookup() -> String {
+/// Returns the zone, or an empty string if the lookup is off. A node must start while the API server is down, so it
+/// then keeps the zone of its last start. Another zone would move shards.
+pub async fn lookup(data_dir: &Path) -> String {
     let variable = |name: &str| std::env::var(name).unwrap_or_default();
     let machine = variable(MACHINE_VARIABLE);
     if machine.is_empty() {
         return String::new();
     }
     let server = server_url(&variable("KUBERNETES_SERVICE_HOST"), &variable("KUBERNETES_SERVICE_PORT"));
-    match read_zone(&server, Path::new(SERVICE_ACCOUNT_DIR), &machine).await {
-        Ok(Some(zone)) => {
-            tracing::info!(%machine, %zone, "read the zone from Kubernetes");
-            zone
-        }
-        Ok(None) => {
-            tracing::warn!(%machine, "starting without a zone, because the machine has no label {ZONE_LABEL}");
-            String::new()
-        }
+    or_last(read_zone(&server, Path::new(SERVICE_ACCOUNT_DIR), &machine).await, &data_dir.join(FILE_NAME), &machine)
+}
+
+fn or_last(read: anyhow::Result<Option<String>>, file: &Path, machine: &str) -> String {
+    let zone = match read {
+        Ok(zone) => zone.unwrap_or_default(),
         Err(error) => {
+            let zone = std::fs::read_to_string(file).ok().filter(|zone| check_name("node.zone", zone).is_ok());
             tracing::warn!(
-                %machine,
-                "starting without a zone: {error:#}; check that the pod can reach the API server and that its service \
+                machine,
+                last_zone = zone,
+                "cannot read the zone: {error:#}; check that the pod can reach the API server and that its service \
                  account may get Nodes, then restart it"
             );
-            String::new()
+            return zone.unwrap_or_default();
         }
+    };
+    if zone.is_empty() {
+        tracing::warn!(machine, "starting without a zone, because the machine has no label {ZONE_LABEL}");
+    } else {
+        tracing::info!(machine, zone, "read the zone from Kubernetes");
     }
+    if let Err(error) = std::fs::write(file, &zone) {
+        tracing::warn!(file = %file.display(), %error, "cannot save the zone for the next start");
+    }
+    zone
 }
 
 fn server_url(host: &str, port: &str) -> String {
@@ -127,6 +139,17 @@ mod tests {
         assert_eq!(read_from(&[(503, ""), (200, LABELLED)]).await.unwrap().as_deref(), Some("eu-1a"));
         let error = read_from(&[(403, ""); ATTEMPTS_MAX as usize]).await.unwrap_err().to_string();
         assert!(error.ends_with("/api/v1/nodes/machine-1 answered 403 Forbidden"), "{error}");
+    }
+
+    #[test]
+    fn a_failed_lookup_keeps_the_last_zone() {
+        let dir = tempfile::tempdir().unwrap();
+        let zone = |read| or_last(read, &dir.path().join(FILE_NAME), "machine-1");
+        let down = || Err(anyhow::anyhow!("connection refused"));
+        assert_eq!(
+            [down(), Ok(Some("eu-1a".into())), down(), Ok(None), down()].map(zone),
+            ["", "eu-1a", "eu-1a", "", ""]
+        );
     }
 
     #[test]

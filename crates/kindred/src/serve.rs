@@ -69,12 +69,12 @@ pub fn run(args: Args) -> anyhow::Result<()> {
     let runtime = process::runtime(setup.config.node.worker_threads)?;
     let tasks = CriticalTasks::default();
     let operations = runtime.block_on(serve_operations(&setup.config.listen.operations, &tasks))?;
-    if setup.config.node.zone.is_empty() {
-        setup.config.node.zone = runtime.block_on(kubernetes_zone::lookup());
-    }
     let data_dir = setup.config.node.data_dir.clone();
     // On another thread, so that the operations port answers meanwhile.
     let engine = runtime.block_on(runtime.spawn_blocking(move || open_store(&data_dir)))??;
+    if setup.config.node.zone.is_empty() {
+        setup.config.node.zone = runtime.block_on(kubernetes_zone::lookup(&setup.config.node.data_dir));
+    }
     // A parent such as `kindred demo` or `kindred bench` kills its nodes on purpose.
     let now_ms = kindred_client::env::real().clock.wall_ms();
     let crashes = (!args.lifeline).then(|| CrashLog::start(&setup.config.node.data_dir, now_ms));

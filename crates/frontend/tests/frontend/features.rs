@@ -10,8 +10,8 @@ use kindred_wire::reason::Reason;
 use crate::support::{CLUSTER, Cluster, OPS, Summary, refusal_reason, summarize, verdict};
 
 #[track_caller]
-fn assert_names_key<T: std::fmt::Debug>(result: Result<T, Error>, feature: Feature) {
-    let error = result.unwrap_err().to_string();
+fn assert_names_key<T>(result: Result<T, Error>, feature: Feature) {
+    let error = result.map(drop).unwrap_err().to_string();
     assert!(error.contains(feature.key()), "{error}");
 }
 

@@ -1070,7 +1070,8 @@ export const GetTicketRequestSchema: GenMessage<GetTicketRequest> = /*@__PURE__*
  */
 export type GetTicketReply = Message<"kindred.status.v1.GetTicketReply"> & {
   /**
-   * OPEN, SCANNED, APPROVED, LINKED, REFUSED, EXPIRED, DENIED, CANCELLED or LOCKED.
+   * OPEN, SCANNED, APPROVED, LINKED, REFUSED, EXPIRED, DENIED, CANCELLED or LOCKED. In an account's pairings, UNKNOWN
+   * if the ticket's shard did not answer.
    *
    * @generated from field: string state = 1;
    */
