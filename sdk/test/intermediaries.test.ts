@@ -61,3 +61,14 @@ test('a missing platform feature is named', async () => {
     advice: expect.stringContaining('Broadcast'),
   });
 });
+
+test("an app's own AbortError ends a handoff's call, and a deadline names the failure behind it", async () => {
+  const [proxy, laptop] = [await Proxy.start(), await open('laptop')];
+  const phone = await newPhone({ url: proxy.url });
+  const { id } = await link(phone, laptop);
+  const [aborted, manifest] = [new DOMException('cancelled', 'AbortError'), { chunks: 1, totalBytes: 1 }];
+  await expect(phone.handoff.send(id, { manifest, sendChunk: () => Promise.reject(aborted) })).rejects.toBe(aborted);
+  proxy.goDown();
+  const sent = phone.handoff.send(id, { manifest, sendChunk: () => {}, timeoutMs: 1_000 });
+  expect((await refusal(sent)).reason).toBe('UNREACHABLE');
+});

@@ -157,6 +157,19 @@ describe.concurrent('sessions', () => {
     expect(await ui.fact(leader, 'By').textContent()).toMatch(/^An operator/);
   });
 
+  test('a new tab gets the session whose storage was evicted under another', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const profile = await newProfile();
+    const companion = await ui.openCompanion(profile, 'Laptop');
+    await ui.link(phone, companion);
+    await ui.hasHistory(companion);
+    const stayedSignedIn = await ui.watchSignedIn(companion);
+    const db = await database(companion);
+    await db.evaluate((db) => Promise.all([db.delete('device'), db.delete('token')]));
+    await ui.listsDevices(await ui.openTab(profile, '/'), ["Ann's phone", 'Laptop']);
+    await stayedSignedIn();
+  });
+
   test('the stored device key cannot be exported', async ({ newProfile }) => {
     const db = await database(await ui.openCompanion(await newProfile()));
     const result = await db.evaluate(async (db) => {

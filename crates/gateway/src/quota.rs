@@ -18,12 +18,15 @@ use crate::{Limits, metrics};
 const SESSION_STREAMS_DIVISOR: usize = 16;
 /// An address may have the requests per address times this as streams without a session token.
 const ADDRESS_STREAMS_FACTOR: usize = 4;
+/// An address may start this many times as many streams as other requests. Behind a proxy that buffers, each of its
+/// idle devices starts one every few seconds.
+const WATCH_RATE_FACTOR: u32 = 10;
 
 pub(crate) struct Quotas {
     pub(crate) connections: Arc<Concurrency>,
     pub(crate) streams: Arc<Concurrency>,
     /// By [`Lane`].
-    lanes: [CallQuota; 3],
+    lanes: [CallQuota; 4],
     pub(crate) anonymous_write_rate: AddressRate,
 }
 
@@ -33,6 +36,8 @@ pub(crate) enum Lane {
     Urgent,
     Renewal,
     Other,
+    /// The start of a stream.
+    Watch,
 }
 
 pub(crate) struct CallQuota {
@@ -45,16 +50,16 @@ impl Quotas {
         let clock = env.clock.clone();
         let clock = Clock::new(move || clock.monotonic_ms());
         let (total, per_address) = (limits.requests_max, limits.requests_per_address_max);
-        let lane = |total| CallQuota {
+        let lane = |(total, factor): (usize, u32)| CallQuota {
             in_progress: Concurrency::new(metrics::REQUESTS, total, per_address, 0),
-            rate: AddressRate::new(limits.requests_per_minute, &clock),
+            rate: AddressRate::new(limits.requests_per_minute.saturating_mul(factor), &clock),
         };
         let per_session = per_address.div_ceil(SESSION_STREAMS_DIVISOR);
         let connections_per_address = limits.connections_per_address_max;
         Self {
             connections: Concurrency::new(metrics::CONNECTIONS, limits.connections_max, connections_per_address, 0),
             streams: Concurrency::new(metrics::REQUESTS, total, per_address * ADDRESS_STREAMS_FACTOR, per_session),
-            lanes: [total.div_ceil(2), total.div_ceil(2), total].map(lane),
+            lanes: [(total.div_ceil(2), 1), (total.div_ceil(2), 1), (total, 1), (total, WATCH_RATE_FACTOR)].map(lane),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),
         }
     }
@@ -188,6 +193,16 @@ mod tests {
         held.clear();
         let counts = limit.counts.lock();
         assert_eq!((counts.total, counts.by_holder.len()), (0, 0));
+    }
+
+    #[test]
+    fn the_polls_of_an_office_use_up_no_other_rate() {
+        let (quotas, office) = (Quotas::new(&Limits::DEFAULT, &kindred_client::env::real()), ip("192.0.2.1"));
+        // A minute's polls of 5,000 devices.
+        assert!((0..45_000).all(|_| quotas.calls(Lane::Watch).rate.take(office).is_ok()));
+        assert!(
+            [Lane::Urgent, Lane::Renewal, Lane::Other].iter().all(|it| quotas.calls(*it).rate.take(office).is_ok())
+        );
     }
 
     #[test]

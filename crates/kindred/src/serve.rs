@@ -273,7 +273,7 @@ async fn serve(
         split_above: config.cluster.split_above()?,
         snapshot_rate: config.raft.snapshot_rate()?,
         account_recovery_wait: config.account_recovery.wait()?,
-        features: config.upgrade.features(),
+        features: config.features(),
         map: shard_map(config),
         keks: keks.keks(),
         listen_gateway: config.listen.gateway.clone(),

@@ -1,4 +1,4 @@
-import { firstOf, forever, Scope, sleep } from './abort.js';
+import { firstOf, Scope, sleep } from './abort.js';
 import { webLocks, withLock } from './locks.js';
 
 /** Release 0.2.0 ignores `isPing`, and answers with its value. */
@@ -21,6 +21,8 @@ export async function share<T>(
   receive: (value: T) => void,
 ): Promise<void> {
   const channel = new BroadcastChannel(name);
+  // Held beside the lock. Release 0.2.0 lacks it, and would fail if it lost its lock.
+  const marker = `${name}/answers-pings`;
   const post = (message: Message<T>) => channel.postMessage(message);
   let [isProducer, unanswered] = [false, 0];
   let published: Message<T> | undefined;
@@ -30,6 +32,8 @@ export async function share<T>(
     // Once this tab produces, a value from another is a late one from its predecessor.
     if (data.kind === 'value' && !published) receive(data.value);
   };
+  // The producer's own AbortError must not be taken for the loss of the lock.
+  let hasFailed = false;
   const lead = (signal: AbortSignal) => {
     isProducer = true;
     const publish = (value: T) => {
@@ -37,16 +41,24 @@ export async function share<T>(
       post((published = { kind: 'value', value }));
       receive(value);
     };
-    return produce(publish, signal);
+    const run = () =>
+      produce(publish, signal).catch((error: unknown) => {
+        if (!signal.aborted) hasFailed = true;
+        throw error;
+      });
+    return webLocks()?.request(marker, { mode: 'shared' }, run) ?? run();
   };
+  const answersPings = async () => (await webLocks()?.query())?.held?.some((lock) => lock.name === marker);
   /** Returns once the producer seems frozen. Without Web Locks, all clients are in one process. */
   const watchProducer = async (signal: AbortSignal) => {
     while (webLocks() && !isProducer) {
-      if (unanswered++ >= UNANSWERED_PINGS_MAX) return;
+      if (unanswered++ >= UNANSWERED_PINGS_MAX && (await answersPings()) && !isProducer) return;
       post({ kind: 'join', isPing: true });
-      await sleep(PING_MS, signal);
+      await sleep(PING_MS, signal).catch(() => {});
+      if (signal.aborted) break;
     }
-    await forever(signal);
+    // The lock's own outcome decides, so that a deadline does not hide the producer's error.
+    await new Promise(() => {});
   };
   try {
     for (;;) {
@@ -60,7 +72,7 @@ export async function share<T>(
         });
       } catch (error) {
         const wasTakenOver = error instanceof DOMException && error.name === 'AbortError' && !signal.aborted;
-        if (!wasTakenOver) throw error;
+        if (!wasTakenOver || hasFailed) throw error;
       }
     }
   } finally {

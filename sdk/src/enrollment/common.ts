@@ -1,4 +1,5 @@
 // What linking, registration and recovery have in common.
+import { Scope } from '../concurrency/abort.js';
 import type { Context } from '../context.js';
 import { utf8 } from '../encoding/bytes.js';
 import { fromFailure, invalid, KindredError, toFailure } from '../errors.js';
@@ -36,7 +37,9 @@ export function ownerHeaders(ownerToken?: string): HeadersInit | undefined {
 
 /** Runs a step that starts or ends an enrollment. Only one runs at a time, in all tabs. */
 export function enroll<T>(ctx: Context, signal: AbortSignal, step: (record: DeviceRecord) => Promise<T>): Promise<T> {
-  return ctx.store.exclusive('enrollment', signal, async () => step(await ctx.store.reload()));
+  // A step cannot be taken over from a frozen tab, so the wait has a deadline even in a call that has none.
+  const run = async () => step(await ctx.store.reload());
+  return new Scope([signal], ctx.timeoutMs).run((wait) => ctx.store.exclusive('enrollment', wait, run));
 }
 
 export async function withKey(ctx: Context, record: DeviceRecord): Promise<DeviceRecord> {
@@ -45,12 +48,14 @@ export async function withKey(ctx: Context, record: DeviceRecord): Promise<Devic
 
 /** Runs a device's first call. If the cluster takes no P-256 keys, it runs again with a new Ed25519 key. */
 export async function withAcceptedKey<T>(ctx: Context, call: () => Promise<T>): Promise<T> {
+  const refused = ctx.key;
   try {
     return await call();
   } catch (error) {
-    if (ctx.key.algorithm !== 'P-256' || !ctx.fallsBack(error)) throw error;
+    if (refused.algorithm !== 'P-256' || !ctx.fallsBack(error)) throw error;
     const key = await ctx.generateKey();
-    await ctx.store.update((record) => (record.phase.kind === 'linked' ? record : { ...record, key }));
+    // Another tab may have replaced it meanwhile, and be using the new key.
+    await ctx.store.update((record) => (record.key?.publicKey === refused.publicKey ? { ...record, key } : record));
     return call();
   }
 }

@@ -15,7 +15,12 @@ export function rotateKey(me: Identity, algorithm: Algorithm | undefined, signal
       await me.update({ rotation: { key: await me.ctx.generateKey(algorithm), requestId: hex(randomId()) } });
       await finish(me, signal);
     };
-    await rotate().catch((error: unknown) => (!algorithm && me.ctx.fallsBack(error) ? rotate() : Promise.reject(error)));
+    try {
+      await rotate();
+    } catch (error) {
+      if (algorithm || !me.ctx.fallsBack(error)) throw error;
+      await rotate();
+    }
   });
 }
 

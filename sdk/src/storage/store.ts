@@ -1,9 +1,14 @@
-import { withLock } from '../concurrency/locks.js';
+import { Scope } from '../concurrency/abort.js';
+import { webLocks, withLock } from '../concurrency/locks.js';
 import { Observable } from '../concurrency/observable.js';
 import { share } from '../concurrency/share.js';
 import { KindredError, messageOf } from '../errors.js';
 import { type DeviceRecord, NEW_RECORD, type Phase, phaseId } from './record.js';
 import type { KindredStorage } from './storage.js';
+
+const WRITE_BACK_MS = 500;
+/** How long closing waits for the record's lock, which a frozen tab may hold. */
+const CLOSE_MS = 10_000;
 
 /** The device's record, kept the same in all tabs. Every change is a read-modify-write under a lock. */
 export class Store {
@@ -24,7 +29,7 @@ export class Store {
     await guard(storage, 'open', async () => storage.open?.());
     const store = new Store(storage, closed);
     try {
-      await store.reload();
+      if (!(await store.reload()).key) await store.#awaitWriteBack();
       return store;
     } catch (error) {
       await store.close();
@@ -32,9 +37,19 @@ export class Store {
     }
   }
 
+  /** An empty storage may have been evicted under another tab. That tab writes its record back when it is told. */
+  async #awaitWriteBack(): Promise<void> {
+    const locks = await webLocks()?.query();
+    if (!locks?.held?.some(({ name }) => name === this.sharedName('leader'))) return;
+    this.#channel.postMessage('changed');
+    const written = (signal: AbortSignal) => this.record.until(({ key }) => key !== undefined, signal);
+    await new Scope([this.#closed], WRITE_BACK_MS).run(written).catch(() => {});
+  }
+
   /** Call it after `closed` has aborted. Waits for a write in progress. */
   async close(): Promise<void> {
-    await withLock(this.sharedName('record'), new AbortController().signal, () => Promise.resolve());
+    const written = (signal: AbortSignal) => this.exclusive('record', signal, () => Promise.resolve());
+    await new Scope([], CLOSE_MS).run(written).catch(() => {});
     this.#channel.close();
     await guard(this.storage, 'close', async () => this.storage.close?.());
   }

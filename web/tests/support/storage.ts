@@ -6,7 +6,7 @@ export interface Database {
   // eslint-disable-next-line @typescript-eslint/no-explicit-any -- The SDK does not export its stored types.
   get(key: 'device' | 'token'): Promise<any>;
   put(key: 'device' | 'token', value: unknown): Promise<unknown>;
-  delete(key: 'token'): Promise<unknown>;
+  delete(key: 'device' | 'token'): Promise<unknown>;
 }
 
 export function database(page: Page): Promise<JSHandle<Database>> {

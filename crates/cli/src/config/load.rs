@@ -243,10 +243,11 @@ mod tests {
 
     #[test]
     fn each_feature_is_enabled_by_its_key() {
-        assert!(load(FILE).unwrap().upgrade.features().is_empty());
+        assert!(load(FILE).unwrap().features().is_empty());
+        assert_eq!(load_with(FILE, &[("KINDRED_ADMISSION__DEVICE_PER_MINUTE", "5")]).unwrap().features().len(), 1);
         for feature in kindred_core::cluster::features::Feature::ALL {
             let variable = format!("KINDRED_{}", feature.key().replace('.', "__").to_uppercase());
-            assert_eq!(load_with(FILE, &[(&variable, "true")]).unwrap().upgrade.features(), [feature].into());
+            assert_eq!(load_with(FILE, &[(&variable, "true")]).unwrap().features(), [feature].into());
         }
     }
 

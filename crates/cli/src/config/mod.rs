@@ -17,6 +17,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 
 use anyhow::{Context as _, anyhow};
+use kindred_core::cluster::features::{Feature, Features};
 use kindred_core::id::ClusterId;
 use serde::{Deserialize, Deserializer, Serialize, de};
 
@@ -325,6 +326,13 @@ impl Telemetry {
 }
 
 impl Config {
+    /// The features for a cluster that began at cluster version 1. Release 0.1.0 had no `[admission]` section, so
+    /// whoever has changed it wants its limits.
+    pub fn features(&self) -> Features {
+        let is_limited = self.admission.for_node() != Admission::default().for_node();
+        self.upgrade.features().into_iter().chain(is_limited.then_some(Feature::RateLimits)).collect()
+    }
+
     /// The address that other nodes dial. Always `Some` in a validated configuration.
     pub fn address(&self) -> Option<&String> {
         self.node.address.as_ref().or_else(|| self.cluster.peers.get(&self.node.name))

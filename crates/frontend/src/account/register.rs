@@ -59,8 +59,16 @@ impl Registrar {
             name => self.router.known_region(name, "home_region")?,
         };
         // Before the claim, which would reserve the id.
-        self.versions.check_new_key(&device_key).await?;
+        self.versions.check_key_type(&device_key).await?;
         let claim = derive_claim_id(&proof.request, &device_key);
+        if let Err(refusal) = self.versions.check_new_key(&device_key).await {
+            // A node that has enabled the key type may have served an earlier attempt. The device must keep that key.
+            match self.accounts.directory_entry(&account).await {
+                Ok(entry) if entry.claim == claim => {}
+                Err(failure) if failure.reason != Reason::AccountNotFound => return Err(failure),
+                _ => return Err(refusal),
+            }
+        }
         let (claim, home) = match self.claim_if_fresh(&account, claim, home, &proof).await {
             Err(exists) if exists.reason == Reason::AccountExists => self.reusable_claim(&account, &device_key).await?,
             claimed => (claim, claimed?),

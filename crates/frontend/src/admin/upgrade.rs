@@ -57,8 +57,7 @@ impl Upgrades {
         let view = self.router.shards().local_view();
         let checked = check_members(&registry, &view);
         let mut settings = checked.map_err(|blockers| invalid("cluster_version").with("why", blockers.join("; ")))?;
-        // The registry of a new cluster is at the first version too, until a node has copied its own there.
-        if view.nodes.values().all(|node| node.cluster_version == ClusterVersion::INITIAL) {
+        if is_at_first_version(&view) {
             settings = settings.with(settings::UPGRADED_FROM, ClusterVersion::INITIAL);
         }
         let command = Command::Registry(RegistryStep::Finalize { version, settings });
@@ -95,6 +94,11 @@ fn check_setting(key: &str, value: &str) -> Result<(), Failure> {
     Err(invalid(field).with("why", why))
 }
 
+/// The registry cannot tell, because that of a new cluster is at the first version too until a node has raised it.
+fn is_at_first_version(view: &LocalView) -> bool {
+    view.nodes.values().all(|node| node.cluster_version == ClusterVersion::INITIAL)
+}
+
 /// Returns the settings to record if every member is ready for the latest cluster version, or else why one is not.
 fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<String>> {
     let registered = registry.nodes.iter().filter(|(_, record)| record.state != NodeState::Gone).map(|(name, _)| name);
@@ -107,6 +111,9 @@ fn check_members(registry: &Registry, view: &LocalView) -> Result<Settings, Vec<
             None => blockers.push(format!("node {name} is unreachable; start or decommission it")),
             Some(node) if node.build.supports < ClusterVersion::LATEST => {
                 blockers.push(format!("node {name} supports only cluster version {}; upgrade it", node.build.supports));
+            }
+            Some(node) if !node.settings.0.contains_key(settings::ENABLED_FEATURES) && is_at_first_version(view) => {
+                blockers.push(format!("node {name} runs 0.2.0, which would turn on every feature; upgrade it"));
             }
             // Version 1 stores no region names, so this is the only sign that all nodes have the order wrong.
             Some(node) if node.has_wrong_keys => blockers.push(format!(
@@ -154,6 +161,7 @@ mod tests {
             ["a", "b", "c"].iter().fold(Registry::default(), |all, name| all.after(&announce(name)).unwrap());
         let nodes = connected.iter().cloned().map(|(name, build, issuer)| {
             let settings = Settings::default().with(settings::ISSUER, issuer).with("raft.heartbeat_ms", name);
+            let settings = if issuer == "0.2.0" { settings } else { settings.with(settings::ENABLED_FEATURES, "") };
             (
                 name.into(),
                 NodeInfo {
@@ -184,5 +192,7 @@ mod tests {
         );
         let blockers = check(&[("a", new(), "x"), ("b", new(), "x"), ("c", new(), "wrong keys")]).unwrap_err();
         assert!(blockers[0].starts_with("node c cannot decrypt"), "{blockers:?}");
+        let blockers = check(&[("a", new(), "x"), ("b", new(), "x"), ("c", new(), "0.2.0")]).unwrap_err();
+        assert!(blockers[0].starts_with("node c runs 0.2.0"), "{blockers:?}");
     }
 }

@@ -37,6 +37,17 @@ async fn no_new_p256_key_is_accepted_but_existing_ones_work() {
 }
 
 #[tokio::test]
+async fn a_registration_that_one_node_accepted_can_be_repeated_at_another() {
+    let cluster = Cluster::start().await;
+    let (device, request) = (Device::with_key_type(KeyType::P256, &[7; 32], CLUSTER), cluster.request());
+    let (client, account, info) = (cluster.client(&["west"]), AccountId::new(b"ann").unwrap(), Default::default());
+    let register = async || client.register(&device, &account, &info, "west", request).await.unwrap().0.session;
+    let session = register().await;
+    cluster.groups.enable_only(&[]);
+    assert_eq!(register().await, session);
+}
+
+#[tokio::test]
 async fn no_account_recovery_starts() {
     let (cluster, phone) = Cluster::with_account("west").await;
     cluster.groups.enable_only(&[]);

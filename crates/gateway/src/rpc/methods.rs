@@ -37,6 +37,7 @@ impl Method {
         match self.name() {
             "Session/Unlink" | "Session/UnlinkOthers" | "Session/Validate" => Lane::Urgent,
             "Session/RenewToken" => Lane::Renewal,
+            _ if self.kind == Kind::Watch => Lane::Watch,
             _ => Lane::Other,
         }
     }

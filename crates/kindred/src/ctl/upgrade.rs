@@ -76,7 +76,7 @@ pub(super) async fn run(client: &Client, command: Command, output: Output) -> an
     }
     println!("{rows}\n{}", summary(&status.details));
     if !disabled.is_empty() {
-        println!("These stay off until every node enables them (docs/how-to/upgrade.md): {}.", disabled.join(", "));
+        println!("Some or all nodes do not enable these (docs/how-to/upgrade.md): {}.", disabled.join(", "));
     }
     if !Balance::of(&status.topology).balanced {
         println!("Replicas are moving; `kindred ctl status` shows the progress.");

@@ -94,6 +94,8 @@ impl Backups {
         let cut = cut::take(self.router.as_ref(), &self.sources).await.map_err(failed)?;
         header.incarnation = self.identity.incarnations().own.number;
         header.cluster_version = self.identity.cluster_version().0;
+        // The cut may predate a finalization, and then lacks the version that the cluster began at.
+        header.settings.extend(self.identity.recorded_settings().0);
         describe(&mut header, &cut).map_err(|error| failed(CutError::Storage(error)))?;
         let (sender, receiver) = mpsc::channel(1);
         // A task of its own, so that the time limits hold even if the caller stops reading.
