@@ -157,6 +157,25 @@ describe.concurrent('sessions', () => {
     expect(await ui.fact(leader, 'By').textContent()).toMatch(/^An operator/);
   });
 
+  // Playwright keeps a page from freezing, so this sends only the browser's events.
+  test('a tab that is told that it is frozen takes no lock and gives up the lead', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const profile = await newProfile();
+    const [first, second] = [await ui.openCompanion(profile, 'Laptop'), await ui.openCompanion(profile)];
+    const leader = async () => {
+      const { held = [] } = await second.evaluate(() => navigator.locks.query());
+      return held.find(({ name }) => /^kindred\/leader\/[^/]+$/.test(name ?? ''))?.clientId;
+    };
+    const before = await leader();
+    await first.evaluate(() => document.dispatchEvent(new Event('freeze')));
+    await eventually(async () => expect([before, undefined]).not.toContain(await leader()));
+    await ui.link(phone, second);
+    await ui.hasHistory(second);
+    expect(await first.innerText('body')).not.toContain('Signed in as');
+    await first.evaluate(() => document.dispatchEvent(new Event('resume')));
+    await ui.shows(first, 'Signed in as');
+  });
+
   test('a new tab gets the session whose storage was evicted under another', async ({ newProfile }) => {
     const { phone } = await ui.register(await newProfile());
     const profile = await newProfile();

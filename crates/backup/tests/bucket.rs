@@ -88,7 +88,7 @@ fn backups_and_markers_are_sent_again_with_a_checksum() {
     let summary = |(request, status): (String, u16)| format!("{} {status}", request.split(' ').next().unwrap());
     assert_eq!(
         requests.try_iter().map(summary).collect::<Vec<_>>().join(", "),
-        "POST 200, PUT 400, POST 200, DELETE 200, PUT 200, POST 200, PUT 400, PUT 200, PUT 400, PUT 200"
+        "POST 200, PUT 400, DELETE 200, POST 200, PUT 200, POST 200, PUT 400, PUT 200, PUT 400, PUT 200"
     );
 }
 

@@ -1,4 +1,5 @@
 import { firstOf, Scope, sleep } from './abort.js';
+import { isFrozen } from './lifecycle.js';
 import { webLocks, withLock } from './locks.js';
 
 /** Release 0.2.0 ignores `isPing`, and answers with its value. */
@@ -28,13 +29,14 @@ export async function share<T>(
   let published: Message<T> | undefined;
   channel.onmessage = ({ data }: MessageEvent<Message<T>>) => {
     if (data.kind !== 'join') unanswered = 0;
-    else if (isProducer) post(published && !data.isPing ? published : { kind: 'alive' });
+    else if (published && !data.isPing) post(published);
+    else if (isProducer && !isFrozen()) post({ kind: 'alive' });
     // Once this tab produces, a value from another is a late one from its predecessor.
     if (data.kind === 'value' && !published) receive(data.value);
   };
   // The producer's own AbortError must not be taken for the loss of the lock.
   let hasFailed = false;
-  const lead = (signal: AbortSignal) => {
+  const lead = async (signal: AbortSignal) => {
     isProducer = true;
     const publish = (value: T) => {
       if (signal.aborted) return;
@@ -46,7 +48,7 @@ export async function share<T>(
         if (!signal.aborted) hasFailed = true;
         throw error;
       });
-    return webLocks()?.request(marker, { mode: 'shared' }, run) ?? run();
+    await (webLocks()?.request(marker, { mode: 'shared' }, run) ?? run());
   };
   const answersPings = async () => (await webLocks()?.query())?.held?.some((lock) => lock.name === marker);
   /** Returns once the producer seems frozen. Without Web Locks, all clients are in one process. */

@@ -1,4 +1,5 @@
 import { Scope } from '../concurrency/abort.js';
+import { whenRunning } from '../concurrency/lifecycle.js';
 import { webLocks, withLock } from '../concurrency/locks.js';
 import { Observable } from '../concurrency/observable.js';
 import { share } from '../concurrency/share.js';
@@ -22,7 +23,8 @@ export class Store {
     this.#closed = closed;
     this.#channel = new BroadcastChannel(this.sharedName('record'));
     // If this read fails, the next update reports it.
-    this.#channel.onmessage = () => void this.reload().catch(() => {});
+    const reload = () => void this.reload().catch(() => {});
+    this.#channel.onmessage = () => whenRunning(reload);
   }
 
   static async open(storage: KindredStorage, closed: AbortSignal): Promise<Store> {

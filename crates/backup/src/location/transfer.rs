@@ -83,8 +83,9 @@ impl Upload<'_> {
     /// Replaces the upload with one to `store`, because S3 fixes the checksum algorithm when an upload begins.
     fn restart(&mut self, store: &dyn ObjectStore, first_part: Bytes) -> Result<(), Error> {
         let location = self.location;
-        let restarted = location.call(Action::Write, store.put_multipart(&location.path(&self.name)))?;
-        let _ = location.call(Action::Write, std::mem::replace(&mut self.multipart, restarted).abort());
+        // First, because some stores keep only one upload for each key.
+        let _ = location.call(Action::Write, self.multipart.abort());
+        self.multipart = location.call(Action::Write, store.put_multipart(&location.path(&self.name)))?;
         location.call(Action::Write, self.multipart.put_part(first_part.into()))
     }
 }
