@@ -159,7 +159,9 @@ pub fn command(program: &Path, namespace: Option<&str>) -> Command {
             command
         }
     };
-    for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("KINDRED_")) {
+    // The generated configuration has no `[upgrade]` section, which an upgraded data directory may need.
+    let is_own = |name: &str| name.starts_with("KINDRED_") && !name.starts_with("KINDRED_UPGRADE__");
+    for (name, _) in std::env::vars_os().filter(|(name, _)| is_own(&name.to_string_lossy())) {
         command.env_remove(name);
     }
     command

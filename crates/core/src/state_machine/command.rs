@@ -30,7 +30,7 @@ pub struct Entry {
     /// Whether new sessions get a status-list index. False in entries written before status lists existed, so that
     /// every release applies them identically.
     pub assigns_status_indexes: bool,
-    /// Whether the tickets that this entry opens are compact (`docs/design/pairing.md`). Never before cluster version 2.
+    /// Whether the tickets that this entry opens are compact (`docs/design/pairing.md`). Not at cluster version 1.
     pub is_compact: bool,
     /// The commands, in order; at most [`crate::limits::ENTRY_COMMANDS_MAX`].
     pub commands: Vec<Invocation>,

@@ -62,9 +62,10 @@ enum Command {
     ///
     /// The kinds of level `unhealthy` are no_quorum, leader_lacks_keys, no_members and stale. Those of `degraded` are
     /// node_unreachable, node_catching_up, nodes_missing, voters_missing, membership_changing, node_leaving, forming,
-    /// short_of_disk and settings_differ. A healthy cluster can have the notices node_drained, node_crash_looping, zone_loss_not_survived, region_loss_not_survived, timings_differ,
-    /// upgrade_pending, rebalancing, resharding, incident_open, rollout_halted, users_unknown and users_affected. The
-    /// last reports an anomaly of pairing health, and like every notice it leaves the exit code 0.
+    /// short_of_disk and settings_differ. A healthy cluster can have the notices node_drained, node_crash_looping,
+    /// zone_loss_not_survived, region_loss_not_survived, timings_differ, upgrade_pending, rebalancing, resharding,
+    /// incident_open, rollout_halted, users_unknown and users_affected. The last reports an anomaly of pairing health,
+    /// and like every notice it leaves the exit code 0.
     ///
     /// In `balance`, `partial` means that some shard is not on every node, and `balanced` that nothing is moving or
     /// planned. `moves` has the shards being copied, and `planned` those that are next. `transfer` is the split or

@@ -173,7 +173,7 @@ fn nodes(facts: &Facts<'_>) -> Vec<Finding> {
         kind: "node_crash_looping",
         level: Healthy,
         text: "restarting after repeated crashes",
-        next_step: "Read its previous log, and look for OOM kills. It gets no leadership until it has run for 2 minutes.",
+        next_step: "Read its previous log, and look for OOM kills. It gets no leadership for 2 minutes after a start.",
     };
     let is_active = |node: &NodeStanding| node.state() == NodeState::Active;
     let is_behind = |node: &NodeStanding| {
@@ -232,7 +232,7 @@ fn tolerance(facts: &Facts<'_>) -> Vec<Finding> {
         kind: "zone_loss_not_survived",
         level: Healthy,
         text: "the loss of one zone may cost the quorum",
-        next_step: "Run the nodes in three zones, and give each its node.zone. `kindred ctl node list` shows the zones.",
+        next_step: "Run the nodes in three zones, and give each its node.zone. `kindred ctl node list` shows them.",
     };
     let region = Rule {
         kind: "region_loss_not_survived",
