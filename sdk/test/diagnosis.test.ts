@@ -141,6 +141,8 @@ test("a device that was signed out reports its account's region, whose incident 
   const [proxy, phone] = [await Proxy.start(), await newPhone()];
   const laptop = await open('laptop', { url: proxy.url });
   const { id } = await link(phone, laptop);
+  // A companion learns the region with the list of devices.
+  await expect.poll(() => laptop.state.devices.length).toBe(2);
   await phone.unlink(id);
   await expect.poll(() => laptop.state.status).toBe('signed-out');
   await laptop.diagnose();

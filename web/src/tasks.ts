@@ -2,6 +2,8 @@
 
 const RETRY_MS = 2_000;
 
+type Task = (signal: AbortSignal) => Promise<void>;
+
 export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     signal?.throwIfAborted();
@@ -18,10 +20,21 @@ export function sleep(ms: number, signal?: AbortSignal): Promise<void> {
 }
 
 /**
- * Runs `task` until it succeeds, in whichever tab holds the lock `name`. When that tab closes, the next one runs the
- * task, so it must be safe to repeat. Returns a function that stops it.
+ * Runs `task` until it succeeds, in whichever tab holds the lock `name`. When that tab closes or freezes, the next one
+ * runs the task, so it must be safe to repeat. Returns a function that stops it.
  */
-export function runExclusively(name: string, task: (signal: AbortSignal) => Promise<void>): () => void {
+export function runExclusively(name: string, task: Task): () => void {
+  const listening = new AbortController();
+  let stop = runUnderLock(name, task);
+  document.addEventListener('freeze', () => stop(), { signal: listening.signal });
+  document.addEventListener('resume', () => (stop = runUnderLock(name, task)), { signal: listening.signal });
+  return () => {
+    listening.abort();
+    stop();
+  };
+}
+
+function runUnderLock(name: string, task: Task): () => void {
   const controller = new AbortController();
   const { signal } = controller;
   const run = async () => {
@@ -35,8 +48,12 @@ export function runExclusively(name: string, task: (signal: AbortSignal) => Prom
       }
     }
   };
-  navigator.locks.request(`kindred-demo/${name}`, { signal }, run).catch((error: unknown) => {
-    if (!signal.aborted) throw error;
-  });
+  // A task cannot wind down in a frozen tab, so the lock does not wait for it.
+  const stopped = new Promise((resolve) => signal.addEventListener('abort', resolve));
+  navigator.locks
+    .request(`kindred-demo/${name}`, { signal }, () => Promise.race([run(), stopped]))
+    .catch((error: unknown) => {
+      if (!signal.aborted) throw error;
+    });
   return () => controller.abort();
 }

@@ -1,7 +1,7 @@
 import { describe, expect } from 'vitest';
 import { decryptChunk, deriveHistoryKey, encryptChunk, generateAgreementKey, utf8 } from '../src/history/crypto';
 import { SAMPLE_CHUNKS, parseChat } from '../src/history/sample';
-import { capture, IS_FIREFOX, test } from './support/browser';
+import { capture, test } from './support/browser';
 import * as ui from './support/pages';
 
 describe.concurrent('history', () => {
@@ -38,14 +38,14 @@ describe.concurrent('history', () => {
     await ui.hasHistory(await ui.openTab(profile, '/'));
   });
 
-  test.skipIf(IS_FIREFOX)('another tab takes over from a frozen one', async ({ newProfile }) => {
+  test('another tab takes over from a frozen one', async ({ newProfile }) => {
     const { phone } = await ui.register(await newProfile());
     const profile = await newProfile();
     const first = await ui.openCompanion(profile);
     await first.route('**/dev/relay/chunk-*', () => {});
     await ui.link(phone, first);
     await ui.shows(first, '0 of 12 chats');
-    await ui.freeze(first);
+    await first.evaluate(() => document.dispatchEvent(new Event('freeze')));
     await ui.hasHistory(await ui.openTab(profile, '/'));
   });
 
