@@ -146,9 +146,6 @@ const INVALID_EDITS: &[(&str, &str, &str)] = &[
     ("heartbeat_ms = 75", "election_max_ms = 250", "election_max_ms"),
     ("heartbeat_ms = 75", "snapshot_every_entries = 0", "snapshot_every_entries"),
     ("log = \"info\"", "log_format = \"xml\"", "log_format"),
-    ("log = \"info\"", "log = \"warning\"", "`warning`"),
-    ("log = \"info\"", "log = \"inof,openraft=error\"", "`inof`"),
-    ("log = \"info\"", "log = \"raft=debug\"", "`raft`"),
     ("heartbeat_ms = 75", "heartbeat = 75", "raft.heartbeat `75` needs a unit"),
     ("heartbeat_ms = 75", "heartbeat = \"1500us\"", "raft.heartbeat: `1500us` must be a multiple of 1ms"),
     ("heartbeat_ms = 75", "heartbeat_ms = 75\nheartbeat = \"75ms\"", "same setting"),
@@ -220,6 +217,9 @@ const DOUBTFUL_EDITS: &[(&str, &str, &str)] = &[
     ("[telemetry]", "[tokens]\nissuer = \"https://a\"\nstatus_lists = true\n[telemetry]", "listen.web is off"),
     ("[telemetry]", "[testing]\npoints = true\n[telemetry]", "testing.points"),
     ("log = \"info\"", "log = \"info,kindred-replica=debug\"", "`kindred-replica`"),
+    ("log = \"info\"", "log = \"warning\"", "`warning`"),
+    ("log = \"info\"", "log = \"inof,openraft=error\"", "`inof,openraft=error`"),
+    ("log = \"info\"", "log = \"raft=debug\"", "`raft=debug`"),
 ];
 
 #[test]

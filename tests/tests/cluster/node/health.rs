@@ -295,8 +295,10 @@ async fn sidecar_handles_open_files_certificates_and_signals_like_a_node() {
         let _node = fixture.start("").await;
         let [checks, operations] = addresses();
         let edge = ["edge", "--lifeline", "--listen", &checks, "--listen-operations", &operations];
-        assert_eq!(fixture.spawn("edge.log", "ulimit -n 100", &edge).wait().await, Some(2));
-        fixture.wait_logged("edge.log", &["the limit on open files is 100"]).await;
+        let cramped = fixture.spawn("edge.log", "ulimit -n 100", &edge);
+        wait_ready(&operations).await.unwrap();
+        fixture.wait_logged("edge.log", &["WARN", "the limit on open files is 100"]).await;
+        assert_eq!(cramped.stop(Signal::INT).await, Some(0));
 
         let sidecar = fixture.spawn("edge.log", "ulimit -n 200", &edge);
         wait_ready(&operations).await.unwrap();
