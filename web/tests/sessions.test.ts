@@ -157,6 +157,38 @@ describe.concurrent('sessions', () => {
     expect(await ui.fact(leader, 'By').textContent()).toMatch(/^An operator/);
   });
 
+  test.skipIf(IS_FIREFOX)('a tab frozen in a write blocks no other, and overwrites nothing', async ({ newProfile }) => {
+    const { phone } = await ui.register(await newProfile());
+    const profile = await newProfile();
+    const leader = await ui.openCompanion(profile, 'Laptop');
+    const follower = await ui.openCompanion(profile);
+    await ui.link(phone, follower);
+    for (const tab of [leader, follower]) await ui.hasHistory(tab);
+    const tablet = await ui.openCompanion(await newProfile(), 'Tablet');
+    const thaw = await ui.freezeBeforeWrite(leader, () => ui.link(phone, tablet));
+    await unlink(phone, 'Laptop');
+    await ui.button(follower, 'Link this browser again').click();
+    await ui.link(phone, follower);
+    const session = await storedSession(follower);
+    await thaw();
+    await unlink(phone, 'Tablet');
+    for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);
+    expect(await storedSession(leader)).toBe(session);
+  });
+
+  test('a browser that lost its storage replaces its own session', async ({ newProfile }) => {
+    const { phone, companion } = await linkedPair(newProfile);
+    const lost = await storedSession(companion);
+    await companion.close();
+    const again = await ui.openCompanion(await newProfile(), 'Laptop');
+    await ui.scan(phone, again);
+    await phone.getByLabel('A device with this name is already linked').selectOption(lost);
+    await capture(phone, 'phone-replace');
+    await ui.approve(phone, again);
+    await ui.listsDevices(phone, ["Ann's phone", 'Laptop']);
+    expect(await storedSession(again)).not.toBe(lost);
+  });
+
   // Playwright keeps a page from freezing, so this sends only the browser's events.
   test('a tab that is told that it is frozen takes no lock and gives up the lead', async ({ newProfile }) => {
     const { phone } = await ui.register(await newProfile());

@@ -8,13 +8,18 @@ export function webLocks(): LockManager | undefined {
   return (globalThis.navigator as Partial<Navigator> | undefined)?.locks;
 }
 
-/** Runs `work` under an exclusive lock that spans all tabs of the origin. The signal aborts only the wait. */
-export async function withLock<T>(name: string, signal: AbortSignal, work: () => Promise<T>): Promise<T> {
+/** Runs `work` under a lock that spans all tabs of the origin. The signal aborts only the wait. */
+export async function withLock<T>(
+  name: string,
+  signal: AbortSignal,
+  work: () => Promise<T>,
+  mode?: LockMode,
+): Promise<T> {
   signal.throwIfAborted();
   const locks = webLocks();
   if (locks) {
     try {
-      return await locks.request(name, { signal }, work);
+      return await locks.request(name, { signal, mode }, work);
     } catch (cause) {
       if (!(cause instanceof DOMException) || cause.name !== 'SecurityError') throw cause;
       const advice = `the browser denies this page its storage (${messageOf(cause)}); allow cookies and site data`;
@@ -22,6 +27,8 @@ export async function withLock<T>(name: string, signal: AbortSignal, work: () =>
     }
   }
 
+  // No lock is taken in both modes.
+  if (mode === 'shared') return work();
   let isHeld = !queues.has(name);
   const queue = queues.get(name) ?? new Set();
   queues.set(name, queue);

@@ -2,7 +2,7 @@ import { firstOf, Scope, sleep } from './abort.js';
 import { isFrozen } from './lifecycle.js';
 import { webLocks, withLock } from './locks.js';
 
-/** Release 0.2.0 ignores `isPing`, and answers with its value. */
+/** Release 0.2.0 takes a ping for a plain `join`. */
 type Message<T> = { kind: 'join'; isPing?: boolean } | { kind: 'alive' } | { kind: 'value'; value: T };
 
 const PING_MS = 1_500;
@@ -20,9 +20,11 @@ export async function share<T>(
   signal: AbortSignal,
   produce: (publish: (value: T) => void, signal: AbortSignal) => Promise<void>,
   receive: (value: T) => void,
+  channelName = name,
 ): Promise<void> {
-  const channel = new BroadcastChannel(name);
-  // Held beside the lock. Release 0.2.0 lacks it, and would fail if it lost its lock.
+  const channel = new BroadcastChannel(channelName);
+  // Taken first, because a tab may be granted the lock while it is frozen. Release 0.2.0 lacks the marker and would
+  // fail if it lost its lock, so its tabs are never taken over.
   const marker = `${name}/answers-pings`;
   const post = (message: Message<T>) => channel.postMessage(message);
   let [isProducer, unanswered] = [false, 0];
@@ -43,14 +45,16 @@ export async function share<T>(
       post((published = { kind: 'value', value }));
       receive(value);
     };
-    const run = () =>
-      produce(publish, signal).catch((error: unknown) => {
-        if (!signal.aborted) hasFailed = true;
-        throw error;
-      });
-    await (webLocks()?.request(marker, { mode: 'shared' }, run) ?? run());
+    await produce(publish, signal).catch((error: unknown) => {
+      if (!signal.aborted) hasFailed = true;
+      throw error;
+    });
   };
-  const answersPings = async () => (await webLocks()?.query())?.held?.some((lock) => lock.name === marker);
+  const answersPings = async () => {
+    const held = (await webLocks()?.query())?.held ?? [];
+    const producer = held.find((lock) => lock.name === name);
+    return held.some((lock) => lock.name === marker && lock.clientId === producer?.clientId);
+  };
   /** Returns once the producer seems frozen. Without Web Locks, all clients are in one process. */
   const watchProducer = async (signal: AbortSignal) => {
     while (webLocks() && !isProducer) {
@@ -62,7 +66,7 @@ export async function share<T>(
     // The lock's own outcome decides, so that a deadline does not hide the producer's error.
     await new Promise(() => {});
   };
-  try {
+  const take = async () => {
     for (;;) {
       [isProducer, unanswered, published] = [false, 0, undefined];
       post({ kind: 'join' });
@@ -77,6 +81,9 @@ export async function share<T>(
         if (!wasTakenOver || hasFailed) throw error;
       }
     }
+  };
+  try {
+    await withLock(marker, signal, take, 'shared');
   } finally {
     channel.close();
   }

@@ -26,8 +26,8 @@ export async function applyTombstone(ctx: Context, tombstone?: pb.Tombstone, add
 }
 
 /** Best effort: a token is never used with another session or key. */
-export async function discardToken({ store, lifetime }: Context): Promise<void> {
-  await store.exclusive('record', lifetime.signal, () => store.storage.set('token', null)).catch(() => {});
+export async function discardToken({ store }: Context): Promise<void> {
+  await store.withRecordLock(() => store.storage.set('token', null)).catch(() => {});
 }
 
 function explain(tombstone: pb.Tombstone, phase: LinkedPhase): SignedOut {

@@ -1,7 +1,13 @@
 import { KindredError } from '../errors.js';
-import type { KindredStorage } from './storage.js';
+import type { KindredStorage, StorageKey } from './storage.js';
 
 const STORE = 'kindred';
+
+/** Stores `value` if the stored value still equals `expected`, and returns whether it did. */
+export type CompareAndSet = (key: StorageKey, expected: unknown, value: unknown) => Promise<boolean>;
+
+/** Not a method, because a copy of the storage with the app's own `get` and `set` must not inherit it. */
+export const compareAndSet = new WeakMap<KindredStorage, CompareAndSet>();
 
 /** Keeps the device in the IndexedDB database `name`, with a non-extractable key. */
 export function indexedDbStorage(name = 'kindred'): KindredStorage {
@@ -13,16 +19,33 @@ export function indexedDbStorage(name = 'kindred'): KindredStorage {
     throw new KindredError('UNSUPPORTED', advice);
   }
   let persistence: Promise<boolean> | undefined;
-  return {
+  const storage: KindredStorage = {
     name: `indexeddb:${name}`,
     jsonOnly: false,
-    get: (key) => transact(name, 'readonly', (store) => store.get(key)),
+    get: (key) => transact(name, 'readonly', (store) => commit(store.get(key))),
     async set(key, value) {
-      await transact(name, 'readwrite', (store) => store.put(value, key));
+      await transact(name, 'readwrite', (store) => commit(store.put(value, key)));
       // Only a device with a session has a token. Firefox asks the user, so nothing waits for the answer.
       if (key === 'token' && value) persistence ??= requestPersistence().catch(() => false);
     },
   };
+  compareAndSet.set(storage, async (key, expected, value) => {
+    // A CryptoKey has no JSON form, but its public key is stored beside it.
+    const isExpected = (stored: unknown) => JSON.stringify(stored) === JSON.stringify(expected);
+    const replace = (store: IDBObjectStore) => {
+      const read = store.get(key);
+      read.onsuccess = () => isExpected(read.result) && commit(store.put(value, key));
+      return read;
+    };
+    return isExpected(await transact(name, 'readwrite', replace));
+  });
+  return storage;
+}
+
+/** An automatic commit waits for this tab's next task. If the tab froze first, the transaction would block others. */
+function commit(last: IDBRequest): IDBRequest {
+  last.transaction?.commit();
+  return last;
 }
 
 /** Asks the browser not to evict this site's data. A worker cannot ask. */

@@ -4,6 +4,7 @@ import { webLocks, withLock } from '../concurrency/locks.js';
 import { Observable } from '../concurrency/observable.js';
 import { share } from '../concurrency/share.js';
 import { KindredError, messageOf } from '../errors.js';
+import { compareAndSet } from './indexed-db.js';
 import { type DeviceRecord, NEW_RECORD, type Phase, phaseId } from './record.js';
 import type { KindredStorage } from './storage.js';
 
@@ -17,6 +18,7 @@ export class Store {
   readonly storage: KindredStorage;
   readonly #closed: AbortSignal;
   readonly #channel: BroadcastChannel;
+  #lastAccess: Promise<unknown> = Promise.resolve();
 
   private constructor(storage: KindredStorage, closed: AbortSignal) {
     this.storage = storage;
@@ -50,7 +52,7 @@ export class Store {
 
   /** Call it after `closed` has aborted. Waits for a write in progress. */
   async close(): Promise<void> {
-    const written = (signal: AbortSignal) => this.exclusive('record', signal, () => Promise.resolve());
+    const written = (signal: AbortSignal) => this.withRecordLock(() => Promise.resolve(), signal);
     await new Scope([], CLOSE_MS).run(written).catch(() => {});
     this.#channel.close();
     await guard(this.storage, 'close', async () => this.storage.close?.());
@@ -69,8 +71,18 @@ export class Store {
   async exclusiveUnlessFrozen<T>(topic: string, signal: AbortSignal, work: (signal: AbortSignal) => Promise<T>) {
     let result!: T;
     const run = async (_: unknown, signal: AbortSignal) => void (result = await work(signal));
-    await share(this.sharedName(topic), signal, run, () => {});
+    // The record's lock has the same name as the channel that announces its changes.
+    await share(this.sharedName(topic), signal, run, () => {}, this.sharedName(`${topic}/pings`));
     return result;
+  }
+
+  /** Runs `work` once. If the storage can refuse a stale write, a waiting tab takes the lock from a frozen one. */
+  withRecordLock<T>(work: () => Promise<T>, signal = this.#closed): Promise<T> {
+    if (!compareAndSet.has(this.storage)) return this.exclusive('record', signal, work);
+    let result: Promise<T> | undefined;
+    // Work that has lost the lock goes on when the tab runs again, and this tab's later work waits for it.
+    const once = () => (result ??= this.#lastAccess = this.#lastAccess.then(work, work));
+    return this.exclusiveUnlessFrozen('record', signal, once);
   }
 
   /** Reads the record, which another tab may have changed a moment ago. */
@@ -78,20 +90,29 @@ export class Store {
     return this.update((record) => record);
   }
 
-  /** Stores what `change` returns, unless that is its argument. */
+  /** Stores what `change` returns, unless that is its argument. `change` may be called again with a newer record. */
   update(change: (record: DeviceRecord) => DeviceRecord | Promise<DeviceRecord>): Promise<DeviceRecord> {
-    return this.exclusive('record', this.#closed, async () => {
-      const stored = await guard(this.storage, 'read', () => this.storage.get('device'));
-      // A browser may evict the storage of an open page. That is no sign-out, so the record is written back.
-      const before = stored === undefined ? this.record.value : decode(this.storage, stored);
-      const after = await change(before);
-      if (after !== before || (stored === undefined && after.key)) {
-        await guard(this.storage, 'write', () => this.storage.set('device', after));
-        this.#channel.postMessage('changed');
+    return this.withRecordLock(async () => {
+      for (;;) {
+        const stored = await guard(this.storage, 'read', () => this.storage.get('device'));
+        // A browser may evict the storage of an open page. That is no sign-out, so the record is written back.
+        const before = stored === undefined ? this.record.value : decode(this.storage, stored);
+        const after = await change(before);
+        if (after !== before || (stored === undefined && after.key)) {
+          if (!(await guard(this.storage, 'write', () => this.#replace(stored, after)))) continue;
+          this.#channel.postMessage('changed');
+        }
+        this.record.set(after);
+        return after;
       }
-      this.record.set(after);
-      return after;
     });
+  }
+
+  async #replace(stored: unknown, record: DeviceRecord): Promise<boolean> {
+    const replace = compareAndSet.get(this.storage);
+    if (replace) return replace('device', stored, record);
+    await this.storage.set('device', record);
+    return true;
   }
 
   /** Changes a pairing, recovery or session, unless the device has left it. */

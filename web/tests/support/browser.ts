@@ -1,5 +1,5 @@
-// Chromium, or Firefox with KINDRED_BROWSER=firefox, with one isolated profile per device. A test fails if any of its pages throws, violates the
-// Content-Security-Policy or contacts another origin.
+// Chromium, or Firefox with KINDRED_BROWSER=firefox, with one isolated profile per device. A test fails if any of its
+// pages throws, violates the Content-Security-Policy or contacts another origin.
 
 import { existsSync } from 'node:fs';
 import { delimiter, join } from 'node:path';
@@ -27,7 +27,9 @@ export function launch(flags: string[] = []): Promise<Browser> {
   if (IS_FIREFOX) {
     // This channel drives an unpatched Firefox over WebDriver BiDi.
     const executablePath = findProgram('KINDRED_FIREFOX', ['firefox', 'firefox-esr']);
-    return firefox.launch({ channel: 'moz-firefox', executablePath });
+    // Scrollbars take no width, as on a phone and in headless Chromium.
+    const firefoxUserPrefs = { 'ui.useOverlayScrollbars': 1 };
+    return firefox.launch({ channel: 'moz-firefox', executablePath, firefoxUserPrefs });
   }
   const executablePath = findProgram('KINDRED_CHROMIUM', ['chromium', 'chromium-browser', 'google-chrome']);
   return chromium.launch({ executablePath, args: [...OFFLINE_FLAGS, ...flags] });

@@ -116,3 +116,23 @@ export async function freeze(page: Page): Promise<() => Promise<unknown>> {
   await debugging.send('Debugger.pause');
   return () => debugging.send('Debugger.resume');
 }
+
+/** Freezes a Chromium tab just before its next write to IndexedDB, which `cause` must lead to. */
+export async function freezeBeforeWrite(page: Page, cause: () => Promise<void>): Promise<() => Promise<unknown>> {
+  const debugging = await page.context().newCDPSession(page);
+  await debugging.send('Debugger.enable');
+  const paused = new Promise((resolve) => debugging.once('Debugger.paused', resolve));
+  await page.evaluate(() => {
+    const { transaction } = IDBDatabase.prototype;
+    IDBDatabase.prototype.transaction = function (stores, mode, options) {
+      if (mode === 'readwrite') {
+        IDBDatabase.prototype.transaction = transaction;
+        // eslint-disable-next-line no-debugger -- This is where the tab freezes.
+        debugger;
+      }
+      return transaction.call(this, stores, mode, options);
+    };
+  });
+  await Promise.all([cause(), paused]);
+  return () => debugging.send('Debugger.resume');
+}
