@@ -25,8 +25,11 @@ describe.concurrent('linking', () => {
     await ui.approve(phone, companion);
   });
 
-  test('a newcomer links a tab of the same browser with the keyboard alone', async ({ newProfile }) => {
-    const companion = await ui.openCompanion(await newProfile());
+  test('a newcomer links a second tab with the keyboard alone', async ({ newProfile, onTestFinished }) => {
+    // Firefox sends keys to buttons only in the window that has the focus, and other tests would take it.
+    const browser = await launch();
+    onTestFinished(() => browser.close());
+    const companion = await ui.openCompanion(await newProfile(browser));
     await capture(companion, 'qr');
     const popup = companion.waitForEvent('popup');
     await tabTo(companion, companion.getByRole('link', { name: 'Open the demo phone' }));
@@ -39,13 +42,13 @@ describe.concurrent('linking', () => {
     await capture(phone, 'phone-home');
     await tabTo(phone, ui.button(phone, 'Scan the code in the other window'));
     await ui.heading(companion, 'Approve on your phone');
-    await eventually(async () => expect(await phone.locator(':focus').textContent()).toBe('Link this device?'));
+    await eventually(async () => expect(await focusedText(phone)).toBe('Link this device?'));
     await capture(companion, 'scanned');
     await capture(phone, 'phone-approval');
     await tabTo(phone, ui.button(phone, 'Approve'));
 
     await ui.hasHistory(companion);
-    await eventually(async () => expect(await companion.locator(':focus').textContent()).toBe('Your chats'));
+    await eventually(async () => expect(await focusedText(companion)).toBe('Your chats'));
     await ui.shows(phone, 'History sent');
     await capture(companion, 'chats');
     await capture(phone, 'phone-linked');
@@ -194,11 +197,17 @@ describe.concurrent('linking', () => {
 /** Presses Tab until `target` has the focus, and then Enter. */
 async function tabTo(page: Page, target: Locator): Promise<void> {
   await target.waitFor();
+  await page.bringToFront();
   for (let presses = 0; !(await target.evaluate((element) => element === document.activeElement)); presses++) {
     expect(presses, 'presses of Tab').toBeLessThan(20);
     await page.keyboard.press('Tab');
   }
   await page.keyboard.press('Enter');
+}
+
+/** In Firefox, `:focus` matches only in the window that is in front. */
+function focusedText(page: Page): Promise<string | null | undefined> {
+  return page.evaluate(() => document.activeElement?.textContent);
 }
 
 async function chooseImage(phone: Page, buffer: Buffer): Promise<void> {

@@ -14,6 +14,9 @@ export const MOBILE = { width: 390, height: 720 };
 
 export const IS_FIREFOX = process.env.KINDRED_BROWSER === 'firefox';
 
+/** Before a screenshot in Firefox, Playwright adds the style `body {}`. The reports name its hash, or its `eval`. */
+const SCREENSHOT_STYLE = /sha256-YjaKGiklmzC6wjXA513HAMmzus8VE61XCOT|style-src-elem blocked inline from \S+%3E%20eval$/;
+
 function findProgram(variable: string, names: string[]): string {
   const directories = (process.env.PATH ?? '').split(delimiter);
   const candidates = names.flatMap((name) => directories.map((directory) => join(directory, name)));
@@ -64,7 +67,7 @@ export const test = base.extend<{ browser: Browser; newProfile: NewProfile }>({
     });
     if (task.result?.state === 'fail') await printPages(profiles);
     await Promise.all(profiles.map((profile) => profile.close()));
-    expect(problems).toEqual([]);
+    expect(problems.filter((problem) => !(IS_FIREFOX && SCREENSHOT_STYLE.test(problem)))).toEqual([]);
   },
 });
 
@@ -82,7 +85,9 @@ async function monitor(profile: BrowserContext, origin: string, problems: string
   });
   await profile.addInitScript(() => {
     addEventListener('securitypolicyviolation', (event) => {
-      console.error(`Content-Security-Policy: ${event.violatedDirective} blocked ${event.blockedURI}`);
+      console.error(
+        `Content-Security-Policy: ${event.violatedDirective} blocked ${event.blockedURI} from ${event.sourceFile}`,
+      );
     });
   });
 }
