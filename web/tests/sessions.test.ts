@@ -204,6 +204,8 @@ describe.concurrent('sessions', () => {
     await ui.link(phone, second);
     await ui.hasHistory(second);
     expect(await first.innerText('body')).not.toContain('Signed in as');
+    const { pending = [] } = await second.evaluate(() => navigator.locks.query());
+    expect(pending.filter(({ clientId, name }) => clientId === before && name?.startsWith('kindred/'))).toEqual([]);
     await first.evaluate(() => document.dispatchEvent(new Event('resume')));
     await ui.shows(first, 'Signed in as');
   });

@@ -1,6 +1,8 @@
 // Chromium delivers messages and grants locks to a frozen tab, but completes none of its storage or network calls. A
 // handler that takes a lock there would keep it from all other tabs.
 
+import { waitFor } from './abort.js';
+
 const page = globalThis.document as Document | undefined;
 let frozen = false;
 page?.addEventListener('freeze', () => (frozen = true));
@@ -14,4 +16,12 @@ export function isFrozen(): boolean {
 export function whenRunning(handler: () => void): void {
   if (frozen) page?.addEventListener('resume', handler, { once: true });
   else handler();
+}
+
+export async function untilRunning(signal: AbortSignal): Promise<void> {
+  if (!frozen) return;
+  await waitFor(signal, (resolve) => {
+    page?.addEventListener('resume', resolve);
+    return () => page?.removeEventListener('resume', resolve);
+  });
 }

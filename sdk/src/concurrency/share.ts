@@ -1,5 +1,5 @@
 import { firstOf, Scope, sleep } from './abort.js';
-import { isFrozen } from './lifecycle.js';
+import { isFrozen, untilRunning } from './lifecycle.js';
 import { webLocks, withLock } from './locks.js';
 
 /** Release 0.2.0 takes a ping for a plain `join`. */
@@ -8,6 +8,18 @@ type Message<T> = { kind: 'join'; isPing?: boolean } | { kind: 'alive' } | { kin
 const PING_MS = 1_500;
 /** Pings are counted instead of time, because the waiting tab may itself have been frozen. */
 const UNANSWERED_PINGS_MAX = 2;
+
+/**
+ * A tab takes this lock before it asks for `name`, which it may be granted while it is frozen. Release 0.2.0 lacks the
+ * marker and would fail if it lost its lock, so its tabs are never taken over.
+ */
+const markerOf = (name: string) => `${name}/answers-pings`;
+
+async function answersPings(name: string): Promise<boolean> {
+  const held = (await webLocks()?.query())?.held ?? [];
+  const producer = held.find((lock) => lock.name === name);
+  return held.some((lock) => lock.name === markerOf(name) && lock.clientId === producer?.clientId);
+}
 
 /**
  * Runs one producer for all tabs that use `name`. The tab that holds the lock produces, and every tab receives the
@@ -23,9 +35,6 @@ export async function share<T>(
   channelName = name,
 ): Promise<void> {
   const channel = new BroadcastChannel(channelName);
-  // Taken first, because a tab may be granted the lock while it is frozen. Release 0.2.0 lacks the marker and would
-  // fail if it lost its lock, so its tabs are never taken over.
-  const marker = `${name}/answers-pings`;
   const post = (message: Message<T>) => channel.postMessage(message);
   let [isProducer, unanswered] = [false, 0];
   let published: Message<T> | undefined;
@@ -50,15 +59,10 @@ export async function share<T>(
       throw error;
     });
   };
-  const answersPings = async () => {
-    const held = (await webLocks()?.query())?.held ?? [];
-    const producer = held.find((lock) => lock.name === name);
-    return held.some((lock) => lock.name === marker && lock.clientId === producer?.clientId);
-  };
   /** Returns once the producer seems frozen. Without Web Locks, all clients are in one process. */
   const watchProducer = async (signal: AbortSignal) => {
     while (webLocks() && !isProducer) {
-      if (unanswered++ >= UNANSWERED_PINGS_MAX && (await answersPings()) && !isProducer) return;
+      if (unanswered++ >= UNANSWERED_PINGS_MAX && (await answersPings(name)) && !isProducer) return;
       post({ kind: 'join', isPing: true });
       await sleep(PING_MS, signal).catch(() => {});
       if (signal.aborted) break;
@@ -69,6 +73,7 @@ export async function share<T>(
   const take = async () => {
     for (;;) {
       [isProducer, unanswered, published] = [false, 0, undefined];
+      await untilRunning(signal);
       post({ kind: 'join' });
       try {
         await firstOf(signal, [(signal) => withLock(name, signal, () => lead(signal)), watchProducer]);
@@ -83,7 +88,7 @@ export async function share<T>(
     }
   };
   try {
-    await withLock(marker, signal, take, 'shared');
+    await withLock(markerOf(name), signal, take, 'shared');
   } finally {
     channel.close();
   }

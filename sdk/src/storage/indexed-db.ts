@@ -4,10 +4,15 @@ import type { KindredStorage, StorageKey } from './storage.js';
 const STORE = 'kindred';
 
 /** Stores `value` if the stored value still equals `expected`, and returns whether it did. */
-export type CompareAndSet = (key: StorageKey, expected: unknown, value: unknown) => Promise<boolean>;
+type CompareAndSet = (key: StorageKey, expected: unknown, value: unknown) => Promise<boolean>;
 
-/** Not a method, because a copy of the storage with the app's own `get` and `set` must not inherit it. */
-export const compareAndSet = new WeakMap<KindredStorage, CompareAndSet>();
+const originals = new WeakMap<KindredStorage, { methods: KindredStorage; compareAndSet: CompareAndSet }>();
+
+/** Not a method, because a storage whose `get` or `set` the app has replaced must not inherit it. */
+export function compareAndSetOf(storage: KindredStorage): CompareAndSet | undefined {
+  const { methods, compareAndSet } = originals.get(storage) ?? {};
+  return storage.get === methods?.get && storage.set === methods.set ? compareAndSet : undefined;
+}
 
 /** Keeps the device in the IndexedDB database `name`, with a non-extractable key. */
 export function indexedDbStorage(name = 'kindred'): KindredStorage {
@@ -29,7 +34,7 @@ export function indexedDbStorage(name = 'kindred'): KindredStorage {
       if (key === 'token' && value) persistence ??= requestPersistence().catch(() => false);
     },
   };
-  compareAndSet.set(storage, async (key, expected, value) => {
+  const compareAndSet: CompareAndSet = async (key, expected, value) => {
     // A CryptoKey has no JSON form, but its public key is stored beside it.
     const isExpected = (stored: unknown) => JSON.stringify(stored) === JSON.stringify(expected);
     const replace = (store: IDBObjectStore) => {
@@ -38,7 +43,8 @@ export function indexedDbStorage(name = 'kindred'): KindredStorage {
       return read;
     };
     return isExpected(await transact(name, 'readwrite', replace));
-  });
+  };
+  originals.set(storage, { methods: { ...storage }, compareAndSet });
   return storage;
 }
 

@@ -4,7 +4,7 @@ import { webLocks, withLock } from '../concurrency/locks.js';
 import { Observable } from '../concurrency/observable.js';
 import { share } from '../concurrency/share.js';
 import { KindredError, messageOf } from '../errors.js';
-import { compareAndSet } from './indexed-db.js';
+import { compareAndSetOf } from './indexed-db.js';
 import { type DeviceRecord, NEW_RECORD, type Phase, phaseId } from './record.js';
 import type { KindredStorage } from './storage.js';
 
@@ -78,7 +78,7 @@ export class Store {
 
   /** Runs `work` once. If the storage can refuse a stale write, a waiting tab takes the lock from a frozen one. */
   withRecordLock<T>(work: () => Promise<T>, signal = this.#closed): Promise<T> {
-    if (!compareAndSet.has(this.storage)) return this.exclusive('record', signal, work);
+    if (!compareAndSetOf(this.storage)) return this.exclusive('record', signal, work);
     let result: Promise<T> | undefined;
     // Work that has lost the lock goes on when the tab runs again, and this tab's later work waits for it.
     const once = () => (result ??= this.#lastAccess = this.#lastAccess.then(work, work));
@@ -90,29 +90,29 @@ export class Store {
     return this.update((record) => record);
   }
 
-  /** Stores what `change` returns, unless that is its argument. `change` may be called again with a newer record. */
+  /** Stores what `change` returns, unless that is its argument. */
   update(change: (record: DeviceRecord) => DeviceRecord | Promise<DeviceRecord>): Promise<DeviceRecord> {
     return this.withRecordLock(async () => {
-      for (;;) {
-        const stored = await guard(this.storage, 'read', () => this.storage.get('device'));
-        // A browser may evict the storage of an open page. That is no sign-out, so the record is written back.
-        const before = stored === undefined ? this.record.value : decode(this.storage, stored);
-        const after = await change(before);
-        if (after !== before || (stored === undefined && after.key)) {
-          if (!(await guard(this.storage, 'write', () => this.#replace(stored, after)))) continue;
-          this.#channel.postMessage('changed');
-        }
-        this.record.set(after);
-        return after;
+      const stored = await guard(this.storage, 'read', () => this.storage.get('device'));
+      // A browser may evict the storage of an open page. That is no sign-out, so the record is written back.
+      const before = stored === undefined ? this.record.value : decode(this.storage, stored);
+      const after = await change(before);
+      if (after !== before || (stored === undefined && after.key)) {
+        await guard(this.storage, 'write', () => this.#replace(stored, after));
+        this.#channel.postMessage('changed');
       }
+      this.record.set(after);
+      return after;
     });
   }
 
-  async #replace(stored: unknown, record: DeviceRecord): Promise<boolean> {
-    const replace = compareAndSet.get(this.storage);
-    if (replace) return replace('device', stored, record);
-    await this.storage.set('device', record);
-    return true;
+  /** A refused change is not applied again, because it may be older than what the other tab has stored. */
+  async #replace(stored: unknown, record: DeviceRecord): Promise<void> {
+    const compareAndSet = compareAndSetOf(this.storage);
+    if (!compareAndSet) return this.storage.set('device', record);
+    if (await compareAndSet('device', stored, record)) return;
+    const advice = `the record in ${this.storage.name} changed while this tab was paused; try again`;
+    throw new KindredError('STORAGE_FAILED', advice, { retryable: true });
   }
 
   /** Changes a pairing, recovery or session, unless the device has left it. */
