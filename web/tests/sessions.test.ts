@@ -165,11 +165,11 @@ describe.concurrent('sessions', () => {
     await ui.link(phone, follower);
     for (const tab of [leader, follower]) await ui.hasHistory(tab);
     const tablet = await ui.openCompanion(await newProfile(), 'Tablet');
-    const thaw = await ui.freezeBeforeWrite(leader, () => ui.link(phone, tablet));
+    const { running, thaw } = await ui.freezeFirstWriter([leader, follower], () => ui.link(phone, tablet));
     await unlink(phone, 'Laptop');
-    await ui.button(follower, 'Link this browser again').click();
-    await ui.link(phone, follower);
-    const session = await storedSession(follower);
+    await ui.button(running, 'Link this browser again').click();
+    await ui.link(phone, running);
+    const session = await storedSession(running);
     await thaw();
     await unlink(phone, 'Tablet');
     for (const tab of [leader, follower]) await ui.listsDevices(tab, ["Ann's phone", 'Laptop']);

@@ -117,22 +117,37 @@ export async function freeze(page: Page): Promise<() => Promise<unknown>> {
   return () => debugging.send('Debugger.resume');
 }
 
-/** Freezes a Chromium tab just before its next write to IndexedDB, which `cause` must lead to. */
-export async function freezeBeforeWrite(page: Page, cause: () => Promise<void>): Promise<() => Promise<unknown>> {
-  const debugging = await page.context().newCDPSession(page);
-  await debugging.send('Debugger.enable');
-  const paused = new Promise((resolve) => debugging.once('Debugger.paused', resolve));
-  await page.evaluate(() => {
-    const { transaction } = IDBDatabase.prototype;
-    IDBDatabase.prototype.transaction = function (stores, mode, options) {
-      if (mode === 'readwrite') {
-        IDBDatabase.prototype.transaction = transaction;
-        // eslint-disable-next-line no-debugger -- This is where the tab freezes.
-        debugger;
-      }
-      return transaction.call(this, stores, mode, options);
-    };
-  });
-  await Promise.all([cause(), paused]);
-  return () => debugging.send('Debugger.resume');
+/**
+ * Freezes the first of two Chromium tabs that is about to write to the SDK's database, which `cause` must lead to.
+ * Either may be the one, because the lead passes on when a busy machine keeps a tab from answering.
+ */
+export async function freezeFirstWriter(tabs: [Page, Page], cause: () => Promise<void>) {
+  const arm = async (tab: Page) => {
+    const debugging = await tab.context().newCDPSession(tab);
+    await debugging.send('Debugger.enable');
+    const armed = { tab, debugging, isPaused: false };
+    debugging.once('Debugger.paused', () => (armed.isPaused = true));
+    await tab.evaluate(pauseBeforeWrite);
+    return armed;
+  };
+  const [first, second] = await Promise.all([arm(tabs[0]), arm(tabs[1])]);
+  const disarmOther = async () => {
+    await eventually(async () => expect([first.isPaused, second.isPaused]).toContain(true));
+    const [frozen, running] = first.isPaused ? [first, second] : [second, first];
+    await running.debugging.send('Debugger.disable');
+    return { running: running.tab, thaw: () => frozen.debugging.send('Debugger.resume') };
+  };
+  return (await Promise.all([disarmOther(), cause()]))[0];
+}
+
+function pauseBeforeWrite(): void {
+  const { transaction } = IDBDatabase.prototype;
+  IDBDatabase.prototype.transaction = function (stores, mode, options) {
+    if (mode === 'readwrite' && this.name === 'kindred-companion') {
+      IDBDatabase.prototype.transaction = transaction;
+      // eslint-disable-next-line no-debugger -- This is where the tab freezes.
+      debugger;
+    }
+    return transaction.call(this, stores, mode, options);
+  };
 }
