@@ -25,6 +25,22 @@ async function linkedPair(newProfile: NewProfile) {
   return { phone, account, companion };
 }
 
+async function leadingTab(page: Page): Promise<string | undefined> {
+  const { held = [] } = await page.evaluate(() => navigator.locks.query());
+  return held.find(({ name }) => /^kindred\/leader\/[^/]+$/.test(name ?? ''))?.clientId;
+}
+
+test('a tab that is busy for a few seconds keeps the lead', async ({ newProfile }) => {
+  const profile = await newProfile();
+  const [first, second] = [await ui.openCompanion(profile), await ui.openCompanion(profile)];
+  const before = await leadingTab(second);
+  expect(before).toBeDefined();
+  await first.evaluate(() => {
+    for (const endMs = performance.now() + 5_000; performance.now() < endMs;);
+  });
+  expect(await leadingTab(second)).toBe(before);
+});
+
 describe.concurrent('sessions', () => {
   test('a lost phone is replaced after the waiting period, unless a device objects', async ({ newProfile }) => {
     const { phone, account, companion } = await linkedPair(newProfile);
@@ -194,13 +210,9 @@ describe.concurrent('sessions', () => {
     const { phone } = await ui.register(await newProfile());
     const profile = await newProfile();
     const [first, second] = [await ui.openCompanion(profile, 'Laptop'), await ui.openCompanion(profile)];
-    const leader = async () => {
-      const { held = [] } = await second.evaluate(() => navigator.locks.query());
-      return held.find(({ name }) => /^kindred\/leader\/[^/]+$/.test(name ?? ''))?.clientId;
-    };
-    const before = await leader();
+    const before = await leadingTab(second);
     await first.evaluate(() => document.dispatchEvent(new Event('freeze')));
-    await eventually(async () => expect([before, undefined]).not.toContain(await leader()));
+    await eventually(async () => expect([before, undefined]).not.toContain(await leadingTab(second)));
     await ui.link(phone, second);
     await ui.hasHistory(second);
     expect(await first.innerText('body')).not.toContain('Signed in as');

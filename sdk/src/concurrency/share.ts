@@ -3,11 +3,14 @@ import { isFrozen, untilRunning } from './lifecycle.js';
 import { webLocks, withLock } from './locks.js';
 
 /** Release 0.2.0 takes a ping for a plain `join`. */
-type Message<T> = { kind: 'join'; isPing?: boolean } | { kind: 'alive' } | { kind: 'value'; value: T };
+type Message<T> = { kind: 'join'; isPing?: boolean } | { kind: 'alive' | 'frozen' } | { kind: 'value'; value: T };
 
 const PING_MS = 1_500;
-/** Pings are counted instead of time, because the waiting tab may itself have been frozen. */
-const UNANSWERED_PINGS_MAX = 2;
+/**
+ * A background tab on a busy machine can be silent for several seconds. Pings are counted instead of time, because the
+ * waiting tab may itself have been frozen.
+ */
+const UNANSWERED_PINGS_MAX = 7;
 
 /**
  * A tab takes this lock before it asks for `name`, which it may be granted while it is frozen. Release 0.2.0 lacks the
@@ -39,9 +42,9 @@ export async function share<T>(
   let [isProducer, unanswered] = [false, 0];
   let published: Message<T> | undefined;
   channel.onmessage = ({ data }: MessageEvent<Message<T>>) => {
-    if (data.kind !== 'join') unanswered = 0;
+    if (data.kind !== 'join') unanswered = data.kind === 'frozen' ? UNANSWERED_PINGS_MAX : 0;
     else if (published && !data.isPing) post(published);
-    else if (isProducer && !isFrozen()) post({ kind: 'alive' });
+    else if (isProducer) post({ kind: isFrozen() ? 'frozen' : 'alive' });
     // Once this tab produces, a value from another is a late one from its predecessor.
     if (data.kind === 'value' && !published) receive(data.value);
   };
