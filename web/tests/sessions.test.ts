@@ -41,6 +41,15 @@ test('a tab that is busy for a few seconds keeps the lead', async ({ newProfile 
   expect(await leadingTab(second)).toBe(before);
 });
 
+test('a write commits in the task that begins it, so a freeze cannot leave it open', async ({ newProfile }) => {
+  const companion = await ui.openCompanion(await newProfile());
+  const counts = await ui.countOpenWrites(companion);
+  await ui.rename(companion, 'Laptop');
+  const { writes, open } = await counts.jsonValue();
+  expect(writes).toBeGreaterThan(0);
+  expect(open).toBe(0);
+});
+
 describe.concurrent('sessions', () => {
   test('a lost phone is replaced after the waiting period, unless a device objects', async ({ newProfile }) => {
     const { phone, account, companion } = await linkedPair(newProfile);

@@ -11,6 +11,8 @@ const PING_MS = 1_500;
  * waiting tab may itself have been frozen.
  */
 const UNANSWERED_PINGS_MAX = 7;
+/** With `isLeased`, a tab keeps the lock this long after asking for it, because locks are granted in order. */
+export const LEASE_MS = (UNANSWERED_PINGS_MAX - 1) * PING_MS;
 
 /**
  * A tab takes this lock before it asks for `name`, which it may be granted while it is frozen. Release 0.2.0 lacks the
@@ -35,7 +37,7 @@ export async function share<T>(
   signal: AbortSignal,
   produce: (publish: (value: T) => void, signal: AbortSignal) => Promise<void>,
   receive: (value: T) => void,
-  channelName = name,
+  { channelName = name, isLeased = false } = {},
 ): Promise<void> {
   const channel = new BroadcastChannel(channelName);
   const post = (message: Message<T>) => channel.postMessage(message);
@@ -44,7 +46,7 @@ export async function share<T>(
   channel.onmessage = ({ data }: MessageEvent<Message<T>>) => {
     if (data.kind !== 'join') unanswered = data.kind === 'frozen' ? UNANSWERED_PINGS_MAX : 0;
     else if (published && !data.isPing) post(published);
-    else if (isProducer) post({ kind: isFrozen() ? 'frozen' : 'alive' });
+    else if (isProducer && !(isLeased && isFrozen())) post({ kind: isFrozen() ? 'frozen' : 'alive' });
     // Once this tab produces, a value from another is a late one from its predecessor.
     if (data.kind === 'value' && !published) receive(data.value);
   };

@@ -3,8 +3,17 @@ import type { KindredStorage, StorageKey } from './storage.js';
 
 const STORE = 'kindred';
 
-/** Stores `value` if the stored value still equals `expected`, and returns whether it did. */
-type CompareAndSet = (key: StorageKey, expected: unknown, value: unknown) => Promise<boolean>;
+/**
+ * Stores `value` if the stored value still equals `expected`, and returns whether it did. The comparison keeps the
+ * transaction open until this tab's next task, and would block all tabs if this one froze. It is therefore skipped
+ * while `isUnchanged` is certain.
+ */
+type CompareAndSet = (
+  key: StorageKey,
+  expected: unknown,
+  value: unknown,
+  isUnchanged: () => boolean,
+) => Promise<boolean>;
 
 const originals = new WeakMap<KindredStorage, { methods: KindredStorage; compareAndSet: CompareAndSet }>();
 
@@ -34,15 +43,20 @@ export function indexedDbStorage(name = 'kindred'): KindredStorage {
       if (key === 'token' && value) persistence ??= requestPersistence().catch(() => false);
     },
   };
-  const compareAndSet: CompareAndSet = async (key, expected, value) => {
-    // A CryptoKey has no JSON form, but its public key is stored beside it.
-    const isExpected = (stored: unknown) => JSON.stringify(stored) === JSON.stringify(expected);
-    const replace = (store: IDBObjectStore) => {
+  const compareAndSet: CompareAndSet = async (key, expected, value, isUnchanged) => {
+    let isStored = false;
+    await transact(name, 'readwrite', (store) => {
+      const put = () => {
+        isStored = true;
+        return commit(store.put(value, key));
+      };
+      if (isUnchanged()) return put();
       const read = store.get(key);
-      read.onsuccess = () => isExpected(read.result) && commit(store.put(value, key));
+      // A CryptoKey has no JSON form, but its public key is stored beside it.
+      read.onsuccess = () => JSON.stringify(read.result) === JSON.stringify(expected) && put();
       return read;
-    };
-    return isExpected(await transact(name, 'readwrite', replace));
+    });
+    return isStored;
   };
   originals.set(storage, { methods: { ...storage }, compareAndSet });
   return storage;

@@ -2,7 +2,7 @@ import { Scope } from '../concurrency/abort.js';
 import { whenRunning } from '../concurrency/lifecycle.js';
 import { webLocks, withLock } from '../concurrency/locks.js';
 import { Observable } from '../concurrency/observable.js';
-import { share } from '../concurrency/share.js';
+import { LEASE_MS, share } from '../concurrency/share.js';
 import { KindredError, messageOf } from '../errors.js';
 import { compareAndSetOf } from './indexed-db.js';
 import { type DeviceRecord, NEW_RECORD, type Phase, phaseId } from './record.js';
@@ -72,7 +72,8 @@ export class Store {
     let result!: T;
     const run = async (_: unknown, signal: AbortSignal) => void (result = await work(signal));
     // The record's lock has the same name as the channel that announces its changes.
-    await share(this.sharedName(topic), signal, run, () => {}, this.sharedName(`${topic}/pings`));
+    const options = { channelName: this.sharedName(`${topic}/pings`), isLeased: topic === 'record' };
+    await share(this.sharedName(topic), signal, run, () => {}, options);
     return result;
   }
 
@@ -92,13 +93,14 @@ export class Store {
 
   /** Stores what `change` returns, unless that is its argument. */
   update(change: (record: DeviceRecord) => DeviceRecord | Promise<DeviceRecord>): Promise<DeviceRecord> {
+    const leaseEndMs = performance.now() + LEASE_MS;
     return this.withRecordLock(async () => {
       const stored = await guard(this.storage, 'read', () => this.storage.get('device'));
       // A browser may evict the storage of an open page. That is no sign-out, so the record is written back.
       const before = stored === undefined ? this.record.value : decode(this.storage, stored);
       const after = await change(before);
       if (after !== before || (stored === undefined && after.key)) {
-        await guard(this.storage, 'write', () => this.#replace(stored, after));
+        await guard(this.storage, 'write', () => this.#replace(stored, after, leaseEndMs));
         this.#channel.postMessage('changed');
       }
       this.record.set(after);
@@ -107,10 +109,10 @@ export class Store {
   }
 
   /** A refused change is not applied again, because it may be older than what the other tab has stored. */
-  async #replace(stored: unknown, record: DeviceRecord): Promise<void> {
+  async #replace(stored: unknown, record: DeviceRecord, leaseEndMs: number): Promise<void> {
     const compareAndSet = compareAndSetOf(this.storage);
     if (!compareAndSet) return this.storage.set('device', record);
-    if (await compareAndSet('device', stored, record)) return;
+    if (await compareAndSet('device', stored, record, () => performance.now() < leaseEndMs)) return;
     const advice = `the record in ${this.storage.name} changed while this tab was paused; try again`;
     throw new KindredError('STORAGE_FAILED', advice, { retryable: true });
   }

@@ -109,6 +109,28 @@ export async function watchSignedIn(page: Page): Promise<() => Promise<void>> {
   return async () => expect(await interruptions.jsonValue()).toEqual([]);
 }
 
+/** Counts the write transactions on the SDK's database that the page leaves open at the end of a task. */
+export function countOpenWrites(page: Page) {
+  return page.evaluateHandle(() => {
+    const counts = { writes: 0, open: 0 };
+    const committed = new WeakSet<IDBTransaction>();
+    const [{ transaction }, { commit }] = [IDBDatabase.prototype, IDBTransaction.prototype];
+    IDBTransaction.prototype.commit = function () {
+      committed.add(this);
+      commit.call(this);
+    };
+    IDBDatabase.prototype.transaction = function (stores, mode, options) {
+      const begun = transaction.call(this, stores, mode, options);
+      if (mode === 'readwrite' && this.name === 'kindred-companion') {
+        counts.writes++;
+        queueMicrotask(() => committed.has(begun) || counts.open++);
+      }
+      return begun;
+    };
+    return counts;
+  });
+}
+
 /** Stops a Chromium tab's scripts, while it keeps its locks. Returns the function that lets it go on. */
 export async function freeze(page: Page): Promise<() => Promise<unknown>> {
   const debugging = await page.context().newCDPSession(page);
