@@ -46,6 +46,8 @@ impl ClusterVersion {
     pub const ACCOUNT_LIFECYCLE: Self = Self(3);
     /// Stores the network, place and web origin of the device that opens a ticket.
     pub const REQUESTER_CONTEXT: Self = Self(3);
+    /// Lets a watch learn of a link from the account's shard, so that the ticket's shard need not record it at once.
+    pub const DEFERRED_SETTLEMENT: Self = Self(3);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self(3);
 }

@@ -102,6 +102,14 @@ impl Ticket {
         }
     }
 
+    /// The account that this ticket waits for, if the ticket is APPROVED and both are in the same region.
+    pub fn awaited_regional_account(&self) -> Option<&AccountId> {
+        match &self.state {
+            TicketState::Approved { scan, .. } if scan.home == self.id.region() => Some(&scan.account),
+            _ => None,
+        }
+    }
+
     /// The version of the linking policy that the ticket was opened under; 0 if it has no terms.
     pub fn policy_version(&self) -> u64 {
         self.terms.as_ref().map_or(0, |terms| terms.policy_version)

@@ -21,7 +21,7 @@ use kindred_wire::shards::{Consistency, ShardData};
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, timeout};
 
-use crate::leader::scan_outbox;
+use crate::leader::outbox::scan_outbox;
 use crate::replica::Replica;
 use crate::replica::internal::{STEP_TIMEOUT, internal_submission, propose};
 

@@ -2,10 +2,12 @@
 //! flight, so batches grow with load.
 //!
 //! An entry has a fixed cost on every replica: frames, task wake-ups and a sync. More entries in flight would cost more
-//! CPU than the idle time that they save.
+//! CPU than the idle time that they save. For the same reason, a command that no caller waits for is deferred until
+//! another command needs an entry.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
@@ -19,7 +21,7 @@ use kindred_wire::shards::ShardError;
 use metrics::Histogram;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::base::types::{Data, Types};
 use crate::error::{NO_LEADER, RequestError};
@@ -36,12 +38,16 @@ const GATHER_YIELDS_MAX: usize = 6;
 /// The proposer stops after this many yields without a new command. One is too few, because a request that has just
 /// arrived also waits for a yield of the signature verifier.
 const GATHER_IDLE_YIELDS: usize = 2;
+/// How long a deferrable command waits for another. A shard with longer gaps has so few entries that they cost little.
+const DEFERRAL_MAX: Duration = Duration::from_millis(100);
 
 /// A verified command in the proposal queue.
 pub struct Proposal {
     pub invocation: Invocation,
     /// The command is refused if it is still queued at this time.
     pub deadline: Instant,
+    /// Whether the command may wait for the entry of a later one.
+    pub is_deferrable: bool,
     pub reply: oneshot::Sender<Result<CommitResult, RequestError>>,
 }
 
@@ -92,12 +98,13 @@ impl Proposer {
             self.is_proposing.store(waiting.is_some() || !queue.is_empty(), Ordering::Relaxed);
             let first = if waiting.is_some() { waiting } else { queue.recv().await };
             let Some(first) = first else { return };
+            let (deferred, first) = defer(first, &mut queue, &self.is_proposing).await;
             self.is_proposing.store(true, Ordering::Relaxed);
             if was_shared || !queue.is_empty() {
                 gather(&queue).await;
             }
-            let (batch, left_over) = collect_batch(first, &mut queue);
-            (waiting, was_shared) = (left_over, batch.len() > 1);
+            let (batch, left_over) = collect_batch(deferred, first, &mut queue);
+            (waiting, was_shared) = (left_over, batch.iter().filter(|it| !it.is_deferrable).count() > 1);
             self.propose(batch).await;
         }
     }
@@ -105,7 +112,7 @@ impl Proposer {
     async fn propose(&mut self, batch: Vec<Proposal>) {
         let now = Instant::now();
         let (mut invocations, mut waiting) = (Vec::with_capacity(batch.len()), Vec::with_capacity(batch.len()));
-        for Proposal { invocation, deadline, reply } in batch {
+        for Proposal { invocation, deadline, reply, .. } in batch {
             if deadline < now {
                 let _ = reply.send(Err(self.expiry_error().into()));
             } else if !reply.is_closed() {
@@ -183,6 +190,23 @@ impl Proposer {
     }
 }
 
+/// Holds deferrable commands until another command arrives, they fill a batch or [`DEFERRAL_MAX`] has passed. Returns
+/// the held commands and the last one taken.
+async fn defer(
+    first: Proposal,
+    queue: &mut mpsc::Receiver<Proposal>,
+    is_proposing: &AtomicBool,
+) -> (Vec<Proposal>, Proposal) {
+    let (due, mut held, mut last) = (Instant::now() + DEFERRAL_MAX, Vec::new(), first);
+    while last.is_deferrable && held.len() + 1 < GATHER_COMMANDS {
+        // The notification of the previous commit must not wait for an entry that may be far off.
+        is_proposing.store(false, Ordering::Relaxed);
+        let Ok(Some(next)) = timeout_at(due, queue.recv()).await else { break };
+        held.push(std::mem::replace(&mut last, next));
+    }
+    (held, last)
+}
+
 /// Yields while the queue grows, so that commands that are already being read or verified join the entry. It uses no
 /// timer, so an idle runtime returns at once.
 async fn gather(queue: &mpsc::Receiver<Proposal>) {
@@ -197,15 +221,20 @@ async fn gather(queue: &mpsc::Receiver<Proposal>) {
     }
 }
 
-/// Collects queued proposals up to the limits of one entry. Also returns the first one that did not fit.
-fn collect_batch(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Option<Proposal>) {
-    let mut bytes = first.invocation.command.properties().weight;
-    let mut batch = Vec::with_capacity((queue.len() + 1).min(ENTRY_COMMANDS_MAX));
-    batch.push(first);
+/// Adds `first` and the queued proposals to the deferred ones in `batch`, up to the limits of one entry. Also returns
+/// the first one that did not fit.
+fn collect_batch(
+    mut batch: Vec<Proposal>,
+    first: Proposal,
+    queue: &mut mpsc::Receiver<Proposal>,
+) -> (Vec<Proposal>, Option<Proposal>) {
+    let mut bytes: usize = batch.iter().map(|it| it.invocation.command.properties().weight).sum();
+    let mut first = Some(first);
+    batch.reserve((queue.len() + 1).min(ENTRY_COMMANDS_MAX));
     while batch.len() < ENTRY_COMMANDS_MAX && !batch.last().is_some_and(|last| last.invocation.command.ends_entry()) {
-        let Ok(next) = queue.try_recv() else { break };
+        let Some(next) = first.take().or_else(|| queue.try_recv().ok()) else { break };
         bytes += next.invocation.command.properties().weight;
-        if bytes > ENTRY_BYTES_MAX {
+        if bytes > ENTRY_BYTES_MAX && !batch.is_empty() {
             return (batch, Some(next));
         }
         batch.push(next);
@@ -235,7 +264,34 @@ mod tests {
     fn proposal(command: Command) -> Proposal {
         let request = RequestId([0; RequestId::LEN]);
         let invocation = Invocation { request, policy_version: 0, principal: Principal::Cluster, command };
-        Proposal { invocation, deadline: Instant::now(), reply: oneshot::channel().0 }
+        Proposal { invocation, deadline: Instant::now(), is_deferrable: false, reply: oneshot::channel().0 }
+    }
+
+    /// The size of the first entry, if commands arrive at these times in milliseconds. `true` marks deferrable ones.
+    async fn first_entry_len(arrivals: Vec<(u64, bool)>) -> usize {
+        let ((sender, mut queue), start) = (mpsc::channel(ENTRY_COMMANDS_MAX), Instant::now());
+        let _open = sender.clone();
+        tokio::spawn(async move {
+            for (at_ms, is_deferrable) in arrivals {
+                tokio::time::sleep_until(start + Duration::from_millis(at_ms)).await;
+                let _ = sender.try_send(Proposal { is_deferrable, ..proposal(Command::Tick) });
+            }
+        });
+        let first = queue.recv().await.unwrap();
+        let (deferred, first) = defer(first, &mut queue, &AtomicBool::default()).await;
+        collect_batch(deferred, first, &mut queue).0.len()
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deferrable_commands_share_the_next_entry_and_delay_no_other_command() {
+        assert_eq!(first_entry_len(vec![(0, true), (30, true), (60, false), (70, false)]).await, 3);
+        assert_eq!(first_entry_len(vec![(0, false), (10, true)]).await, 1);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn deferrable_commands_get_an_entry_once_the_oldest_is_due_or_they_fill_a_batch() {
+        assert_eq!(first_entry_len(vec![(0, true), (60, true), (120, true), (130, false)]).await, 2);
+        assert_eq!(first_entry_len((0..40).map(|n| (2 * n, true)).collect()).await, GATHER_COMMANDS);
     }
 
     #[test]
@@ -245,7 +301,7 @@ mod tests {
         for command in [activate, Command::Tick] {
             assert!(sender.try_send(proposal(command)).is_ok());
         }
-        let (batch, _) = collect_batch(proposal(Command::Tick), &mut queue);
+        let (batch, _) = collect_batch(Vec::new(), proposal(Command::Tick), &mut queue);
         assert_eq!((batch.len(), queue.len()), (2, 1));
     }
 }

@@ -1,6 +1,7 @@
 //! One replica of one shard: submissions, reads and staleness.
 
 pub(crate) mod batch_verifier;
+pub(crate) mod deferral;
 pub(crate) mod disk_space;
 pub(crate) mod internal;
 pub(crate) mod join_queue;
@@ -311,7 +312,8 @@ impl Replica {
             return Err(NO_LEADER.into());
         }
         let (reply, decided) = oneshot::channel();
-        let proposal = Proposal { invocation, deadline, reply };
+        let is_deferrable = deferral::is_deferrable(self, &invocation.command);
+        let proposal = Proposal { invocation, deadline, is_deferrable, reply };
         if self.proposals.try_send(proposal).is_err() {
             metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
             return Err(ShardError::Overloaded { retry_after_ms: 100 }.into());

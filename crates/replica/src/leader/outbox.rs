@@ -1,0 +1,230 @@
+//! Delivers outbox effects, then acknowledges them in the log. Delivery is at least once; all effects are idempotent.
+//!
+//! Acknowledgements and most settlements wait for another command's entry. Each has a loop of its own, so that it
+//! delays no effect that a device waits for.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::stream::FuturesUnordered;
+use kindred_core::id::ShardId;
+use kindred_core::limits::ACK_EFFECTS_MAX;
+use kindred_core::migration::account::MoveStep;
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::{Effect, OutboxItem};
+use kindred_core::state_machine::state::{ReadError, Shard, View};
+use kindred_wire::shards::ShardData;
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::{Instant, MissedTickBehavior};
+
+use crate::leader::home_effects;
+use crate::replica::Replica;
+use crate::replica::deferral::is_deferred_at_target;
+use crate::replica::internal::propose;
+
+/// Outbox effects read per round. It exceeds the number delivered, so that an unreachable shard starves no others.
+const EFFECTS_PER_SCAN_MAX: usize = 1_024;
+/// Outbox items that one scan may read in search of matching effects.
+const EFFECTS_SCANNED_MAX: usize = 16_384;
+/// Effects that arrive within this window are delivered as one batch.
+const EFFECT_BATCH_WINDOW: Duration = Duration::from_millis(8);
+/// How long to skip a shard after a delivery to it fails.
+const UNREACHABLE_BACKOFF: Duration = Duration::from_millis(500);
+
+struct Outbox {
+    replica: Arc<Replica>,
+    shards: Arc<dyn ShardData>,
+    /// The ids of the items that were delivered and are still in the outbox.
+    delivered: Mutex<BTreeSet<u64>>,
+    has_delivered: Notify,
+}
+
+/// The state of one delivery loop.
+#[derive(Default)]
+struct Lane {
+    /// Whether the loop delivers the effects that their targets defer, or all others.
+    is_deferred: bool,
+    /// The shards to skip, and until when.
+    unreachable: BTreeMap<ShardId, Instant>,
+    /// Where [`scan_outbox`] starts.
+    first: u64,
+}
+
+/// Empties the shard's outbox whenever this replica is the leader, until aborted.
+pub(super) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
+    let outbox = Outbox { replica, shards, delivered: Mutex::default(), has_delivered: Notify::new() };
+    tokio::select! {
+        biased;
+        () = outbox.deliver(Lane::default()) => {}
+        () = outbox.deliver(Lane { is_deferred: true, ..Lane::default() }) => {}
+        () = outbox.acknowledge() => {}
+    }
+}
+
+impl Outbox {
+    async fn deliver(&self, mut lane: Lane) {
+        let mut changes = self.replica.state.watch_effects();
+        let mut retry = tokio::time::interval(UNREACHABLE_BACKOFF);
+        retry.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            tokio::select! {
+                biased;
+                changed = changes.changed() => {
+                    if changed.is_err() {
+                        return;
+                    }
+                    // Followers see new effects too, and need no timer for them.
+                    if !self.replica.is_leader() {
+                        continue;
+                    }
+                    // Effects are not latency-sensitive, and a batch costs only one entry on each shard.
+                    tokio::time::sleep(EFFECT_BATCH_WINDOW).await;
+                }
+                _ = retry.tick() => {}
+            }
+            while self.replica.is_leader() {
+                let now = Instant::now();
+                lane.unreachable.retain(|_, until| *until > now);
+                let delivered = self.deliver_batch(&mut lane).await;
+                if delivered.is_empty() {
+                    break;
+                }
+                self.delivered.lock().extend(delivered);
+                self.has_delivered.notify_one();
+            }
+        }
+    }
+
+    /// Delivers one batch of the lane's effects, and returns the ids of those that need no further attempt.
+    async fn deliver_batch(&self, Lane { is_deferred, unreachable, first }: &mut Lane) -> Vec<u64> {
+        let (replica, shards) = (self.replica.as_ref(), self.shards.as_ref());
+        // Migrations have their own driver. Both kinds filtered here can be numerous during a region outage.
+        let is_wanted = |item: &OutboxItem| match &item.effect {
+            effect if is_deferred_at_target(replica, effect) != *is_deferred => false,
+            _ if self.delivered.lock().contains(&item.id) => false,
+            Effect::MoveHome { .. } => false,
+            Effect::RevokeStatusIndexes { .. } => {
+                route_effect(shards, item).is_some_and(|(shard, _)| !unreachable.contains_key(&shard))
+            }
+            _ => true,
+        };
+        let Some(items) = replica.ok_or_report(replica.state.read(|view, _| scan_outbox(view, first, is_wanted)))
+        else {
+            return Vec::new();
+        };
+        let now_ms = replica.state.read(|_, live| live.time_ms);
+        let routed = items.into_iter().filter_map(|item| {
+            let (target, command) = route_effect(shards, &item)?;
+            let is_stale = home_effects::is_expired(&command, item.due_ms, now_ms);
+            (!unreachable.contains_key(&target)).then_some((item.id, target, command, is_stale))
+        });
+        // Expiring effects go last, so that those for an unreachable region do not delay mandatory ones.
+        let (expiring, others): (Vec<_>, Vec<_>) =
+            routed.partition(|(_, _, command, _)| home_effects::ttl_ms(command).is_some());
+        let known_unreachable: BTreeSet<_> = unreachable.keys().copied().collect();
+        let mut deliveries: FuturesUnordered<_> = others
+            .into_iter()
+            .chain(expiring)
+            .take(ACK_EFFECTS_MAX)
+            .map(|(id, target, command, is_stale)| {
+                let known_unreachable = &known_unreachable;
+                async move { (id, is_stale, home_effects::deliver(shards, target, command, known_unreachable).await) }
+            })
+            .collect();
+        let mut effects = Vec::new();
+        while let Some((id, is_stale, result)) = deliveries.next().await {
+            if let Err(Some(failed_shard)) = result {
+                // A shard that is already backing off was not contacted, so do not extend its backoff.
+                unreachable.entry(failed_shard).or_insert(Instant::now() + UNREACHABLE_BACKOFF);
+            }
+            if result.is_ok() || is_stale {
+                effects.push(id);
+            }
+        }
+        effects
+    }
+
+    async fn acknowledge(&self) {
+        loop {
+            let effects: Vec<u64> = self.delivered.lock().iter().copied().take(ACK_EFFECTS_MAX).collect();
+            if effects.is_empty() {
+                self.has_delivered.notified().await;
+                continue;
+            }
+            let is_acknowledged = propose(&self.replica, Command::AckEffects { effects: effects.clone() }).await;
+            if is_acknowledged || !self.replica.is_leader() {
+                // The next leader delivers unacknowledged effects again.
+                self.delivered.lock().retain(|id| effects.binary_search(id).is_err());
+            } else {
+                tokio::time::sleep(UNREACHABLE_BACKOFF).await;
+            }
+        }
+    }
+}
+
+/// Returns the outbox items that match `is_wanted`. `first` tracks the lowest live id, which never decreases, so that
+/// scans skip the deletion markers of past effects.
+pub(super) fn scan_outbox(
+    view: &dyn View,
+    first: &mut u64,
+    is_wanted: impl Fn(&OutboxItem) -> bool,
+) -> Result<Vec<OutboxItem>, ReadError> {
+    let next = Shard::of(view)?.next_effect;
+    let (mut wanted, mut lowest, mut from, mut scanned) = (Vec::new(), None, *first, 0);
+    while wanted.len() < EFFECTS_PER_SCAN_MAX && scanned < EFFECTS_SCANNED_MAX {
+        let items = view.outbox(from, EFFECTS_PER_SCAN_MAX)?;
+        let (Some(head), Some(last)) = (items.first(), items.last()) else { break };
+        lowest = lowest.or(Some(head.id));
+        from = last.id + 1;
+        scanned += items.len();
+        let is_last_page = items.len() < EFFECTS_PER_SCAN_MAX;
+        wanted.extend(items.into_iter().filter(&is_wanted));
+        if is_last_page {
+            break;
+        }
+    }
+    *first = lowest.unwrap_or(next);
+    Ok(wanted)
+}
+
+/// The first shard to contact and the command to deliver. Effects for an account's home region are routed through the
+/// directory shard ([`home_effects`]).
+fn route_effect(shards: &dyn ShardData, item: &OutboxItem) -> Option<(ShardId, Command)> {
+    let map = shards.map();
+    Some(match &item.effect {
+        Effect::Settle { ticket, outcome } => {
+            (map.ticket(ticket)?, Command::Settle { ticket: *ticket, outcome: outcome.clone() })
+        }
+        Effect::ConfirmClaim { account, claim, home_epoch } => {
+            let (account, claim, home_epoch) = (account.clone(), *claim, *home_epoch);
+            (map.directory(&account)?, Command::ConfirmClaim { account, claim, home_epoch })
+        }
+        Effect::MarkDeleted { account, claim } => {
+            let (account, claim) = (account.clone(), *claim);
+            (map.directory(&account)?, Command::MarkDeleted { account, claim })
+        }
+        Effect::AttachCode { account, ticket, requester, lookup } => {
+            let (account, ticket, requester) = (account.clone(), *ticket, requester.clone());
+            (map.directory(&account)?, Command::AttachCode { account, ticket, requester, lookup: *lookup })
+        }
+        Effect::HoldCode { account, ticket } => {
+            let (account, ticket) = (account.clone(), *ticket);
+            (map.directory(&account)?, Command::HoldCode { account, ticket })
+        }
+        Effect::DetachCode { account, ticket } => {
+            let (account, ticket) = (account.clone(), *ticket);
+            (map.directory(&account)?, Command::DetachCode { account, ticket })
+        }
+        Effect::RevokeStatusIndexes { account, home, shard, status_indexes } => {
+            let (account, status_indexes) = (account.clone(), status_indexes.clone());
+            (
+                shard.unwrap_or_else(|| map.initial_account_owner(*home, &account)),
+                Command::Move(MoveStep::RevokeStatusIndexes { account, status_indexes }),
+            )
+        }
+        Effect::MoveHome { .. } => return None,
+    })
+}

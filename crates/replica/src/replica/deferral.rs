@@ -1,0 +1,31 @@
+//! The commands that no caller waits for, which share the shard's next entry instead of causing one.
+
+use kindred_core::cluster::version::ClusterVersion;
+use kindred_core::model::TicketOutcome;
+use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::outcome::Effect;
+use kindred_core::state_machine::state::{Key, Record, View as _};
+
+use crate::replica::Replica;
+
+/// Whether the command acknowledges effects, or records a link that watches learn of from the account's shard.
+pub(super) fn is_deferrable(replica: &Replica, command: &Command) -> bool {
+    match command {
+        Command::AckEffects { .. } => true,
+        Command::Settle { ticket, outcome: TicketOutcome::Linked(_) } if defers_settlements(replica) => {
+            let found = replica.state.read(|view, _| view.get(&Key::Ticket(*ticket)));
+            matches!(found, Ok(Some(Record::Ticket(ticket))) if ticket.awaited_regional_account().is_some())
+        }
+        _ => false,
+    }
+}
+
+/// Whether the target of an effect in this replica's outbox will defer it.
+pub(crate) fn is_deferred_at_target(replica: &Replica, effect: &Effect) -> bool {
+    let Effect::Settle { ticket, outcome: TicketOutcome::Linked(_) } = effect else { return false };
+    replica.home == Some(ticket.region()) && defers_settlements(replica)
+}
+
+fn defers_settlements(replica: &Replica) -> bool {
+    replica.identity.cluster_version() >= ClusterVersion::DEFERRED_SETTLEMENT
+}
