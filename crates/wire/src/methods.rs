@@ -108,6 +108,18 @@ impl Method {
     pub const fn name(&self) -> &'static str {
         self.path.split_at(1).1
     }
+
+    /// Whether a busy node runs its other work before this call. That applies to all calls that devices can cause,
+    /// except those that validate, end or explain a session (P7).
+    pub fn is_low_priority(&self) -> bool {
+        match self.priority {
+            Priority::Unlink => false,
+            Priority::Renew | Priority::InProgress | Priority::NewPairing | Priority::Listing => true,
+            Priority::Exempt => self
+                .public
+                .is_some_and(|rule| !matches!(rule.access, Access::Session(Query::Validate | Query::WhySignedOut))),
+        }
+    }
 }
 
 /// Returns the index in [`METHODS`] of the method at exactly this path.

@@ -1,7 +1,7 @@
 //! The method table is consistent, and treats released methods as their release did.
 
 use kindred_wire::caller::Role;
-use kindred_wire::methods::{Access, Kind, METHODS, PublicRule, position, row_of};
+use kindred_wire::methods::{Access, Kind, METHODS, Method, PublicRule, position, row_of};
 use prost::Message as _;
 
 /// The roles, the public gateway's rule and the logging of each method in release 0.2.0.
@@ -24,6 +24,18 @@ fn each_row_is_found_by_exactly_its_path() {
     for (index, method) in METHODS.iter().enumerate() {
         assert_eq!((position(method.path), row_of(method.path).path), (Some(index), method.path));
         assert_eq!((position(method.name()), position(&method.path.to_lowercase())), (None, None));
+    }
+}
+
+#[test]
+fn only_calls_of_devices_have_low_priority() {
+    let is_urgent_for_devices = |method: &&Method| method.public.is_some() && !method.is_low_priority();
+    let urgent: Vec<_> =
+        METHODS.iter().filter(is_urgent_for_devices).flat_map(|it| it.path.split('/').nth(2)).collect();
+    assert_eq!(urgent, ["SignOutPrimary", "Unlink", "UnlinkOthers", "Validate", "WhySignedOut"]);
+    for path in ["/kindred.raft.v1.Peer/Exchange", "/kindred.edge.v1.Revocations/Watch", "/grpc.health.v1.Health/Check"]
+    {
+        assert!(!row_of(path).is_low_priority(), "{path}");
     }
 }
 
