@@ -9,7 +9,8 @@
 //! This crate knows nothing about gRPC, signatures or commands; keys are opaque bytes. All state belongs to one node,
 //! is bounded ([`limits`]) and is deterministic: rates use the injected [`Clock`], and latencies use `tokio::time`.
 //!
-//! Start with [`Gate`], then [`Budgets`]. docs/design/overload-and-rollouts.md gives the reasons.
+//! Start with [`Gate`], then [`Budgets`]. [`LowPriorityQueue`] orders the work that has started.
+//! docs/design/overload-and-rollouts.md gives the reasons.
 
 mod address;
 mod budgets;
@@ -17,6 +18,7 @@ mod config;
 mod expiring;
 mod gate;
 pub mod limits;
+mod low_priority;
 mod rate_limit;
 mod refusal;
 mod refusal_delays;
@@ -25,6 +27,7 @@ pub use address::AddressPrefix;
 pub use budgets::{Budgets, OpenCharge, OpenKeys, ScanCharge, ScanKeys};
 pub use config::Config;
 pub use gate::{Call, Flow, Gate, GateStatus, Permit, Priority};
+pub use low_priority::LowPriorityQueue;
 pub use rate_limit::{Clock, RateLimit};
 pub use refusal::{Refusal, Scope};
 pub use refusal_delays::{ConnectionLoad, RefusalDelays};

@@ -33,6 +33,10 @@ pub const RENEWALS_MAX: usize = 256;
 /// Concurrent listings per shard.
 pub const LISTINGS_MAX: usize = 128;
 
+/// Polls of low-priority calls and connections, per worker thread, before a node looks for urgent work again. Fewer
+/// shorten a validation's wait, and more let calls share writes, signature checks and log entries.
+pub const LOW_PRIORITY_POLLS_PER_THREAD: usize = 16;
+
 /// App versions with a recent scan. Each has its own share of a queue.
 pub const KNOWN_VERSIONS_MAX: usize = 32;
 /// Once a queue holds this many app versions, further unknown ones are treated as one.

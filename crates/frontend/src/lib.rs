@@ -159,6 +159,8 @@ pub struct Frontend {
     pub history: Arc<HealthHistory>,
     /// The node must run it for each of its webhook endpoints.
     pub webhooks: Arc<WebhookSender>,
+    /// The node's listener must run the calls of low-priority methods in it.
+    pub low_priority: kindred_admission::LowPriorityQueue,
 }
 
 /// Like [`services_with`], with everything else that a node needs.
@@ -205,7 +207,8 @@ pub fn frontend(
     let history = shared.monitor.history.clone();
     let tasks = join3(RolloutController::new(shared).run(), Detector::new(shared).run(), history.clone().run());
     let webhooks = Arc::new(WebhookSender::new(shared));
-    Frontend { services: services.public(limits.call_timeout), tasks: tasks.map(drop).boxed(), history, webhooks }
+    let (services, low_priority) = (services.public(limits.call_timeout), shared.admission.low_priority.clone());
+    Frontend { services, tasks: tasks.map(drop).boxed(), history, webhooks, low_priority }
 }
 
 /// The gRPC reflection service. Built once per process, because it is the slowest part of starting a node.

@@ -291,12 +291,13 @@ impl Node {
             reuses_deleted_ids: options.reuses_deleted_ids,
             admission: options.admission,
         };
-        let Frontend { services: public, tasks, history: health_history, webhooks } =
+        let Frontend { services: public, tasks, history: health_history, webhooks, low_priority } =
             frontend(&replicas, hook, failpoints, &env, signer.clone(), bounds);
         let public = public.with(health.1.max_decoding_message_size(limits.request_bytes_max).accept_compressed(Gzip));
         let role = plaintext.map(|plaintext| plaintext.gateway);
         let (shorten_age, shortened_age) = tokio::sync::watch::channel(None);
-        let gateways = GrpcServer { shortened_age, ..GrpcServer::new("gateway", &public, role, limits, &env) };
+        let gateways =
+            GrpcServer { shortened_age, low_priority, ..GrpcServer::new("gateway", &public, role, limits, &env) };
         let peers = Services::default().with(replicas.peer_service());
         let nodes = GrpcServer {
             connections_max: limits.node_connections_max,

@@ -24,7 +24,7 @@ const QUEUEING_MAX: f64 = 0.05;
 const SUBSTITUTE_AFTER: Duration = Duration::from_secs(1);
 /// Below this latency, the lowest limit is accepted unless the target is missed by a factor of two.
 const SUBSTITUTE_MIN: f64 = 0.025;
-/// The target for the time that a runnable task waits for the node's processors.
+/// The target for the time that a runnable call of low priority waits for the node's processors.
 const SCHEDULER_DELAY_TARGET: f64 = 0.01;
 
 #[derive(Clone, Copy)]

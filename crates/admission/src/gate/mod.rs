@@ -133,7 +133,7 @@ impl Gate {
             decision.await.unwrap_or(Err(Refusal { scope: Scope::Node, retry_after: priority.retry_after() }))?;
         }
         if priority == Priority::NewPairing {
-            // Every other runnable task goes first, which also measures how long a validation would wait.
+            // Every other runnable task goes first, which also measures the backlog of low-priority work.
             let yielded = Instant::now();
             tokio::task::yield_now().await;
             self.scheduler.lock().observe_scheduler_delay(yielded.elapsed());

@@ -12,7 +12,8 @@ use std::time::Duration;
 use ::metrics::{Gauge, Histogram};
 use kindred_admission::limits::{DIAGNOSES_BURST, DIAGNOSES_PER_SECOND};
 use kindred_admission::{
-    Budgets, Call, Clock, Config, Flow, Gate, Permit, Priority, RateLimit, Refusal, RefusalDelays, Scope,
+    Budgets, Call, Clock, Config, Flow, Gate, LowPriorityQueue, Permit, Priority, RateLimit, Refusal, RefusalDelays,
+    Scope,
 };
 use kindred_core::cluster::features::Feature;
 use kindred_core::crypto::canonical::{DeviceProof, proof_bytes};
@@ -121,11 +122,14 @@ pub(crate) struct Admission {
     shards: Arc<dyn Shards>,
     /// `None` if admission control is turned off.
     controls: Option<Controls>,
+    /// The listener runs low-priority calls in it until their response starts.
+    pub(crate) low_priority: LowPriorityQueue,
 }
 
 impl Admission {
     pub(crate) fn new(shards: &Arc<dyn Shards>, config: &Config, env: &Env) -> Self {
-        Self { shards: shards.clone(), controls: config.enabled.then(|| Controls::new(config, env)) }
+        let controls = config.enabled.then(|| Controls::new(config, env));
+        Self { shards: shards.clone(), controls, low_priority: LowPriorityQueue::new(config) }
     }
 
     /// `None` if no rate limit applies.

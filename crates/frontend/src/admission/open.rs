@@ -91,7 +91,7 @@ impl<'a> Place<'a> {
         applicant: &'a Applicant,
         app_version: &str,
     ) -> Result<Self, Failure> {
-        let Admission { shards, controls: Some(controls) } = admission else {
+        let Admission { shards, controls: Some(controls), .. } = admission else {
             return Ok(Self::without_permit(admission, applicant));
         };
         let times = (Instant::now(), wait_deadline());

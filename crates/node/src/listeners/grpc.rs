@@ -1,4 +1,5 @@
-//! The server of a gRPC listener. It limits the number of connections, their age and the handshake time.
+//! The server of a gRPC listener. It limits the number of connections, their age and the handshake time, and runs
+//! calls at their priority.
 //!
 //! tonic's server has no connection limit, handshake timeout or age jitter, so it is not used.
 
@@ -6,16 +7,18 @@ use std::convert::Infallible;
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::future::Either;
 use futures::{FutureExt as _, TryFutureExt as _};
 use http::{Request, Response};
+use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use kindred_admission::ConnectionLoad;
+use kindred_admission::{ConnectionLoad, LowPriorityQueue};
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
 use kindred_frontend::middleware::router::{Connection, ResponseBody, Router, Services};
@@ -23,6 +26,7 @@ use kindred_wire::accept::{NetListener, accept_until};
 use kindred_wire::caller::{Caller, Role};
 use kindred_wire::calls::DirectServer;
 use kindred_wire::coalesce::Coalesced;
+use kindred_wire::methods::{self, METHODS};
 use kindred_wire::net::{Listener, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::sync::{Semaphore, watch};
@@ -55,6 +59,7 @@ pub(crate) struct GrpcServer {
     pub(crate) connection_age: Duration,
     /// A shorter age, which applies while clients should move to another node.
     pub(crate) shortened_age: watch::Receiver<Option<Duration>>,
+    pub(crate) low_priority: LowPriorityQueue,
     /// Role of unauthenticated connections. `None` refuses them.
     pub(crate) plaintext_role: Option<Role>,
     pub(crate) env: Env,
@@ -78,6 +83,7 @@ impl GrpcServer {
             connections_max: limits.connections_max,
             connection_age: limits.connection_age,
             shortened_age: watch::channel(None).1,
+            low_priority: LowPriorityQueue::default(),
             plaintext_role,
             env: env.clone(),
             log_limiter: LogLimiter::new(env.clone()),
@@ -117,15 +123,19 @@ impl GrpcServer {
         DirectServer::new(tower::service_fn(move |request: Request<Body>| {
             let role = request.extensions().get().copied().unwrap_or(default_role);
             let peer = Connection { caller: Caller::anonymous(role), load: None };
-            server.call(request, &peer).map_ok(|response| response.map(Body::new))
+            server.call(request, &peer, &AtomicBool::new(false)).map_ok(|response| response.map(Body::new))
         }))
     }
 
+    /// Starts a call, and sets `has_urgent_calls` unless its priority is low.
     fn call(
         &self,
         request: Request<Body>,
         peer: &Connection,
+        has_urgent_calls: &AtomicBool,
     ) -> impl Future<Output = Result<Response<ResponseBody>, Infallible>> + Send + use<> {
+        let is_low = methods::position(request.uri().path()).is_some_and(|index| METHODS[index].is_low_priority());
+        has_urgent_calls.fetch_or(!is_low, Ordering::Relaxed);
         let response = match &self.handler {
             Handler::Node(router) => Either::Left(router.serve(request, Some(peer))),
             Handler::Unguarded(routes) => {
@@ -133,6 +143,7 @@ impl GrpcServer {
                 Either::Right(Box::pin(response.map(|Ok(response)| ResponseBody::unchanged(response))))
             }
         };
+        let response = if is_low { Either::Left(self.low_priority.run(response)) } else { Either::Right(response) };
         let date = self.date.clone();
         response.map(move |mut response| {
             date.set(response.headers_mut());
@@ -180,7 +191,12 @@ impl GrpcServer {
             .keep_alive_interval(limits.keepalive_interval)
             .keep_alive_timeout(limits.keepalive_timeout);
         let peer = Connection { caller, load: Some(ConnectionLoad::new(limits.streams_per_connection_max)) };
-        let service = service_fn(|request: Request<hyper::body::Incoming>| self.call(request.map(Body::new), &peer));
+        // Decryption and framing are much of a refusal's cost, so the connection itself has low priority until its
+        // first urgent call.
+        let has_urgent_calls = AtomicBool::new(false);
+        let is_urgent = || has_urgent_calls.load(Ordering::Relaxed);
+        let service =
+            service_fn(|request: Request<Incoming>| self.call(request.map(Body::new), &peer, &has_urgent_calls));
         let stream = Coalesced::new(PrefaceDeadline::new(stream, limits.handshake_timeout));
         let mut connection = pin!(builder.serve_connection(TokioIo::new(stream), service));
         let mut is_draining = false;
@@ -189,7 +205,7 @@ impl GrpcServer {
         loop {
             tokio::select! {
                 biased;
-                served = connection.as_mut() => {
+                served = self.low_priority.run_unless(connection.as_mut(), is_urgent) => {
                     if let Err(error) = served {
                         tracing::debug!(listener = self.name, %error, "connection failed");
                     }

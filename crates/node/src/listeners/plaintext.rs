@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use kindred_admission::LowPriorityQueue;
 use kindred_core::env::Env;
 use kindred_frontend::log_limiter::LogLimiter;
 pub use kindred_frontend::reflection::reflection_routes;
@@ -42,6 +43,7 @@ pub async fn serve_grpc(
         connections_max,
         connection_age: limits.connection_age,
         shortened_age: tokio::sync::watch::channel(None).1,
+        low_priority: LowPriorityQueue::default(),
         plaintext_role: Some(Role::Gateway),
         env: env.clone(),
         log_limiter: LogLimiter::new(env.clone()),

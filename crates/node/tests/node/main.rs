@@ -3,4 +3,5 @@
 
 mod keep_alive;
 mod listeners;
+mod priorities;
 mod support;
