@@ -168,6 +168,8 @@ fn backup_steps_and_replies() {
         Step::Page(3),
         Step::KeepAlive,
         Step::Close,
+        Step::Share,
+        Step::Release,
     ];
     let record = PageRecord { key: Bytes::from_static(b"key"), value: Bytes::from_static(b"value") };
     let replies = [

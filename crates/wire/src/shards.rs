@@ -18,7 +18,9 @@ use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::{Answer, Query};
 
-use crate::pb::admin::v1::{InitReply, TakeBackupReply};
+use crate::pb::admin::v1::{
+    HoldBackupReply, HoldBackupRequest, InitReply, OpenBackupReply, ReadBackupReply, ReadBackupRequest, TakeBackupReply,
+};
 use crate::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use crate::routing::subscribers::{AckQuery, AckReport, Subscribers};
 
@@ -181,6 +183,12 @@ pub trait NodeControl: Send + Sync + 'static {
     fn transfer_leader(&self, shard: ShardId, to: String) -> BoxFuture<'_, bool>;
     /// Starts a backup of every shard, with all writes that were acknowledged before this call.
     fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>>;
+    /// Like [`Self::backup`], but leaves each shard's snapshot on the node that took it.
+    fn open_backup(&self) -> BoxFuture<'_, Result<OpenBackupReply, tonic::Status>>;
+    /// Reads a page of such a snapshot, here or on a peer.
+    fn read_backup(&self, request: ReadBackupRequest) -> BoxFuture<'_, Result<ReadBackupReply, tonic::Status>>;
+    /// Keeps or releases the snapshots of one node.
+    fn hold_backup(&self, request: HoldBackupRequest) -> BoxFuture<'_, Result<HoldBackupReply, tonic::Status>>;
 }
 
 /// Everything that a node offers its frontend. Code that needs less takes one of the parts.

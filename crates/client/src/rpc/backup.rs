@@ -1,4 +1,4 @@
-//! The operator's calls that stream and confirm a backup.
+//! The operator's calls that take and confirm a backup.
 
 use kindred_wire::pb::admin::v1 as pb;
 use kindred_wire::pb::admin::v1::backups_client::BackupsClient;
@@ -38,12 +38,35 @@ impl Client {
         }
     }
 
+    /// Starts a per-shard backup, which needs cluster version 3. It makes as many attempts as [`Self::take_backup`].
+    ///
+    /// Read each shard with [`Self::read_backup`], and meanwhile call [`Self::hold_backup`] for each source.
+    pub async fn open_backup(&self) -> Result<pb::OpenBackupReply, Error> {
+        let call = async |c, r| BackupsClient::new(c).open_backup(r).await;
+        self.with_few_attempts().call(pb::OpenBackupRequest {}, call).await
+    }
+
+    /// Reads one page of a shard of a per-shard backup.
+    pub async fn read_backup(&self, request: pb::ReadBackupRequest) -> Result<pb::ReadBackupReply, Error> {
+        let call = async |c, r| BackupsClient::new(c).max_decoding_message_size(MESSAGE_BYTES_MAX).read_backup(r).await;
+        self.call(request, call).await
+    }
+
+    /// Keeps one node's snapshots of a per-shard backup for another 2 minutes, or releases them.
+    pub async fn hold_backup(&self, request: pb::HoldBackupRequest) -> Result<pb::HoldBackupReply, Error> {
+        self.call(request, async |c, r| BackupsClient::new(c).hold_backup(r).await).await
+    }
+
     async fn start_backup(&self, request: pb::TakeBackupRequest) -> Result<BackupStream, Error> {
         let call = async |c, r| BackupsClient::new(c).max_decoding_message_size(MESSAGE_BYTES_MAX).take_backup(r).await;
+        Ok(BackupStream { stream: self.with_few_attempts().call(request, call).await?, is_complete: false })
+    }
+
+    fn with_few_attempts(&self) -> Self {
         let mut client = self.clone();
         let attempts = u32::try_from(self.channels.len() + 2).unwrap_or(u32::MAX);
         client.retry_policy.attempts = attempts.min(self.retry_policy.attempts);
-        Ok(BackupStream { stream: client.call(request, call).await?, is_complete: false })
+        client
     }
 }
 

@@ -48,6 +48,8 @@ impl ClusterVersion {
     pub const REQUESTER_CONTEXT: Self = Self(3);
     /// Lets a watch learn of a link from the account's shard, so that the ticket's shard need not record it at once.
     pub const DEFERRED_SETTLEMENT: Self = Self(3);
+    /// Adds the frames with which any node reads the snapshots of a per-shard backup.
+    pub const PER_SHARD_BACKUPS: Self = Self(3);
     /// The highest version that this build supports.
     pub const LATEST: Self = Self(3);
 }

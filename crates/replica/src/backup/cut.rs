@@ -22,7 +22,7 @@ use kindred_wire::shards::{Consistency, ShardData};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::backup::messages::Summary;
-use crate::backup::source::{FailedNodes, Source, SourceFinder};
+use crate::backup::source::{FailedNodes, Preference, Source, SourceFinder};
 use crate::backup::{CUT_TIMEOUT, QUORUM_TIMEOUT};
 use crate::disaster_recovery::slots::{CutMaps, slot_owners};
 use crate::error::Error;
@@ -88,11 +88,15 @@ fn decode(key: &Key, stored: Option<&Bytes>) -> Result<Option<Record>, Error> {
 }
 
 /// Freezes every shard, in order of id, with all writes that were acknowledged before this call.
-pub(super) async fn take(shards: &dyn ShardData, sources: &SourceFinder) -> Result<Vec<FrozenShard>, CutError> {
+pub(super) async fn take(
+    shards: &dyn ShardData,
+    sources: &SourceFinder,
+    preference: Preference,
+) -> Result<Vec<FrozenShard>, CutError> {
     let (deadline, mut failed) = (Instant::now() + CUT_TIMEOUT, FailedNodes::new());
     loop {
         let map = shards.map();
-        let error = match attempt(shards, sources, &map, &failed, deadline).await {
+        let error = match attempt(shards, sources, preference, &map, &failed, deadline).await {
             Ok(cut) => return Ok(cut),
             Err(error) => error,
         };
@@ -122,13 +126,14 @@ pub(super) async fn take(shards: &dyn ShardData, sources: &SourceFinder) -> Resu
 async fn attempt(
     shards: &dyn ShardData,
     sources: &SourceFinder,
+    preference: Preference,
     map: &ShardMap,
     failed: &FailedNodes,
     deadline: Instant,
 ) -> Result<Vec<FrozenShard>, CutError> {
     let ids: Vec<_> = map.shards().into_iter().map(|(shard, _)| shard).collect();
     let (mut homes, mut directory, mut metadata) = (Vec::new(), Vec::new(), Vec::new());
-    for source in sources.watch_all(ids.into_iter(), failed).await? {
+    for source in sources.watch_all(ids.into_iter(), preference, failed).await? {
         match map.home(source.shard) {
             Some(_) => homes.push(source),
             None if map.is_metadata(source.shard) => metadata.push(source),

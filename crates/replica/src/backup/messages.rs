@@ -23,8 +23,12 @@ pub(crate) enum Step {
     Page(u64),
     /// Postpones the session's idle timeout.
     KeepAlive,
-    /// Ends the session.
+    /// Ends the session, unless it is shared.
     Close,
+    /// Lets any node read the session's snapshots, for as long as it takes. Needs cluster version 3.
+    Share,
+    /// Ends a shared session.
+    Release,
 }
 
 /// Waits up to `wait_ms` until the replica has applied the entry at `log_index`.
@@ -89,6 +93,8 @@ impl Compact for Step {
             Self::Page(number) => write_variant(3, number, out),
             Self::KeepAlive => 4_u8.write_to(out),
             Self::Close => 5_u8.write_to(out),
+            Self::Share => 6_u8.write_to(out),
+            Self::Release => 7_u8.write_to(out),
         }
     }
     fn read_from(input: &mut Bytes) -> Result<Self, Malformed> {
@@ -99,6 +105,8 @@ impl Compact for Step {
             3 => Self::Page(Compact::read_from(input)?),
             4 => Self::KeepAlive,
             5 => Self::Close,
+            6 => Self::Share,
+            7 => Self::Release,
             _ => return Err(Malformed("backup step")),
         })
     }

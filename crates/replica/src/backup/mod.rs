@@ -1,11 +1,13 @@
 //! Online backups: streams a frozen view of every shard, as a header, chunks of stored records and a trailer. `cut`
 //! chooses the views, and [`crate::restore`] reads the stream. A shard that this node lacks is read from a peer
-//! (`source`, `sessions`). See docs/design/backup.md.
+//! (`source`, `sessions`). `per_shard` instead lets the caller read each view from the node that has it. See
+//! docs/design/backup.md.
 //!
 //! **Invariant:** a backup writes nothing, proposes nothing and pauses no replica.
 
 mod cut;
 pub(crate) mod messages;
+mod per_shard;
 mod reader;
 pub(crate) mod sessions;
 pub(crate) mod source;
@@ -30,7 +32,8 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use crate::backup::cut::{CutError, FrozenShard};
 use crate::backup::messages::{Page, PageRecord, Summary};
-use crate::backup::source::SourceFinder;
+use crate::backup::sessions::Sessions;
+use crate::backup::source::{Preference, SourceFinder};
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::restore::BACKUP_FORMAT;
@@ -42,15 +45,15 @@ pub(crate) const CONCURRENT_MAX: usize = 1;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to freeze all shards, including waits for lagging replicas and repeated attempts.
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Backups of other nodes for which a node holds snapshots at once.
+/// Per-shard backups, and backups of other nodes, for which a node holds snapshots at once.
 const SESSIONS_MAX: usize = 4;
 /// A node drops the snapshots of a peer's backup after this long without a frame for it.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Memory, on each node, for the accounts that migrate while a backup's shards are being frozen.
 const RELEASED_BYTES_MAX: usize = 32 << 20;
-/// A backup pins the engine's files for at most this long. It is below the maximum age of a gateway connection.
+/// A streamed backup pins the engine's files for at most this long. It is below the maximum age of a gateway connection.
 const DURATION_MAX: Duration = Duration::from_secs(20 * 60);
-/// How long the caller may leave a message unread.
+/// How long the caller may leave a message unread, or a per-shard backup's snapshots unused.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
 /// A chunk is sent once it reaches this size.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -68,6 +71,7 @@ pub(crate) struct Backups {
     pub(crate) identity: Arc<Identity>,
     pub(crate) router: Arc<Router>,
     pub(crate) sources: SourceFinder,
+    pub(crate) sessions: Sessions,
     /// This node's values of the shared settings.
     pub(crate) settings: Settings,
     /// One permit for each backup that the node may take at once.
@@ -76,6 +80,24 @@ pub(crate) struct Backups {
 
 impl Backups {
     pub(crate) async fn start(&self) -> Result<BackupMessages, Failure> {
+        let (header, cut, permit) = self.freeze(Preference::Nearest).await?;
+        let (sender, receiver) = mpsc::channel(1);
+        // A task of its own, so that the time limits hold even if the caller stops reading.
+        let task = tokio::spawn(async move {
+            let too_slow = |_| failed(format!("it took longer than {} minutes", DURATION_MAX.as_secs() / 60));
+            timeout(DURATION_MAX, send_all(&sender, header, cut, permit)).await.map_err(too_slow)?
+        });
+        let failure = futures::stream::once(task).filter_map(|ended| {
+            let failure = ended.unwrap_or_else(|_| Err(failed("the node stopped sending it"))).err();
+            std::future::ready(failure.map(|failure| Err(tonic::Status::from(failure))))
+        });
+        Ok(Box::pin(ReceiverStream::new(receiver).map(|part| Ok(TakeBackupReply { part: Some(part) })).chain(failure)))
+    }
+
+    async fn freeze(
+        &self,
+        preference: Preference,
+    ) -> Result<(BackupHeader, Vec<FrozenShard>, OwnedSemaphorePermit), Failure> {
         let Ok(Ok(permit)) = timeout(PERMIT_WAIT, self.permits.clone().acquire_owned()).await else {
             let busy = Failure::new(Reason::Overloaded).after(RETRY_AFTER_MS);
             return Err(busy.with(WHY, "this node is already taking a backup; wait for it, or use another node"));
@@ -91,23 +113,13 @@ impl Backups {
             settings: self.settings.recorded().0,
             ..BackupHeader::default()
         };
-        let cut = cut::take(self.router.as_ref(), &self.sources).await.map_err(failed)?;
+        let cut = cut::take(self.router.as_ref(), &self.sources, preference).await.map_err(failed)?;
         header.incarnation = self.identity.incarnations().own.number;
         header.cluster_version = self.identity.cluster_version().0;
         // The cut may predate a finalization, and then lacks the version that the cluster began at.
         header.settings.extend(self.identity.recorded_settings().0);
         describe(&mut header, &cut).map_err(|error| failed(CutError::Storage(error)))?;
-        let (sender, receiver) = mpsc::channel(1);
-        // A task of its own, so that the time limits hold even if the caller stops reading.
-        let task = tokio::spawn(async move {
-            let too_slow = |_| failed(format!("it took longer than {} minutes", DURATION_MAX.as_secs() / 60));
-            timeout(DURATION_MAX, send_all(&sender, header, cut, permit)).await.map_err(too_slow)?
-        });
-        let failure = futures::stream::once(task).filter_map(|ended| {
-            let failure = ended.unwrap_or_else(|_| Err(failed("the node stopped sending it"))).err();
-            std::future::ready(failure.map(|failure| Err(tonic::Status::from(failure))))
-        });
-        Ok(Box::pin(ReceiverStream::new(receiver).map(|part| Ok(TakeBackupReply { part: Some(part) })).chain(failure)))
+        Ok((header, cut, permit))
     }
 }
 

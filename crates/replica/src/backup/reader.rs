@@ -65,7 +65,9 @@ impl ShardReader {
                 Ok(Reply::Released(slots_of(&self.take_released(generation)?)))
             }
             Step::Page(number) => self.page(number).await.map(Reply::Page),
-            Step::Watch | Step::KeepAlive | Step::Close => Err(CutError::OutOfOrder(self.state.shard)),
+            Step::Watch | Step::KeepAlive | Step::Close | Step::Share | Step::Release => {
+                Err(CutError::OutOfOrder(self.state.shard))
+            }
         }
     }
 

@@ -35,14 +35,23 @@ const _: () = assert!(3 * KEEP_ALIVE_INTERVAL.as_secs() < SESSION_IDLE_TIMEOUT.a
 /// The nodes at which an earlier attempt failed; `None` is this node. They are read only if no other has the shard.
 pub(super) type FailedNodes = BTreeSet<Option<String>>;
 
+/// Which of a shard's replicas a backup reads.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Preference {
+    /// The local one, or else the nearest, because all records pass through this node.
+    Nearest,
+    /// The one on the node that supplies the fewest other shards.
+    LeastBusy,
+}
+
 /// The replica from which one shard is read.
 pub(super) struct Source {
     pub(super) shard: ShardId,
-    location: Location,
+    pub(super) location: Location,
     has_alternative: bool,
 }
 
-enum Location {
+pub(super) enum Location {
     Local(Box<ShardReader>),
     Remote(Arc<RemoteSession>),
 }
@@ -57,20 +66,26 @@ pub(crate) struct SourceFinder {
 }
 
 impl SourceFinder {
-    /// Starts to collect released accounts at one replica of each shard, preferring local and nearby ones.
+    /// Starts to collect released accounts at one replica of each shard.
     pub(super) async fn watch_all(
         &self,
         shards: impl Iterator<Item = ShardId>,
+        preference: Preference,
         failed: &FailedNodes,
     ) -> Result<Vec<Source>, CutError> {
         let budget = Arc::new(AtomicUsize::new(RELEASED_BYTES_MAX));
         let (mut sources, mut sessions) = (Vec::new(), BTreeMap::new());
-        let has_failed =
-            |node: &Option<Arc<PeerConnection>>| failed.contains(&node.as_ref().map(|it| it.name().into()));
+        let name = |node: &Option<Arc<PeerConnection>>| node.as_ref().map(|it| it.name().to_owned());
+        let has_failed = |node: &Option<Arc<PeerConnection>>| failed.contains(&name(node));
+        let mut supplied = BTreeMap::<Option<String>, usize>::new();
         for shard in shards {
-            let mut nodes = self.candidates(shard);
-            nodes.sort_by_key(has_failed);
-            let location = match nodes.first().ok_or(CutError::Unreachable(shard))? {
+            let mut nodes = self.candidates(shard, preference);
+            nodes.sort_by_key(|node| (has_failed(node), supplied.get(&name(node)).copied()));
+            let best = nodes.first().ok_or(CutError::Unreachable(shard))?;
+            if preference == Preference::LeastBusy {
+                *supplied.entry(name(best)).or_default() += 1;
+            }
+            let location = match best {
                 None => {
                     let state = self.running.get(shard).ok_or(CutError::Lagging(shard))?.state.clone();
                     Location::Local(Box::new(ShardReader::watch(state, budget.clone())))
@@ -95,15 +110,15 @@ impl SourceFinder {
     }
 
     /// The nodes that have the shard, best first; `None` is this node.
-    fn candidates(&self, shard: ShardId) -> Vec<Option<Arc<PeerConnection>>> {
+    fn candidates(&self, shard: ShardId, preference: Preference) -> Vec<Option<Arc<PeerConnection>>> {
         // Every node then has every shard, and a peer may be too old for the frames.
-        if !self.registry.latest().is_partial() {
+        if preference == Preference::Nearest && !self.registry.latest().is_partial() {
             return vec![None];
         }
         let mut nodes: Vec<_> = self.routes.route(shard).readers.iter().cloned().map(Some).collect();
         if self.placement.serving_replica(shard).is_some() {
             nodes.insert(0, None);
-        } else if self.running.get(shard).is_some() {
+        } else if self.running.get(shard).is_some() && (preference == Preference::Nearest || nodes.is_empty()) {
             nodes.push(None);
         }
         nodes
@@ -149,9 +164,9 @@ impl Source {
 }
 
 /// A session on a peer, which stays open until this is dropped.
-struct RemoteSession {
-    peer: Arc<PeerConnection>,
-    id: u64,
+pub(super) struct RemoteSession {
+    pub(super) peer: Arc<PeerConnection>,
+    pub(super) id: u64,
     _open: oneshot::Sender<()>,
 }
 
@@ -163,26 +178,35 @@ impl RemoteSession {
     }
 
     async fn run(&self, shard: ShardId, step: Step) -> Result<Reply, CutError> {
-        let time_limit = match step {
-            Step::Freeze(catch_up) | Step::LaterReleases(catch_up) => {
-                Duration::from_millis(catch_up.wait_ms) + CALL_TIMEOUT
-            }
-            Step::Page(_) => PAGE_TIMEOUT,
-            Step::Watch | Step::KeepAlive | Step::Close => CALL_TIMEOUT,
+        let cannot_read = |cause| CutError::Peer { shard, node: self.peer.name().to_owned(), cause };
+        call(&self.peer, shard, Request { session: self.id, step }, SESSION_IDLE_TIMEOUT).await.map_err(cannot_read)
+    }
+}
+
+/// Runs a step on a peer, or says why it failed. A page is requested again for `retry_for` while the peer is silent.
+pub(super) async fn call(
+    peer: &Arc<PeerConnection>,
+    shard: ShardId,
+    Request { session, step }: Request,
+    retry_for: Duration,
+) -> Result<Reply, String> {
+    let time_limit = match step {
+        Step::Freeze(catch_up) | Step::LaterReleases(catch_up) => {
+            Duration::from_millis(catch_up.wait_ms) + CALL_TIMEOUT
+        }
+        Step::Page(_) => PAGE_TIMEOUT,
+        Step::Watch | Step::KeepAlive | Step::Close | Step::Share | Step::Release => CALL_TIMEOUT,
+    };
+    let retry_until = Instant::now() + retry_for;
+    loop {
+        return match peer.call(frame(shard, session, step), time_limit).await.map(Reply::decode) {
+            Ok(reply) => reply.map_err(|malformed| malformed.to_string()),
+            Err(CallError::Peer(error)) if error.detail.is_empty() => Err(error.to_string()),
+            Err(CallError::Peer(error)) => Err(String::from_utf8_lossy(&error.detail).into_owned()),
+            // The cut can be taken again elsewhere, but a stream cannot, so it outlasts a lost connection.
+            Err(_) if matches!(step, Step::Page(_)) && Instant::now() < retry_until => continue,
+            Err(error) => Err(error.to_string()),
         };
-        let retry_until = Instant::now() + SESSION_IDLE_TIMEOUT;
-        let cause = loop {
-            match self.peer.call(frame(shard, self.id, step), time_limit).await.map(Reply::decode) {
-                Ok(Ok(reply)) => return Ok(reply),
-                Ok(Err(malformed)) => break malformed.to_string(),
-                Err(CallError::Peer(error)) if error.detail.is_empty() => break error.to_string(),
-                Err(CallError::Peer(error)) => break String::from_utf8_lossy(&error.detail).into_owned(),
-                // The cut can be taken again elsewhere, but a stream cannot, so it outlasts a lost connection.
-                Err(_) if matches!(step, Step::Page(_)) && Instant::now() < retry_until => {}
-                Err(error) => break error.to_string(),
-            }
-        };
-        Err(CutError::Peer { shard, node: self.peer.name().to_owned(), cause })
     }
 }
 

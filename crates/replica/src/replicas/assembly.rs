@@ -8,7 +8,6 @@ use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 
 use crate::backup::Backups;
-use crate::backup::sessions::Sessions;
 use crate::backup::source::SourceFinder;
 use crate::cluster::membership::MembershipDriver;
 use crate::cluster::registration::Registration;
@@ -249,6 +248,7 @@ fn backups(base: &Base, host: &Host, routing: &Routing) -> Backups {
         identity: base.identity.clone(),
         router: routing.router.clone(),
         sources,
+        sessions: host.backup_sessions.clone(),
         settings: base.reports.settings.clone(),
         permits: Arc::new(Semaphore::new(crate::backup::CONCURRENT_MAX)),
     }
@@ -280,7 +280,7 @@ fn peer_service(
         exchange: exchange.clone(),
         registration: registration.clone(),
         shards,
-        backup_sessions: Sessions::default(),
+        backup_sessions: host.backup_sessions.clone(),
     });
     let failover = Arc::new(Failover {
         peers: base.peers.clone(),

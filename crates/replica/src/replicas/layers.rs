@@ -12,6 +12,7 @@ use kindred_wire::tasks::CriticalTasks;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
+use crate::backup::sessions::Sessions;
 use crate::cluster::joins::JoinHandler;
 use crate::cluster::shard_leaders::ShardLeaders;
 use crate::cluster::shared_settings::SettingsCheck;
@@ -93,6 +94,7 @@ pub(super) struct Host {
     pub(super) registry: Arc<RegistryCache>,
     pub(super) placement: Arc<Placement>,
     pub(super) leader_streams: Arc<LeaderStreams>,
+    pub(super) backup_sessions: Sessions,
     pub(super) settings_check: Arc<SettingsCheck>,
     pub(super) observer: ObserverSlot,
     pub(super) stopping: watch::Sender<bool>,
@@ -120,6 +122,7 @@ impl Host {
             running,
             registry,
             placement,
+            backup_sessions: Sessions::default(),
             leader_streams: Arc::new(LeaderStreams::new(options.timings)),
             settings_check: Arc::default(),
             observer: Arc::default(),

@@ -16,6 +16,9 @@ use kindred_core::id::{ClusterId, RegionIndex, ShardId};
 use kindred_core::state_machine::command::Submission;
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::Query;
+use kindred_wire::pb::admin::v1::{
+    HoldBackupReply, HoldBackupRequest, OpenBackupReply, ReadBackupReply, ReadBackupRequest,
+};
 use kindred_wire::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use kindred_wire::routing::subscribers::{AckQuery, AckReport, Subscribers};
 use kindred_wire::shards::{
@@ -165,5 +168,17 @@ impl NodeControl for Replicas {
 
     fn backup(&self) -> BoxFuture<'_, Result<BackupMessages, tonic::Status>> {
         Box::pin(async move { Ok(self.backups.start().await?) })
+    }
+
+    fn open_backup(&self) -> BoxFuture<'_, Result<OpenBackupReply, tonic::Status>> {
+        Box::pin(async move { Ok(self.backups.open().await?) })
+    }
+
+    fn read_backup(&self, request: ReadBackupRequest) -> BoxFuture<'_, Result<ReadBackupReply, tonic::Status>> {
+        Box::pin(async move { Ok(self.backups.read(request).await?) })
+    }
+
+    fn hold_backup(&self, request: HoldBackupRequest) -> BoxFuture<'_, Result<HoldBackupReply, tonic::Status>> {
+        Box::pin(async move { Ok(self.backups.hold(request).await?) })
     }
 }

@@ -216,6 +216,14 @@ impl Action for admin::TakeBackupRequest {
     }
 }
 
+impl Action for admin::OpenBackupRequest {
+    type Reply = admin::OpenBackupReply;
+
+    fn subject(&self) -> Option<Subject> {
+        Some(Subject::default())
+    }
+}
+
 impl Action for admin::ExportAccountsRequest {
     type Reply = admin::ExportAccountsReply;
 

@@ -135,6 +135,11 @@ impl Fixture {
             "kindred.admin.v1.Accounts" => super::accounts::request(case),
             "kindred.admin.v1.Admin" | "kindred.admin.v1.Placement" => admin_calls::request(self, name, case),
             "kindred.admin.v1.Bootstrap" => kindred_wire::pb::admin::v1::InitRequest { dry_run: true }.encode_to_vec(),
+            // Both requests begin with the same fields.
+            "kindred.admin.v1.Backups" if matches!(name, "HoldBackup" | "ReadBackup") => {
+                let node = if case == Case::Oversized { "n".repeat(1_000) } else { "west-0".into() };
+                admin::v1::HoldBackupRequest { node, session: 7, release: false }.encode_to_vec()
+            }
             "kindred.admin.v1.Backups" => Vec::new(),
             "kindred.admin.v1.Linking" => super::linking::request(self, name, case),
             "kindred.edge.v1.Keys" => edge::v1::GetKeysRequest { version: 1 }.encode_to_vec(),

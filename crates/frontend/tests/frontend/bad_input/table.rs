@@ -430,6 +430,17 @@ pub const TABLE: &[Row] = &[
         own: &[(C::Deadline, NotApplicable("it waits for no shard"))],
     },
     Row {
+        method: "kindred.admin.v1.Backups/HoldBackup",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[(C::Empty, Field("node")), (C::Oversized, Field("node")), (C::WrongLength, NODE_NAMES)],
+    },
+    Row { method: "kindred.admin.v1.Backups/OpenBackup", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
+    Row {
+        method: "kindred.admin.v1.Backups/ReadBackup",
+        shared: &[OPERATOR, CLUSTER_WIDE],
+        own: &[(C::Empty, Field("node")), (C::Oversized, Field("node")), (C::WrongLength, NODE_NAMES)],
+    },
+    Row {
         method: "kindred.admin.v1.Backups/TakeBackup",
         shared: &[OPERATOR, CLUSTER_WIDE],
         own: &[

@@ -29,7 +29,10 @@ use kindred_core::state_machine::outcome::{Aggregate, CommitResult, Effect, Outb
 use kindred_core::state_machine::query::answer;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_core::state_machine::state::{Key, Record, View};
-use kindred_wire::pb::admin::v1::{BackupHeader, TakeBackupReply, take_backup_reply};
+use kindred_wire::pb::admin::v1::{
+    BackupHeader, HoldBackupReply, HoldBackupRequest, OpenBackupReply, ReadBackupReply, ReadBackupRequest,
+    TakeBackupReply, take_backup_reply,
+};
 use kindred_wire::pb::admin::v1::{BootstrapState, InitReply};
 use kindred_wire::routing::health::{HealthObserver, HealthReply, HealthRequest};
 use kindred_wire::routing::subscribers::Subscribers;
@@ -788,4 +791,20 @@ impl NodeControl for MemoryShards {
         let message = TakeBackupReply { part: Some(take_backup_reply::Part::Header(header)) };
         Box::pin(std::future::ready(Ok(Box::pin(futures::stream::iter([Ok(message)])) as BackupMessages)))
     }
+
+    fn open_backup(&self) -> BoxFuture<'_, Result<OpenBackupReply, tonic::Status>> {
+        empty_reply(self.is_unresponsive)
+    }
+
+    fn read_backup(&self, _: ReadBackupRequest) -> BoxFuture<'_, Result<ReadBackupReply, tonic::Status>> {
+        empty_reply(self.is_unresponsive)
+    }
+
+    fn hold_backup(&self, _: HoldBackupRequest) -> BoxFuture<'_, Result<HoldBackupReply, tonic::Status>> {
+        empty_reply(self.is_unresponsive)
+    }
+}
+
+fn empty_reply<T: Default + Send + 'static>(is_unresponsive: bool) -> BoxFuture<'static, Result<T, tonic::Status>> {
+    if is_unresponsive { Box::pin(std::future::pending()) } else { Box::pin(std::future::ready(Ok(T::default()))) }
 }
