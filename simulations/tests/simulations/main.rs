@@ -9,6 +9,7 @@ mod mutants;
 mod recovery;
 mod replication;
 mod resharding;
+mod shared_entries;
 mod tool;
 mod workload;
 mod world;

@@ -39,7 +39,7 @@ const GATHER_YIELDS_MAX: usize = 6;
 /// arrived also waits for a yield of the signature verifier.
 const GATHER_IDLE_YIELDS: usize = 2;
 /// How long a deferrable command waits for another. A shard with longer gaps has so few entries that they cost little.
-const DEFERRAL_MAX: Duration = Duration::from_millis(100);
+const DEFERRAL_MAX: Duration = Duration::from_millis(250);
 
 /// A verified command in the proposal queue.
 pub struct Proposal {
@@ -290,7 +290,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn deferrable_commands_get_an_entry_once_the_oldest_is_due_or_they_fill_a_batch() {
-        assert_eq!(first_entry_len(vec![(0, true), (60, true), (120, true), (130, false)]).await, 2);
+        assert_eq!(first_entry_len(vec![(0, true), (150, true), (300, true), (310, false)]).await, 2);
         assert_eq!(first_entry_len((0..40).map(|n| (2 * n, true)).collect()).await, GATHER_COMMANDS);
     }
 

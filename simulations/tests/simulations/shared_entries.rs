@@ -1,0 +1,52 @@
+//! Counts the log entries of pairings in a region with several shards.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kindred_core::state_machine::command::Command;
+use kindred_simulations::world::applied::Applied;
+use kindred_simulations::world::{Network, Setup};
+use kindred_store::codec::decode_entry;
+
+use crate::resharding::Run;
+
+const PAIRINGS: usize = 100;
+
+#[test]
+fn settlements_and_acknowledgements_share_the_entries_of_other_commands() {
+    let mut setup = Setup { shards_per_region: 6, ..Setup::new(11, Network::Messages) };
+    setup.admission.enabled = false;
+    let mut run = Run::start(setup, PAIRINGS);
+    run.world.run_for(Duration::from_secs(2)).unwrap();
+    run.world.record_applied();
+    run.step(async |client, _, owners| {
+        let pairings = owners.iter_mut().zip(0u64..).map(|(owner, number)| async move {
+            tokio::time::sleep(Duration::from_millis(40 * number)).await;
+            owner.link(client, client).await
+        });
+        futures::future::try_join_all(pairings).await?;
+        Ok(())
+    });
+    run.world.run_for(Duration::from_secs(2)).unwrap();
+
+    let mut entries = BTreeMap::new();
+    for applied in run.world.take_applied() {
+        if let Applied::Entry { shard, log_index, data: Some(data), .. } = applied {
+            entries.insert((shard, log_index), decode_entry(&data).unwrap().commands);
+        }
+    }
+    let commands = |is_counted: fn(&Command) -> bool| {
+        entries.values().flatten().filter(|invocation| is_counted(&invocation.command)).count()
+    };
+    let sagas = commands(|command| matches!(command, Command::Link { .. }));
+    assert!(sagas > PAIRINGS / 2, "only {sagas} pairings spanned two shards");
+    // A takeover or a repeated delivery would add one.
+    assert_eq!(commands(|command| matches!(command, Command::Settle { .. })), sagas);
+
+    let is_deferrable = |command: &Command| matches!(command, Command::Settle { .. } | Command::AckEffects { .. });
+    let unshared = entries.values().filter(|commands| commands.iter().all(|it| is_deferrable(&it.command))).count();
+    // Most of these come after the last pairing, when no other command is left.
+    assert!(unshared <= PAIRINGS / 3, "{unshared} entries only settle or acknowledge {sagas} sagas");
+    assert!(entries.len() <= 4 * PAIRINGS, "{} entries for {PAIRINGS} pairings", entries.len());
+    assert_eq!(run.world.violations(), []);
+}
