@@ -59,7 +59,7 @@ SCENARIO ?= default
 	test-backend test-affected test-firefox test-pure test-timed test-docs sim-quick sim-scenarios sim-coverage \
 	check check-dependencies check-python check-web web references kubernetes-test \
 	tidy fix fuzz fuzz-guided demo-soak kill-loops region-loss upgrade-test sim-smoke sim-sweep sim-mutants mutants-core bench bench-compare \
-	bench-scale scale-test event-loss android conformance test-android test-conformance check-android
+	bench-fleet bench-scale scale-test event-loss android conformance test-android test-conformance check-android
 
 help: ## list the targets
 	@grep -hE '^[a-z-]+:.*## ' Makefile | sed -E 's/^([a-z-]+):.*## /  make \1\t/' | expand -t 22
@@ -294,6 +294,11 @@ bench-compare: release ## compare with etcd, PostgreSQL, Redis and any BASELINE=
 	@mkdir -p $(BENCH_RESULTS)
 	@"$(RELEASE_DIR)/kindred" bench compare $(if $(BASELINE),--baseline "$(BASELINE)") \
 		--save $(BENCH_RESULTS)/comparison.json --report $(BENCH_RESULTS)/comparison.md $(COMPARE)
+
+bench-fleet: release ## measure connected devices behind the gateway, beside etcd, Redis and any BASELINE=binary (FLEET=flags)
+	@scripts/bench-peers
+	@mkdir -p $(BENCH_RESULTS)
+	@"$(RELEASE_DIR)/kindred" bench fleet $(if $(BASELINE),--baseline "$(BASELINE)") --save $(BENCH_RESULTS)/fleet.json $(FLEET)
 
 bench-scale: release ## measure costs on 3, 6 and 9 nodes and at ten times the accounts; results go to bench-results/ (SCALE=flags)
 	@mkdir -p $(BENCH_RESULTS)
