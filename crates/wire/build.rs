@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use protox::prost_reflect::{DescriptorPool, FieldDescriptor, Kind, MessageDescriptor};
 
-const FILES: [&str; 23] = [
+const FILES: [&str; 24] = [
     "kindred/error/v1/error.proto",
     "kindred/session/v1/model.proto",
     "kindred/session/v1/nonces.proto",
@@ -28,6 +28,7 @@ const FILES: [&str; 23] = [
     "kindred/status/v1/status.proto",
     "kindred/edge/v1/keys.proto",
     "kindred/edge/v1/revocations.proto",
+    "kindred/edge/v1/watches.proto",
     "kindred/events/v1/events.proto",
 ];
 

@@ -38,6 +38,7 @@ mod session;
 mod status;
 mod subsystems;
 pub mod tokens;
+mod watches;
 
 use std::sync::{Arc, LazyLock};
 
@@ -57,6 +58,7 @@ use kindred_wire::pb::admin::v1::linking_server::LinkingServer;
 use kindred_wire::pb::admin::v1::placement_server::PlacementServer;
 use kindred_wire::pb::edge::v1::keys_server::KeysServer;
 use kindred_wire::pb::edge::v1::revocations_server::RevocationsServer;
+use kindred_wire::pb::edge::v1::watches_server::WatchesServer;
 use kindred_wire::pb::events::v1::events_server::EventsServer;
 use kindred_wire::pb::handoff::v1::handoff_server::HandoffServer;
 use kindred_wire::pb::pairing::v1::pairing_server::PairingServer;
@@ -93,6 +95,7 @@ use crate::status::{InspectionService, StatusService};
 use crate::subsystems::Subsystems;
 use crate::tokens::keys::KeysService;
 use crate::tokens::signing::{NoVault, TokenSigner};
+use crate::watches::multiplex::WatchesService;
 
 /// Maximum size of an import request, which only operators can send.
 pub const IMPORT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -198,6 +201,7 @@ pub fn frontend(
         .with(server!(AccountRecoveryServer, AccountRecoveryService::new(shared, limits.account_recovery_wait)))
         .with(server!(SessionServer, SessionService::new(shared)))
         .with(server!(RevocationsServer, RevocationsService::new(shared)))
+        .with(server!(WatchesServer, WatchesService::new(shared)))
         .with(server!(PairingServer, PairingService::new(shared, limits.call_timeout)))
         .with(server!(NoncesServer, NoncesService::new(shared)))
         .with(server!(StatusServer, StatusService::new(shared)))

@@ -18,6 +18,7 @@ use crate::session::suspensions::Suspensions;
 use crate::status::cluster::ClusterHealth;
 use crate::status::monitor::Monitor;
 use crate::tokens::signing::TokenSigner;
+use crate::watches::freshness::ShardMonitors;
 
 pub(crate) struct Subsystems {
     pub(crate) env: Env,
@@ -34,6 +35,7 @@ pub(crate) struct Subsystems {
     pub(crate) proofs: Arc<Proofs>,
     pub(crate) suspensions: Arc<Suspensions>,
     pub(crate) activity: Arc<ActivityReporter>,
+    pub(crate) shard_monitors: Arc<ShardMonitors>,
 }
 
 impl Subsystems {
@@ -54,6 +56,7 @@ impl Subsystems {
         let proofs = Arc::new(Proofs::new(&router));
         let suspensions = Arc::new(Suspensions::new(&env, &router, &accounts));
         let activity = Arc::new(ActivityReporter::new(&env, &router));
+        let shard_monitors = Arc::new(ShardMonitors::new(&router));
         Self {
             env,
             shards,
@@ -69,6 +72,7 @@ impl Subsystems {
             proofs,
             suspensions,
             activity,
+            shard_monitors,
         }
     }
 }

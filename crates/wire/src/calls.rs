@@ -22,6 +22,9 @@ pub const REQUEST_BYTES_MAX: usize = 128 * 1024;
 
 const _: () = assert!(kindred_core::limits::ENVELOPE_BYTES_MAX < REQUEST_BYTES_MAX);
 
+/// The most watches that one `Watches/Multiplex` stream carries at a time.
+pub const MULTIPLEXED_WATCHES_MAX: usize = 16_384;
+
 #[deprecated(note = "renamed to `DirectServer`")]
 pub type ServedCalls = DirectServer;
 

@@ -123,6 +123,9 @@ pub trait LocalReplicas: ShardData {
     /// Completes when `aggregate` may have changed since this call, or after `timeout_ms`. Read again in either case.
     /// Call this before reading, so that no change is missed.
     fn changed(&self, shard: ShardId, aggregate: Aggregate, timeout_ms: u64) -> BoxFuture<'static, ()>;
+    /// The log index up to which [`Self::changed`] has announced the shard's changes. `None` while no replica supplies
+    /// them; its futures then complete when one does.
+    fn notified_index(&self, shard: ShardId) -> Option<u64>;
     /// The shards that hold suspensions for accounts of other regions, according to the nearest replicas. Cheap to
     /// call.
     fn shards_with_suspensions(&self) -> Vec<ShardId>;

@@ -10,7 +10,7 @@ mod open;
 mod region_outage;
 mod scan;
 mod tickets;
-mod watch_ticket;
+pub(crate) mod watch_ticket;
 
 use std::sync::Arc;
 use std::time::Duration;

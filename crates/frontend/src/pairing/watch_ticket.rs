@@ -1,7 +1,8 @@
 //! `WatchTicket`: streams the ticket's current state and each later one. The stream is pull-based: nothing runs or is
 //! buffered while the client is not reading, and a disconnect frees everything.
 //!
-//! A watch follows the nearest replica, and reads linearizably once a second and whenever that replica cannot answer.
+//! A watch follows the nearest replica. It reads linearizably when the QR reference rotates, and while that replica
+//! cannot answer or is not known to keep up.
 //!
 //! **Invariant:** no event is older than an earlier one of the watch, or than the version that its caller has seen.
 
@@ -23,7 +24,7 @@ use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::{BoxFuture, FailpointHook};
+use kindred_wire::shards::FailpointHook;
 use kindred_wire::status::Failure;
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
@@ -40,15 +41,17 @@ use crate::request::reply::{NonceResult, invalid};
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
 use crate::tokens::issuer::TokenIssuer;
+use crate::watches::freshness::ShardMonitors;
+use crate::watches::subscription::{Subscription, Wake};
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketReply, Status>> + Send>>;
 
-/// How often the ticket is read linearizably, since the nearest replica may be cut off or miss a notification.
-const POLL_INTERVAL_MS: u64 = 1_000;
+/// How often the ticket is read linearizably while the nearest replica is not known to keep up.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the nearest replica is read without a notification. The removal of a ticket key causes none.
+const REREAD_INTERVAL: Duration = Duration::from_secs(10);
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
-/// Maximum polls per call. A ticket outlives its deadline only while its shard has no leader.
-const POLLS_MAX: u32 = 3_600;
 /// Timeout for issuing the first token. After it, LINKED is sent without one.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -75,11 +78,11 @@ struct TicketWatch {
     first_read: Option<TicketRead>,
     /// The shard and applied index of the latest read.
     position: (ShardId, u64),
-    /// The subscription that preceded the latest read. `None` if the ticket must be read again at once.
-    changed: Option<BoxFuture<'static, ()>>,
-    /// When the next linearizable read is due.
-    poll_at: Instant,
-    polls: u32,
+    subscription: Subscription,
+    /// False if the ticket must be read again at once.
+    is_idle: bool,
+    /// When the displayed reference rotates. That takes no write, and the leader's clock decides.
+    rotates_at: Option<Instant>,
 }
 
 /// The latest version of the ticket that the caller has seen, if it names one.
@@ -92,7 +95,7 @@ pub(super) fn seen_version(metadata: &MetadataMap) -> Result<Option<u64>, Failur
 }
 
 /// Starts watches, and holds what they share.
-pub(super) struct TicketWatcher {
+pub(crate) struct TicketWatcher {
     failpoints: Arc<dyn FailpointHook>,
     router: Arc<ShardRouter>,
     proofs: Arc<Proofs>,
@@ -100,10 +103,11 @@ pub(super) struct TicketWatcher {
     annotator: Annotator,
     outages: RegionOutages,
     issuer: TokenIssuer,
+    monitors: Arc<ShardMonitors>,
 }
 
 impl TicketWatcher {
-    pub(super) fn new(shared: &Subsystems) -> Self {
+    pub(crate) fn new(shared: &Subsystems) -> Self {
         Self {
             failpoints: shared.failpoints.clone(),
             router: shared.router.clone(),
@@ -112,10 +116,16 @@ impl TicketWatcher {
             annotator: Annotator::new(shared),
             outages: RegionOutages::new(shared),
             issuer: TokenIssuer::new(shared),
+            monitors: shared.shard_monitors.clone(),
         }
     }
 
-    pub(super) async fn watch(
+    /// Completes the refusal of a watch, as the pairing service does for each of its calls.
+    pub(crate) fn annotate(&self, failure: Failure) -> Failure {
+        self.annotator.annotate(failure)
+    }
+
+    pub(crate) async fn watch(
         self: Arc<Self>,
         request: pb::WatchTicketRequest,
         seen_version: Option<u64>,
@@ -123,9 +133,10 @@ impl TicketWatcher {
         let ticket = convert::ticket_id(&request.ticket, "ticket")?;
         let shard = self.router.ticket_shard(&ticket)?;
         mutant!(crate::mutants::trust_local_absence(&self.router, shard, &ticket).await?);
-        // Subscribe before reading, or a change in between would be missed.
-        let changed = self.router.shards().changed(shard, Aggregate::Ticket(ticket), POLL_INTERVAL_MS);
-        let read = match self.start_nearby(shard, &ticket, seen_version).await {
+        let random = ticket.as_bytes().last().copied().unwrap_or_default();
+        let subscription = Subscription::new(&self.monitors, shard, Aggregate::Ticket(ticket), POLL_INTERVAL, random);
+        let nearby = self.start_nearby(shard, &ticket, seen_version).await;
+        let read = match nearby.filter(|read| subscription.covers(read.applied_index)) {
             Some(read) => read,
             None => Box::pin(self.outages.read_ticket_unless_outage(&ticket)).await?,
         };
@@ -139,7 +150,7 @@ impl TicketWatcher {
             },
             None => Vec::new(),
         };
-        let watch = TicketWatch {
+        let watch = Box::new(TicketWatch {
             watcher: self,
             ticket,
             policy_version: read.answer.ticket.policy_version(),
@@ -147,11 +158,11 @@ impl TicketWatcher {
             sent: SentState::Nothing,
             sent_contested: false,
             position: (read.shard, read.applied_index),
-            changed: (read.shard == shard).then_some(changed),
             first_read: Some(read),
-            poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
-            polls: 0,
-        };
+            subscription,
+            is_idle: false,
+            rotates_at: None,
+        });
         let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
             let event = watch.next().await?;
             Some((event, watch))
@@ -220,15 +231,14 @@ impl TicketWatch {
             };
             let answer = &read.answer;
             self.position = (read.shard, read.applied_index);
-            // The displayed reference rotates without a write, and the leader's clock decides when.
-            if answer.ticket.state == TicketState::Open && answer.reference_ttl_ms < POLL_INTERVAL_MS {
-                self.poll_at =
-                    self.poll_at.min(Instant::now() + Duration::from_millis(answer.reference_ttl_ms.max(50)));
-            }
-            let Some(event) = self.event_for(&read).await else { continue };
+            self.is_idle = read.shard == self.subscription.shard();
+            // The last reference lasts until the ticket expires, which is a write.
+            let rotates = answer.ticket.state == TicketState::Open && answer.reference_ttl_ms < answer.ticket_ttl_ms;
+            self.rotates_at = rotates.then(|| Instant::now() + Duration::from_millis(answer.reference_ttl_ms.max(50)));
+            let Some(event) = Box::pin(self.event_for(&read)).await else { continue };
             // The same state has a second event.
             if answer.ticket.contested && !self.sent_contested {
-                self.changed = None;
+                self.is_idle = false;
             }
             return Ok(pb::WatchTicketReply {
                 event: Some(event),
@@ -238,35 +248,36 @@ impl TicketWatch {
         }
     }
 
-    /// Waits for a change or the next poll, and returns a state that is at least as new as the previous one.
+    /// Waits for a reason to read, and returns a state that is at least as new as the previous one.
     async fn next_read(&mut self) -> Result<TicketRead, Failure> {
         loop {
-            if let Some(changed) = self.changed.take() {
-                let _ = tokio::time::timeout_at(self.poll_at, changed).await;
-            }
+            let reread_at = Instant::now() + REREAD_INTERVAL;
+            let wake = match std::mem::replace(&mut self.is_idle, true) {
+                true => self.subscription.wait(self.rotates_at.map_or(reread_at, |at| at.min(reread_at))).await,
+                false => Wake::Changed,
+            };
             let shard = self.watcher.router.ticket_shard(&self.ticket)?;
-            self.changed =
-                Some(self.watcher.router.shards().changed(shard, Aggregate::Ticket(self.ticket), POLL_INTERVAL_MS));
-            let may_follow = Instant::now() < self.poll_at && shard == self.position.0;
-            let read = if may_follow { self.watcher.tickets.read_applied(shard, &self.ticket).await } else { None };
-            match read {
-                // An open ticket changes only with time, and this replica's clock could bring back an old reference.
-                Some(read) if read.answer.ticket.state == TicketState::Open => {}
-                Some(read) if read.applied_index >= self.position.1 => return Ok(read),
+            self.subscription.renew(shard);
+            let has_rotated = self.rotates_at.is_some_and(|at| at <= Instant::now());
+            if wake == Wake::Poll || shard != self.position.0 || has_rotated {
+                break;
+            }
+            let read = Box::pin(self.watcher.tickets.read_applied(shard, &self.ticket)).await;
+            let Some(read) = read.filter(|read| self.subscription.covers(read.applied_index)) else { break };
+            let is_shown = matches!(&self.sent, SentState::Reference(sent) if *sent == read.answer.reference);
+            match read.answer.ticket.state {
+                TicketState::Open if is_shown => {}
+                // This replica's clock could bring back an old reference, so only the leader may change it.
+                TicketState::Open => break,
+                _ if read.applied_index >= self.position.1 => return Ok(read),
                 _ => break,
             }
         }
-        let read = Box::pin(self.poll()).await;
-        self.poll_at = Instant::now() + Duration::from_millis(POLL_INTERVAL_MS);
-        read
+        Box::pin(self.poll()).await
     }
 
     /// Reads the ticket linearizably, retrying transient failures.
     async fn poll(&mut self) -> Result<TicketRead, Failure> {
-        self.polls += 1;
-        if self.polls > POLLS_MAX {
-            return Err(Failure::new(Reason::OutcomeUnknown));
-        }
         let mut failures = 0;
         loop {
             match self.watcher.outages.read_ticket_unless_outage(&self.ticket).await {

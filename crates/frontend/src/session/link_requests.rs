@@ -1,5 +1,5 @@
 //! The `WatchAccount` events for requests to link by code. They change no session and are best effort: they come from
-//! the nearest replica, a failed read is not retried, and membership changes are sent first.
+//! the nearest replica, and membership changes are sent first.
 
 use std::sync::Arc;
 
@@ -18,28 +18,31 @@ pub(crate) struct LinkRequests {
     account: AccountId,
     shard: ShardId,
     announced: Option<TicketId>,
+    has_failed: bool,
 }
 
 impl LinkRequests {
     pub(crate) fn new(router: Arc<ShardRouter>, account: AccountId, shard: ShardId) -> Self {
-        Self { router, account, shard, announced: None }
+        Self { router, account, shard, announced: None, has_failed: false }
     }
 
     pub(crate) fn set_shard(&mut self, shard: ShardId) {
         self.shard = shard;
     }
 
+    /// Whether there may be an event that no notification announces: a request expires without a write.
+    pub(crate) fn needs_polling(&self) -> bool {
+        self.announced.is_some() || self.has_failed
+    }
+
     /// Returns the next start or end of a request to link by code, if any. One request ends before the next starts.
     pub(crate) async fn next_event(&mut self) -> Option<Event> {
         // A local read suffices, because this replica woke the watcher.
         let query = Query::Code(self.account.clone());
-        let code = match self.router.query(self.shard, query, Consistency::Local).await {
-            Ok(read) => match read.answer {
-                Answer::Code(code) => code.filter(|code| code.state != CodeState::Over),
-                _ => return None,
-            },
-            Err(_) => return None,
-        };
+        let read = self.router.query(self.shard, query, Consistency::Local).await;
+        self.has_failed = read.is_err();
+        let Answer::Code(code) = read.ok()?.answer else { return None };
+        let code = code.filter(|code| code.state != CodeState::Over);
         let current = code.as_ref().map(|code| code.ticket);
         if self.announced == current {
             return None;

@@ -9,7 +9,7 @@ mod renew;
 pub(crate) mod suspensions;
 mod validate;
 mod validate_stream;
-mod watch_account;
+pub(crate) mod watch_account;
 
 use std::sync::Arc;
 
@@ -164,7 +164,7 @@ impl pb::session_server::Session for SessionService {
         &self,
         request: Request<pb::WatchAccountRequest>,
     ) -> Result<Response<Self::WatchAccountStream>, Status> {
-        Ok(Response::new(self.account_watcher.clone().watch(request.into_inner()).await?))
+        Ok(Response::new(self.account_watcher.clone().watch(request.into_inner(), 0).await?))
     }
 }
 

@@ -1,8 +1,8 @@
 //! `WatchAccount`: streams every membership change after a version, in order and without gaps. It also sends the
 //! current state after any other change, and requests to link by code.
 //!
-//! A watch starts with a linearizable read and repeats one every few seconds. In between it follows the nearest
-//! replica, but never to a state older than one that it has read.
+//! A watch starts from a linearizable read, its own or its caller's. It then follows the nearest replica, but never to
+//! a state older than one that it has read. It reads linearizably only while that replica is not known to keep up.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -21,7 +21,7 @@ use kindred_wire::convert::reconcile as convert_view;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::Consistency;
+use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
 use tokio::time::Instant;
 use tonic::Status;
@@ -32,12 +32,18 @@ use crate::request::reply::unexpected;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
+use crate::watches::freshness::ShardMonitors;
+use crate::watches::subscription::{Subscription, Wake};
 
 pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchAccountReply, Status>> + Send>>;
 
 pub(crate) const HEARTBEAT_MS: u64 = 30_000;
-/// How often the account is read linearizably, since the nearest replica may be cut off or miss a notification.
-const POLL_INTERVAL_MS: u64 = 5_000;
+/// Heartbeats are due at multiples of this, so that those of many watches share a wake-up and a message.
+const HEARTBEAT_STEP_MS: u64 = 250;
+/// How often a watch reads while notifications do not suffice.
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a watch waits for an unavailable shard before the stream ends and the caller must resume elsewhere.
+const OUTAGE_MAX: Duration = Duration::from_secs(15);
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
 
@@ -54,8 +60,9 @@ struct AccountWatch {
     heartbeat_due_ms: u64,
     /// The applied index of the latest read, in `shard`.
     applied_index: u64,
-    /// When the next linearizable read is due.
-    poll_at: Instant,
+    subscription: Subscription,
+    /// Whether every event of the latest read has been sent.
+    is_idle: bool,
     requests: LinkRequests,
     done: bool,
 }
@@ -67,21 +74,35 @@ enum AccountRead {
 }
 
 /// Starts watches, and holds what they share.
-pub(super) struct AccountWatcher {
+pub(crate) struct AccountWatcher {
     env: Env,
     router: Arc<ShardRouter>,
     accounts: Arc<AccountRouter>,
+    monitors: Arc<ShardMonitors>,
 }
 
 impl AccountWatcher {
-    pub(super) fn new(shared: &Subsystems) -> Self {
-        Self { env: shared.env.clone(), router: shared.router.clone(), accounts: shared.accounts.clone() }
+    pub(crate) fn new(shared: &Subsystems) -> Self {
+        Self {
+            env: shared.env.clone(),
+            router: shared.router.clone(),
+            accounts: shared.accounts.clone(),
+            monitors: shared.shard_monitors.clone(),
+        }
     }
 
-    pub(super) async fn watch(self: Arc<Self>, request: pb::WatchAccountRequest) -> Result<EventStream, Failure> {
+    /// `known_version` is a `set_version` that the caller has read, or 0.
+    pub(crate) async fn watch(
+        self: Arc<Self>,
+        request: pb::WatchAccountRequest,
+        known_version: u64,
+    ) -> Result<EventStream, Failure> {
         let account = convert::account_id(&request.account, "account")?;
         let query = Query::Account(account.clone());
-        let (_, result) = self.accounts.query(&account, &request.home_region, query, Consistency::Linearizable).await?;
+        let result = match self.start_nearby(&account, &request, known_version).await {
+            Some(result) => result,
+            None => self.accounts.query(&account, &request.home_region, query, Consistency::Linearizable).await?.1,
+        };
         let current = match result.answer {
             Answer::Account(Some(found)) => found.set_version,
             Answer::Deleted(deletion) => deletion.set_version,
@@ -94,11 +115,13 @@ impl AccountWatcher {
             return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
         }
         let shard = result.shard;
-        let heartbeat_due_ms = self.env.clock.monotonic_ms() + HEARTBEAT_MS;
+        let heartbeat_due_ms = next_heartbeat_ms(self.env.clock.monotonic_ms());
         let (version, record_version) = (request.from_set_version, request.from_record_version);
         mutant!(let version = crate::mutants::resume_watch_from_latest(version, current));
         let requests = LinkRequests::new(self.router.clone(), account.clone(), shard);
-        let watch = AccountWatch {
+        let (aggregate, [random]) = (Aggregate::Account(account.clone()), self.env.random());
+        let subscription = Subscription::new(&self.monitors, shard, aggregate, POLL_INTERVAL, random);
+        let watch = Box::new(AccountWatch {
             watcher: self,
             account,
             shard,
@@ -107,10 +130,11 @@ impl AccountWatcher {
             pending: VecDeque::new(),
             heartbeat_due_ms,
             applied_index: result.applied_index,
-            poll_at: Instant::now() + Duration::from_millis(POLL_INTERVAL_MS),
+            subscription,
+            is_idle: false,
             requests,
             done: false,
-        };
+        });
         Ok(Box::pin(futures::stream::unfold(watch, |mut watch| async move {
             if watch.done {
                 return None;
@@ -120,6 +144,20 @@ impl AccountWatcher {
             let reply = event.map(|event| pb::WatchAccountReply { event: Some(event) }).map_err(Status::from);
             Some((reply, watch))
         })))
+    }
+
+    /// Starts from the nearest replica, if it has caught up with the caller. An older state could belong to a deleted
+    /// account that had the same id.
+    async fn start_nearby(
+        &self,
+        account: &AccountId,
+        request: &pb::WatchAccountRequest,
+        known_version: u64,
+    ) -> Option<ReadResult> {
+        let shard = self.accounts.likely_shard(account, &request.home_region).filter(|_| known_version > 0)?;
+        let read = self.router.query_recent(shard, Query::Account(account.clone())).await?;
+        let version_min = known_version.max(request.from_set_version);
+        matches!(&read.answer, Answer::Account(Some(found)) if found.set_version >= version_min).then_some(read)
     }
 }
 
@@ -132,64 +170,84 @@ impl AccountWatch {
                 self.version = change.version;
                 return Ok(Event::Change(convert::change(&change)));
             }
-            // Subscribe before reading, or a change in between would be missed.
-            let aggregate = Aggregate::Account(self.account.clone());
-            let changed = self.watcher.router.shards().changed(self.shard, aggregate, POLL_INTERVAL_MS);
-            let before = self.shard;
-            let (account, changes, shard_time_ms) = match self.read().await? {
-                AccountRead::Account(account, changes, shard_time_ms) => (account, changes, shard_time_ms),
-                AccountRead::Deleted(Deletion { set_version, log_index, .. }) => {
-                    return Ok(Event::Deleted(pb::AccountDeleted { set_version, log_index }));
-                }
+            let deadline = self.deadline();
+            let wake = match std::mem::take(&mut self.is_idle) {
+                true => self.subscription.wait(deadline).await,
+                false => Wake::Changed,
             };
-            // The watched account was deleted, and its id registered again, between two reads.
-            if let Some(set_version) = account.claim.deleted_version().filter(|it| (1..=*it).contains(&self.version)) {
-                return Ok(Event::Deleted(pb::AccountDeleted { set_version, log_index: 0 }));
-            }
-            // The account has migrated. Subscribe to its new shard.
-            if self.shard != before {
-                continue;
-            }
-            if account.set_version < self.version {
-                return Err(Failure::new(Reason::SetVersionConflict).with("current", account.set_version));
-            }
-            if account.set_version > self.version {
-                let gapless = (self.version + 1..).zip(&changes).all(|(version, change)| version == change.version);
-                if changes.is_empty() || !gapless {
-                    self.version = account.set_version;
-                    return Ok(Event::Snapshot(convert_view::snapshot(&account)));
-                }
-                self.pending = changes.into();
-                continue;
-            }
-            if account.record_version > self.record_version {
-                self.record_version = account.record_version;
-                return Ok(Event::Records(records(&account, shard_time_ms)));
-            }
-            if let Some(event) = self.requests.next_event().await {
+            self.subscription.renew(self.shard);
+            // Boxed, so that a waiting watch holds no memory for its reads.
+            if let Some(event) = Box::pin(self.read_event(wake)).await? {
                 return Ok(event);
             }
-            let now_ms = self.watcher.env.clock.monotonic_ms();
-            if now_ms >= self.heartbeat_due_ms {
-                self.heartbeat_due_ms = now_ms + HEARTBEAT_MS;
-                let set_digest = convert::raw(account.set_digest.as_bytes());
-                return Ok(Event::Heartbeat(pb::Heartbeat { set_version: account.set_version, set_digest }));
-            }
-            let until_heartbeat = Duration::from_millis(self.heartbeat_due_ms - now_ms);
-            let _ = tokio::time::timeout_at(self.poll_at.min(Instant::now() + until_heartbeat), changed).await;
         }
     }
 
-    /// Reads the changes from the nearest replica, if it has the account and is not behind the previous read. A
-    /// deletion, a migration and a heartbeat are left to a linearizable read.
-    async fn read_applied(&mut self) -> Option<AccountRead> {
-        if Instant::now() >= self.poll_at || self.watcher.env.clock.monotonic_ms() >= self.heartbeat_due_ms {
-            return None;
+    /// When to read even without a notification.
+    fn deadline(&self) -> Instant {
+        let left = Duration::from_millis(self.heartbeat_due_ms.saturating_sub(self.watcher.env.clock.monotonic_ms()));
+        Instant::now() + if self.requests.needs_polling() { left.min(POLL_INTERVAL) } else { left }
+    }
+
+    /// Reads the account, and returns its next event unless that is a membership change, which it queues.
+    async fn read_event(&mut self, wake: Wake) -> Result<Option<Event>, Failure> {
+        let is_heartbeat_due = self.watcher.env.clock.monotonic_ms() >= self.heartbeat_due_ms;
+        // Any replica can show a change, but a heartbeat says that there is none.
+        let may_follow = self.subscription.is_confirmed() || (wake != Wake::Poll && !is_heartbeat_due);
+        let nearby = if may_follow { self.read_applied().await } else { None };
+        let read = match nearby {
+            Some(read) => read,
+            None => Box::pin(self.read_linearizably()).await?,
+        };
+        let (account, changes, shard_time_ms) = match read {
+            AccountRead::Account(account, changes, shard_time_ms) => (account, changes, shard_time_ms),
+            AccountRead::Deleted(Deletion { set_version, log_index, .. }) => {
+                return Ok(Some(Event::Deleted(pb::AccountDeleted { set_version, log_index })));
+            }
+        };
+        // The watched account was deleted, and its id registered again, between two reads.
+        if let Some(set_version) = account.claim.deleted_version().filter(|it| (1..=*it).contains(&self.version)) {
+            return Ok(Some(Event::Deleted(pb::AccountDeleted { set_version, log_index: 0 })));
         }
+        // The account has migrated. Subscribe to its new shard.
+        if self.shard != self.subscription.shard() {
+            return Ok(None);
+        }
+        if account.set_version < self.version {
+            return Err(Failure::new(Reason::SetVersionConflict).with("current", account.set_version));
+        }
+        if account.set_version > self.version {
+            let gapless = (self.version + 1..).zip(&changes).all(|(version, change)| version == change.version);
+            if changes.is_empty() || !gapless {
+                self.version = account.set_version;
+                return Ok(Some(Event::Snapshot(convert_view::snapshot(&account))));
+            }
+            self.pending = changes.into();
+            return Ok(None);
+        }
+        if account.record_version > self.record_version {
+            self.record_version = account.record_version;
+            return Ok(Some(Event::Records(records(&account, shard_time_ms))));
+        }
+        if let Some(event) = Box::pin(self.requests.next_event()).await {
+            return Ok(Some(event));
+        }
+        self.is_idle = true;
+        Ok(is_heartbeat_due.then(|| {
+            self.heartbeat_due_ms = next_heartbeat_ms(self.watcher.env.clock.monotonic_ms());
+            let set_digest = convert::raw(account.set_digest.as_bytes());
+            Event::Heartbeat(pb::Heartbeat { set_version: account.set_version, set_digest })
+        }))
+    }
+
+    /// Reads the changes from the nearest replica, if it has the account and is not behind the previous read. A
+    /// deletion and a migration are left to a linearizable read.
+    async fn read_applied(&mut self) -> Option<AccountRead> {
         let read =
             self.watcher.router.query_recent(self.shard, Query::Changes(self.account.clone(), self.version)).await?;
+        let is_new_enough = read.applied_index >= self.applied_index && self.subscription.covers(read.applied_index);
         match read.answer {
-            Answer::Changes { account: Some(account), changes } if read.applied_index >= self.applied_index => {
+            Answer::Changes { account: Some(account), changes } if is_new_enough => {
                 self.applied_index = read.applied_index;
                 Some(AccountRead::Account(account, changes, read.shard_time_ms))
             }
@@ -197,18 +255,21 @@ impl AccountWatch {
         }
     }
 
-    /// Reads the account's changes, retrying transient failures and following migrations.
-    async fn read(&mut self) -> Result<AccountRead, Failure> {
-        if let Some(read) = self.read_applied().await {
-            return Ok(read);
-        }
+    /// Reads the account's changes, retrying transient failures and following migrations. During an outage only the
+    /// shard's monitor retries, however many watches there are.
+    async fn read_linearizably(&mut self) -> Result<AccountRead, Failure> {
         let mut failures = 0;
         loop {
+            if self.subscription.wait_out_outage(OUTAGE_MAX).await?
+                && self.subscription.is_confirmed()
+                && let Some(read) = self.read_applied().await
+            {
+                return Ok(read);
+            }
             let query = Query::Changes(self.account.clone(), self.version);
             let failure = match self.watcher.accounts.query(&self.account, "", query, Consistency::Linearizable).await {
                 Ok((_, result)) => {
                     (self.shard, self.applied_index) = (result.shard, result.applied_index);
-                    self.poll_at = Instant::now() + Duration::from_millis(POLL_INTERVAL_MS);
                     self.requests.set_shard(self.shard);
                     match result.answer {
                         Answer::Changes { account: Some(account), changes } => {
@@ -230,6 +291,10 @@ impl AccountWatch {
             tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
         }
     }
+}
+
+fn next_heartbeat_ms(now_ms: u64) -> u64 {
+    now_ms + HEARTBEAT_MS - now_ms % HEARTBEAT_STEP_MS
 }
 
 fn records(account: &Account, shard_time_ms: u64) -> pb::Records {

@@ -21,3 +21,4 @@ mod services;
 mod session;
 mod status;
 mod support;
+mod watches;

@@ -68,6 +68,10 @@ impl LocalReplicas for Replicas {
         self.watches.watch(shard, aggregate, Duration::from_millis(timeout_ms))
     }
 
+    fn notified_index(&self, shard: ShardId) -> Option<u64> {
+        self.watches.notified_index(shard)
+    }
+
     fn shards_with_suspensions(&self) -> Vec<ShardId> {
         self.router.shards_with_suspensions()
     }

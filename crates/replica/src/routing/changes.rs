@@ -52,6 +52,8 @@ pub(crate) struct RemoteWatchers {
 struct RemoteShard {
     watchers: Watchers<ChangeKey>,
     is_followed: bool,
+    /// The source's applied index in its latest reply.
+    notified_index: Option<u64>,
     /// What the poll in flight wants. Dropping the sender replaces that poll.
     wanted: Option<(BTreeSet<ChangeKey>, oneshot::Sender<()>)>,
 }
@@ -83,11 +85,13 @@ impl RemoteWatchers {
         Some((keys, is_outdated))
     }
 
-    fn notify(&self, shard: ShardId, changed: Option<&BTreeSet<ChangeKey>>) {
-        match (self.shards.lock().get(&shard), changed) {
-            (Some(remote), Some(keys)) => remote.watchers.notify(keys),
-            (Some(remote), None) => remote.watchers.notify_all(),
-            (None, _) => {}
+    fn notify(&self, shard: ShardId, reply: &ChangesReply) {
+        let mut shards = self.shards.lock();
+        let Some(remote) = shards.get_mut(&shard) else { return };
+        remote.notified_index = Some(reply.applied_index);
+        match &reply.changed {
+            Some(keys) => remote.watchers.notify(keys),
+            None => remote.watchers.notify_all(),
         }
     }
 
@@ -108,6 +112,8 @@ pub(crate) struct ChangeWatches {
     pub(crate) placement: Arc<Placement>,
     pub(crate) routes: Arc<Routes>,
     pub(crate) remote: RemoteWatchers,
+    /// The watchers of shards whose local replica is down.
+    pub(crate) waiting_for_replica: Watchers<ShardId>,
 }
 
 impl ChangeWatches {
@@ -118,10 +124,20 @@ impl ChangeWatches {
         if self.placement.is_remote(shard) {
             return wait(self.remote.watch(shard, ChangeKey::of(&aggregate)), limit);
         }
-        match self.running.get(shard) {
-            Some(replica) => wait(replica.state.watch(aggregate), limit),
-            None => Box::pin(sleep(limit)),
+        // A replica wakes its watchers when it closes, so its health is checked after subscribing.
+        let local = self.running.get(shard).map(|replica| (replica.state.watch(aggregate), replica));
+        match local.filter(|(_, replica)| replica.state.health().check().is_ok()) {
+            Some((watcher, _)) => wait(watcher, limit),
+            None => wait(self.waiting_for_replica.watch(shard), limit),
         }
+    }
+
+    pub(crate) fn notified_index(&self, shard: ShardId) -> Option<u64> {
+        if self.placement.is_remote(shard) {
+            return self.remote.shards.lock().get(&shard)?.notified_index;
+        }
+        let replica = self.running.get(shard).filter(|replica| replica.state.health().check().is_ok())?;
+        Some(replica.state.applied_index())
     }
 
     /// Follows each remote shard while it has watchers.
@@ -141,10 +157,14 @@ impl ChangeWatches {
         }
     }
 
-    /// A replica that no longer serves may receive no more entries, so its watchers must subscribe elsewhere.
+    /// A replica that no longer serves may receive no more entries, so its watchers must subscribe elsewhere. So must
+    /// those that had no replica, once there is one.
     fn wake_stranded_watchers(&self) {
         let stranded = self.running.all().into_iter().filter(|replica| self.placement.is_remote(replica.shard()));
         stranded.for_each(|replica| replica.state.wake_watchers());
+        let mut waiting = self.waiting_for_replica.keys(usize::MAX).unwrap_or_default();
+        waiting.retain(|shard| self.placement.is_remote(*shard) || self.notified_index(*shard).is_some());
+        self.waiting_for_replica.notify(&waiting);
     }
 
     async fn follow(&self, shard: ShardId) {
@@ -169,9 +189,9 @@ impl ChangeWatches {
                     tokio::select! {
                         biased;
                         reply = poll(&source, shard, ChangesRequest { after, wanted }) => match reply {
-                            Some(ChangesReply { applied_index, changed }) => {
-                                cursor = Some((source.name().to_owned(), applied_index));
-                                watchers.notify(shard, changed.as_ref());
+                            Some(reply) => {
+                                cursor = Some((source.name().to_owned(), reply.applied_index));
+                                watchers.notify(shard, &reply);
                             }
                             None => sleep(RETRY_DELAY).await,
                         },

@@ -255,8 +255,10 @@ impl State {
             self.has_suspensions.store(shard.suspended_accounts > 0, Ordering::Relaxed);
         }
         // The map sorts last. Publish it now, so that a caller that gets `WrongShard` can find the new owner.
+        let mut has_new_map = false;
         if let Some((Key::Map, Some(Record::Map(map)))) = change.changes.last() {
             self.context.shard_map.observe(map);
+            has_new_map = true;
         }
         self.context.records.apply_changes(live.namespace, change.changes);
         live.membership = record.membership;
@@ -271,6 +273,10 @@ impl State {
         self.entries_applied.fetch_add(1, Ordering::Relaxed);
         self.watchers.notify(&change.touched);
         self.change_log.record(change.log_id.index, &change.touched);
+        // Slots may have left the shard, and their watchers must follow them.
+        if has_new_map {
+            self.wake_watchers();
+        }
         if change.effects {
             self.effects.send_modify(|n| *n += 1);
         }

@@ -20,6 +20,7 @@ mod revocations;
 mod session;
 mod status;
 mod table;
+mod watches;
 
 use std::collections::BTreeSet;
 

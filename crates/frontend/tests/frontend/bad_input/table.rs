@@ -524,6 +524,17 @@ pub const TABLE: &[Row] = &[
             (C::Deadline, STREAM_START),
         ],
     },
+    Row {
+        method: "kindred.edge.v1.Watches/Multiplex",
+        shared: &[GATEWAY, ACCOUNT_READ],
+        own: &[
+            (C::Empty, Field("action")),
+            (C::Oversized, Embedded(Reason::InvalidRequest, "account")),
+            (C::WrongLength, Embedded(Reason::InvalidRequest, "ticket")),
+            (C::ForeignAccount, Accepted("a gateway may watch any account")),
+            (C::Deadline, STREAM_START),
+        ],
+    },
     Row { method: "kindred.events.v1.Events/ListWebhooks", shared: &[OPERATOR, CLUSTER_WIDE, FIELDLESS], own: &[] },
     Row {
         method: "kindred.events.v1.Events/ReplayWebhook",

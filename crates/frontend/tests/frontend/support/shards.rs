@@ -656,6 +656,11 @@ impl LocalReplicas for MemoryShards {
         })
     }
 
+    fn notified_index(&self, shard: ShardId) -> Option<u64> {
+        let groups = self.groups.groups.lock();
+        groups.get(&shard).map(|group| group.stale.as_ref().map_or(group.index, |(_, index)| *index))
+    }
+
     fn shards_with_suspensions(&self) -> Vec<ShardId> {
         let groups = self.groups.groups.lock();
         let holds = |group: &Group| !group.memory.suspensions(None, 1).unwrap().is_empty();

@@ -1,0 +1,106 @@
+//! Confirms once per shard, instead of once per watch, that this node hears of every change.
+//!
+//! While a shard has watches, a monitor reads it linearizably every second, and checks that change notifications reach
+//! the log index of that read. As long as they do, no watch needs a linearizable read of its own.
+
+use std::collections::BTreeMap;
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use kindred_core::id::ShardId;
+use kindred_core::state_machine::query::Query;
+use kindred_wire::shards::Consistency;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use crate::routing::ShardRouter;
+
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// Time for a check's read, and for notifications to catch up with it. The position of a shard on another node
+/// advances only once a second while nothing that is watched changes.
+const CONFIRM_WITHIN: Duration = Duration::from_millis(1_750);
+const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The result of a shard's latest check.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Freshness {
+    Confirmed,
+    /// Notifications are late, so a watch must read linearizably.
+    Lagging,
+    /// The shard answers no linearizable read.
+    Unavailable,
+}
+
+/// The monitors of the shards that have watches.
+pub(crate) struct ShardMonitors {
+    pub(super) router: Arc<ShardRouter>,
+    running: Mutex<BTreeMap<ShardId, watch::Sender<Freshness>>>,
+}
+
+impl ShardMonitors {
+    pub(crate) fn new(router: &Arc<ShardRouter>) -> Self {
+        Self { router: router.clone(), running: Mutex::default() }
+    }
+
+    /// The shard's monitor runs until its last receiver is dropped.
+    pub(super) fn subscribe(self: &Arc<Self>, shard: ShardId) -> watch::Receiver<Freshness> {
+        let mut running = self.running.lock();
+        if let Some(results) = running.get(&shard) {
+            return results.subscribe();
+        }
+        // The first watch starts with a read of its own.
+        let (results, receiver) = watch::channel(Freshness::Confirmed);
+        running.insert(shard, results.clone());
+        tokio::spawn(self.clone().monitor(shard, results));
+        receiver
+    }
+
+    async fn monitor(self: Arc<Self>, shard: ShardId, results: watch::Sender<Freshness>) {
+        let mut checks = pin!(self.keep_checking(shard, &results));
+        loop {
+            tokio::select! {
+                biased;
+                () = results.closed() => {}
+                () = &mut checks => {}
+            }
+            let mut running = self.running.lock();
+            if results.is_closed() {
+                running.remove(&shard);
+                return;
+            }
+        }
+    }
+
+    async fn keep_checking(&self, shard: ShardId, results: &watch::Sender<Freshness>) {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let result = Box::pin(self.check(shard, results)).await;
+            results.send_if_modified(|latest| std::mem::replace(latest, result) != result);
+        }
+    }
+
+    async fn check(&self, shard: ShardId, results: &watch::Sender<Freshness>) -> Freshness {
+        let deadline = Instant::now() + CONFIRM_WITHIN;
+        // Of the queries that every release answers for a whole shard, this one has the shortest answer.
+        let mut read = pin!(self.router.query(shard, Query::Nonce(shard, Vec::new()), Consistency::Linearizable));
+        let read = match timeout_at(deadline, &mut read).await {
+            Ok(read) => read,
+            Err(_) => {
+                if *results.borrow() == Freshness::Confirmed {
+                    results.send_replace(Freshness::Lagging);
+                }
+                read.await
+            }
+        };
+        let Ok(read) = read else { return Freshness::Unavailable };
+        while self.router.shards().notified_index(shard).is_none_or(|index| index < read.applied_index) {
+            if Instant::now() >= deadline {
+                return Freshness::Lagging;
+            }
+            sleep(CATCH_UP_INTERVAL).await;
+        }
+        Freshness::Confirmed
+    }
+}

@@ -1,0 +1,155 @@
+//! Runs one watch of a multiplexed stream, and turns its replies into that stream's events.
+
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::{FutureExt as _, StreamExt as _};
+use kindred_admission::LowPriorityQueue;
+use kindred_wire::pb::edge::v1 as pb;
+use kindred_wire::pb::edge::v1::multiplex_event::Step;
+use kindred_wire::pb::session::v1::watch_account_reply::Event;
+use kindred_wire::reason::Reason;
+use kindred_wire::shards::BoxFuture;
+use kindred_wire::status::Failure;
+use kindred_wire::trace::{Carrier, Span};
+use prost::Message;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::metrics;
+use crate::pairing::watch_ticket::{self, TicketWatcher};
+use crate::routing::ShardRouter;
+use crate::session::watch_account::{self, AccountWatcher};
+use crate::subsystems::Subsystems;
+use crate::tokens::signing::TokenSigner;
+
+/// A longer `kid` names no key.
+const TOKEN_KEY_BYTES_MAX: usize = 256;
+
+pub(super) struct Start {
+    pub(super) watch: Watch,
+    pub(super) parent: Carrier,
+}
+
+pub(super) enum Watch {
+    Account(pb::StartAccountWatch),
+    Ticket(pb::StartTicketWatch),
+}
+
+enum Replies {
+    /// With the key of the device's token.
+    Account(watch_account::EventStream, String),
+    Ticket(watch_ticket::EventStream),
+}
+
+/// A watch's replies, and the nonce for the device's next proof.
+type Started = Result<(Replies, Vec<u8>), Status>;
+
+/// Where one watch sends its events.
+pub(super) struct Outlet {
+    pub(super) id: u64,
+    pub(super) events: mpsc::Sender<pb::MultiplexEvent>,
+}
+
+impl Outlet {
+    /// A failure is ignored, because the stream aborts its watches when it ends.
+    async fn send(&self, step: Step, token_trusted: bool) {
+        _ = self.events.send(pb::MultiplexEvent { id: self.id, step: Some(step), token_trusted }).await;
+    }
+}
+
+pub(super) struct Relay {
+    router: Arc<ShardRouter>,
+    signer: Arc<TokenSigner>,
+    low_priority: LowPriorityQueue,
+    accounts: Arc<AccountWatcher>,
+    tickets: Arc<TicketWatcher>,
+}
+
+impl Relay {
+    pub(super) fn new(shared: &Subsystems) -> Self {
+        Self {
+            router: shared.router.clone(),
+            signer: shared.signer.clone(),
+            low_priority: shared.admission.low_priority.clone(),
+            accounts: Arc::new(AccountWatcher::new(shared)),
+            tickets: Arc::new(TicketWatcher::new(shared)),
+        }
+    }
+
+    /// An idle watch's memory is mostly this future, so whatever it needs only briefly is boxed.
+    pub(super) fn run(self: &Arc<Self>, start: Start, outlet: Outlet) -> impl Future<Output = ()> + use<> {
+        let (relay, started) = (self.clone(), self.low_priority.run(self.clone().start(start)).boxed());
+        async move {
+            // After a panic the watch must not stay open in silence.
+            let result = AssertUnwindSafe(relay.relay(started, &outlet)).catch_unwind().await;
+            let result = result.unwrap_or_else(|_| Err(Failure::new(Reason::ShardUnavailable).into()));
+            _ = outlet.events.send(ended(outlet.id, result)).await;
+        }
+    }
+
+    async fn relay(&self, started: BoxFuture<'static, Started>, outlet: &Outlet) -> Result<(), Status> {
+        let (replies, nonce) = started.await?;
+        outlet.send(Step::Started(nonce.into()), false).await;
+        match replies {
+            Replies::Account(mut replies, key) => loop {
+                let Some(reply) = replies.next().await.transpose()? else { return Ok(()) };
+                let is_heartbeat = matches!(reply.event, Some(Event::Heartbeat(_)));
+                let step = encoded(reply);
+                let token_trusted = is_heartbeat && Box::pin(self.trusts_tokens_of(&key)).await;
+                outlet.send(step, token_trusted).await;
+            },
+            Replies::Ticket(mut replies) => loop {
+                let Some(step) = replies.next().await.transpose()?.map(encoded) else { return Ok(()) };
+                outlet.send(step, false).await;
+            },
+        }
+    }
+
+    /// Starts the watch, in the span that a call of its own would have.
+    async fn start(self: Arc<Self>, Start { watch, parent }: Start) -> Started {
+        let method = match watch {
+            Watch::Account(_) => "kindred.session.v1.Session/WatchAccount",
+            Watch::Ticket(_) => "kindred.pairing.v1.Pairing/WatchTicket",
+        };
+        let started = async {
+            Ok::<_, Failure>(match watch {
+                Watch::Account(pb::StartAccountWatch { request, known_set_version, token_key }) => {
+                    let replies = self.accounts.clone().watch(request.unwrap_or_default(), known_set_version).await?;
+                    let key = if token_key.len() <= TOKEN_KEY_BYTES_MAX { token_key } else { String::new() };
+                    (Replies::Account(replies, key), Vec::new())
+                }
+                Watch::Ticket(pb::StartTicketWatch { request, seen_version }) => {
+                    let watch = self.tickets.clone().watch(request.unwrap_or_default(), seen_version).await;
+                    let (replies, nonce) = watch.map_err(|failure| self.tickets.annotate(failure))?;
+                    (Replies::Ticket(replies), nonce)
+                }
+            })
+        };
+        let span = Span::server(method, &parent);
+        let started = span.scope(started).await.map_err(Status::from);
+        span.set_rpc(method, started.as_ref().err());
+        started
+    }
+
+    /// These are the two things that `Validate` checks and that are not in the account's record.
+    async fn trusts_tokens_of(&self, key: &str) -> bool {
+        self.router.shards().shards_with_suspensions().is_empty()
+            && self.signer.ring().await.is_ok_and(|ring| ring.set.get(key).is_some())
+    }
+}
+
+fn encoded(reply: impl Message) -> Step {
+    Step::Reply(reply.encode_to_vec().into())
+}
+
+/// A watch's last event.
+pub(super) fn ended(id: u64, result: Result<(), Status>) -> pb::MultiplexEvent {
+    let details = result.err().map(|status| {
+        let reason = Reason::of(&status).map_or("none", Reason::name);
+        ::metrics::counter!(metrics::REFUSALS, "reason" => reason).increment(1);
+        Bytes::copy_from_slice(status.details())
+    });
+    pb::MultiplexEvent { id, step: Some(Step::Ended(details.unwrap_or_default())), token_trusted: false }
+}

@@ -1,0 +1,218 @@
+//! Idle watches cost no reads of their own, and many share one stream.
+
+use std::time::Duration;
+
+use futures::channel::mpsc;
+use futures::future::join_all;
+use kindred_core::id::AccountId;
+use kindred_core::model::Requester;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::edge::v1 as pb;
+use kindred_wire::pb::edge::v1::multiplex_event::Step;
+use kindred_wire::pb::edge::v1::multiplex_request::Action;
+use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
+use kindred_wire::pb::pairing::v1::{WatchTicketReply, WatchTicketRequest};
+use kindred_wire::pb::session::v1::watch_account_reply::Event;
+use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
+use kindred_wire::reason::Reason;
+use kindred_wire::status::{from_details, metadata};
+use kindred_wire::token::{Audience, unverified_kid};
+use prost::Message as _;
+use tokio::time::timeout;
+use tonic::Streaming;
+
+use crate::support::Cluster;
+
+const WATCHES: u64 = 50;
+
+/// A `Multiplex` stream to the node in the north.
+struct Multiplexed {
+    requests: mpsc::UnboundedSender<pb::MultiplexRequest>,
+    replies: Streaming<pb::MultiplexReply>,
+}
+
+impl Multiplexed {
+    async fn open(cluster: &Cluster) -> Self {
+        let (requests, stream) = mpsc::unbounded();
+        let replies = pb::watches_client::WatchesClient::new(cluster.channel("north")).multiplex(stream).await;
+        Self { requests, replies: replies.unwrap().into_inner() }
+    }
+
+    fn send(&self, id: u64, action: Action) {
+        self.requests.unbounded_send(pb::MultiplexRequest { id, action: Some(action), ..Default::default() }).unwrap();
+    }
+
+    /// Starts a watch for a caller that knows `version`.
+    fn watch_account(&self, id: u64, account: &AccountId, version: u64, token_key: &str) {
+        let request = Some(WatchAccountRequest {
+            account: raw(account.as_bytes()),
+            from_set_version: version,
+            home_region: "north".into(),
+            from_record_version: 0,
+        });
+        let start = pb::StartAccountWatch { request, known_set_version: version, token_key: token_key.into() };
+        self.send(id, Action::Account(start));
+    }
+
+    /// The events of the next `seconds`, ordered by watch.
+    async fn events_within(&mut self, seconds: u64) -> Vec<pb::MultiplexEvent> {
+        let mut events = Vec::new();
+        let reading = async {
+            while let Some(reply) = self.replies.message().await.unwrap() {
+                events.extend(reply.events);
+            }
+        };
+        assert!(timeout(Duration::from_secs(seconds), reading).await.is_err(), "the stream has ended");
+        events.sort_by_key(|event| event.id);
+        events
+    }
+
+    /// Like [`Self::events_within`] for watches of accounts, as text.
+    async fn steps_within(&mut self, seconds: u64) -> Vec<String> {
+        self.events_within(seconds).await.into_iter().map(describe).collect()
+    }
+}
+
+fn describe(event: pb::MultiplexEvent) -> String {
+    let step = match event.step.unwrap() {
+        Step::Started(_) => "started".to_owned(),
+        Step::Ended(details) => Reason::of(&from_details(details)).unwrap().name().to_owned(),
+        Step::Reply(reply) => match WatchAccountReply::decode(reply).unwrap().event.unwrap() {
+            Event::Change(change) => format!("change {}", change.version),
+            Event::Heartbeat(_) => format!("heartbeat, trusted: {}", event.token_trusted),
+            other => format!("{other:?}"),
+        },
+    };
+    format!("{} {step}", event.id)
+}
+
+fn for_each_watch(step: &str) -> Vec<String> {
+    (1..=WATCHES).map(|id| format!("{id} {step}")).collect()
+}
+
+async fn many_watches(cluster: &Cluster, account: &AccountId) -> Multiplexed {
+    let mut stream = Multiplexed::open(cluster).await;
+    (1..=WATCHES).for_each(|id| stream.watch_account(id, account, 1, ""));
+    assert_eq!(stream.steps_within(1).await, for_each_watch("started"));
+    stream
+}
+
+/// The leader's reads since the previous call, other than those of the shards' monitors, and the number of those.
+fn leader_reads(cluster: &Cluster) -> (Vec<String>, usize) {
+    let reads = cluster.groups.take_leader_calls().into_iter().filter(|call| call.starts_with("read"));
+    let (checks, others): (Vec<_>, Vec<_>) = reads.partition(|call| call == "read Nonce");
+    (others, checks.len())
+}
+
+#[tokio::test(start_paused = true)]
+async fn idle_account_watches_share_one_read_a_second_which_ends_with_them() {
+    let (cluster, phone) = Cluster::with_account("north").await;
+    cluster.groups.take_leader_calls();
+    let mut stream = many_watches(&cluster, &phone.account).await;
+    assert!(stream.steps_within(29).await.is_empty());
+    cluster.advance(30_000);
+    assert_eq!(stream.steps_within(1).await, for_each_watch("heartbeat, trusted: false"));
+    let (reads, checks) = leader_reads(&cluster);
+    assert!(reads.is_empty() && (1..=31).contains(&checks), "{checks} checks and {reads:?}");
+
+    (1..=WATCHES).for_each(|id| stream.send(id, Action::Cancel(pb::CancelWatch {})));
+    stream.steps_within(1).await;
+    cluster.groups.take_leader_calls();
+    assert!(stream.steps_within(60).await.is_empty());
+    assert_eq!(leader_reads(&cluster), (Vec::new(), 0));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unscanned_ticket_is_read_at_the_leader_only_for_a_new_reference() {
+    let cluster = Cluster::start().await;
+    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+    cluster.groups.take_leader_calls();
+    let request =
+        Some(WatchTicketRequest { ticket: opened.ticket, access: Some(Access::WatchSecret(opened.watch_secret)) });
+    stream.send(1, Action::Ticket(pb::StartTicketWatch { request, seen_version: Some(1) }));
+    let mut offers = stream.events_within(45).await.split_off(1);
+    assert_eq!(leader_reads(&cluster).0, [""; 0]);
+    cluster.advance(60_000);
+    offers.extend(stream.events_within(18).await);
+    assert_eq!(leader_reads(&cluster).0, ["read Ticket"]);
+    let offer = |event: &pb::MultiplexEvent| match event.step.clone() {
+        Some(Step::Reply(reply)) => WatchTicketReply::decode(reply).unwrap().event,
+        step => panic!("{step:?}"),
+    };
+    assert!(offers.len() == 2 && offer(&offers[0]) != offer(&offers[1]), "{offers:?}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_on_a_replica_that_stops_get_every_change_from_the_leader() {
+    let (cluster, mut phone) = Cluster::with_account("north").await;
+    let mut stream = many_watches(&cluster, &phone.account).await;
+    cluster.groups.freeze_local_reads(cluster.groups.account_shard("north", &phone.account));
+    cluster.link("east", &mut phone).await;
+    assert_eq!(stream.steps_within(10).await, for_each_watch("change 2"));
+
+    // The replica is behind this caller, so it cannot start its watch.
+    cluster.groups.take_leader_calls();
+    stream.watch_account(WATCHES + 1, &phone.account, 2, "");
+    assert_eq!(stream.steps_within(1).await, [format!("{} started", WATCHES + 1)]);
+    assert!(leader_reads(&cluster).0.contains(&"read Account".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_election_costs_no_reads_and_an_outage_ends_the_watches_without_a_heartbeat() {
+    let (cluster, phone) = Cluster::with_account("north").await;
+    let (mut stream, shard) =
+        (many_watches(&cluster, &phone.account).await, cluster.groups.account_shard("north", &phone.account));
+    cluster.groups.take_leader_calls();
+    for outage_seconds in [1, 10] {
+        cluster.groups.set_leaderless(shard, Some(3_000));
+        assert!(stream.steps_within(outage_seconds).await.is_empty());
+        cluster.groups.set_leaderless(shard, None);
+        assert!(stream.steps_within(2).await.is_empty());
+        assert_eq!(leader_reads(&cluster).0, [""; 0]);
+    }
+    cluster.groups.set_leaderless(shard, Some(3_000));
+    assert!(stream.steps_within(2).await.is_empty());
+    cluster.advance(30_000);
+    assert_eq!(stream.steps_within(25).await, for_each_watch("SHARD_UNAVAILABLE"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_heartbeat_vouches_only_for_a_key_that_verifies_tokens() {
+    let (cluster, phone) = Cluster::with_account("north").await;
+    let renewed = cluster.client(&["north"]).renew_token(&phone, Audience::Edge, || 0, cluster.request()).await;
+    let mut stream = Multiplexed::open(&cluster).await;
+    stream.watch_account(1, &phone.account, 1, &unverified_kid(&renewed.unwrap().token.unwrap().jwt).unwrap());
+    stream.watch_account(2, &phone.account, 1, "retired");
+    stream.steps_within(1).await;
+    cluster.advance(30_000);
+    assert_eq!(stream.steps_within(1).await, ["1 heartbeat, trusted: true", "2 heartbeat, trusted: false"]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_refused_or_cancelled_watch_ends_alone_and_a_reused_id_ends_the_stream() {
+    let (cluster, mut phone) = Cluster::with_account("north").await;
+    let mut stream = Multiplexed::open(&cluster).await;
+    stream.watch_account(1, &phone.account, 1, "");
+    stream.watch_account(2, &AccountId::new(b"nobody").unwrap(), 1, "");
+    stream.watch_account(3, &phone.account, 1, "");
+    assert_eq!(stream.steps_within(1).await, ["1 started", "2 ACCOUNT_NOT_FOUND", "3 started"]);
+    [1, 2, 9].into_iter().for_each(|id| stream.send(id, Action::Cancel(pb::CancelWatch {})));
+    stream.steps_within(1).await;
+    cluster.link("north", &mut phone).await;
+    assert_eq!(stream.steps_within(1).await, ["3 change 2"]);
+    stream.watch_account(1, &phone.account, 1, "");
+    assert_eq!(metadata(&stream.replies.message().await.unwrap_err())["field"], "id");
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_on_their_own_streams_share_the_monitor_too() {
+    let (cluster, phone) = Cluster::with_account("north").await;
+    let client = cluster.client(&["north"]);
+    let mut watches: Vec<_> = (0..WATCHES).map(|_| client.watch_account(&phone.account, 0, "north")).collect();
+    join_all(watches.iter_mut().map(async |watch| watch.next().await.unwrap())).await;
+    cluster.groups.take_leader_calls();
+    tokio::time::sleep(Duration::from_secs(20)).await;
+    let (reads, checks) = leader_reads(&cluster);
+    assert!(reads.is_empty() && (1..=21).contains(&checks), "{checks} checks and {reads:?}");
+}
