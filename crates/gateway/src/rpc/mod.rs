@@ -3,6 +3,7 @@
 //! **Invariant:** of the client's metadata, only its app, its page's origin, the id of a confirmed incident and the
 //! version of a watched ticket reach a node, and its trace id if the gateway samples the call.
 
+mod account_watch;
 pub(crate) mod codec;
 mod metadata;
 pub(crate) mod methods;
@@ -18,7 +19,7 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use bytes::Bytes;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::{FutureExt as _, StreamExt as _, TryStreamExt as _};
 use http::header::CACHE_CONTROL;
 use http::{HeaderMap, HeaderValue};
 use kindred_wire::calls::REQUEST_BYTES_MAX;
@@ -39,8 +40,6 @@ use self::methods::{Access, Kind, Method, WATCH_TICKET};
 use self::redact::Redact;
 use crate::State;
 use crate::cluster::{Replies, unavailable};
-use crate::quota::Holder;
-use crate::request::Rejection;
 use crate::request::client::Peer;
 
 type CallResult = Result<Response<Replies>, Status>;
@@ -78,7 +77,8 @@ impl Call {
 
     async fn respond(self: Arc<Self>, request: http::Request<tonic::body::Body>) -> http::Response<tonic::body::Body> {
         let call = self.clone();
-        let handler = tower::service_fn(move |request: tonic::Request<Bytes>| call.clone().relay(request.into_inner()));
+        let handler =
+            tower::service_fn(move |request: tonic::Request<Bytes>| call.clone().relay(request.into_inner()).boxed());
         let mut grpc = tonic::server::Grpc::new(BytesCodec::single())
             .accept_compressed(CompressionEncoding::Gzip)
             .max_decoding_message_size(REQUEST_BYTES_MAX);
@@ -121,23 +121,9 @@ impl Call {
 
     async fn forward(&self, message: Bytes) -> CallResult {
         match self.method.kind {
-            Kind::Watch => self.open_stream(message, Holder::address(self.client)).await,
+            Kind::Watch => self.relay_stream(message, None).await,
             Kind::Read | Kind::Write => self.state.cluster.call(self.method, message, self.metadata()?).await,
         }
-    }
-
-    async fn open_stream(&self, message: Bytes, holder: Holder) -> CallResult {
-        let permit = self.state.quotas.streams.acquire(Some(holder));
-        let permit = permit.map_err(|exceeded| Rejection::Concurrency(exceeded).into_status())?;
-        let response = self.state.cluster.call(self.method, message, self.metadata()?).await?;
-        Ok(response.map(|events| {
-            let events = watch::buffered(watch::limited(events, &self.headers), self.closing.clone());
-            events
-                .inspect(move |_| {
-                    let _kept = &permit;
-                })
-                .boxed()
-        }))
     }
 }
 

@@ -7,16 +7,14 @@ use kindred_wire::convert::{Invalid, raw};
 use kindred_wire::pb::account::v1::{GetAccountReply, GetAccountRequest};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::why_signed_out_request::Which;
-use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 use kindred_wire::token::signing::thumbprint;
 use kindred_wire::token::unverified_ids;
 
 use super::methods::Query;
 use super::redact::Redact as _;
-use super::{Call, CallResult, decode, encode, map_replies, redacted, watch};
+use super::{Call, CallResult, decode, encode, map_replies, redacted};
 use crate::auth::session::{self, Caller};
-use crate::quota::Holder;
 
 impl Call {
     pub(super) async fn read(&self, query: Query, message: Bytes) -> CallResult {
@@ -34,16 +32,7 @@ impl Call {
                 caller.require_live_in(&decode::<pb::ReconcileRequest>(&message)?.account)?;
                 self.forward(message).await.map(redacted::<pb::ReconcileReply>)
             }
-            Query::WatchAccount => {
-                let request: pb::WatchAccountRequest = decode(&message)?;
-                caller.require_live_in(&request.account)?;
-                // A watch from a later version could skip an unlink of the caller that commits after the check above.
-                if request.from_set_version > caller.set_version {
-                    return Err(Failure::new(Reason::SetVersionConflict).with("current", caller.set_version).into());
-                }
-                let response = self.open_stream(message, Holder::Session(caller.claims.session)).await?;
-                Ok(response.map(|events| watch::while_live(self.state.clone(), caller, events)))
-            }
+            Query::WatchAccount => self.watch_account(caller, decode(&message)?).await,
             Query::Validate => self.validate(&caller, message).await,
             Query::WhySignedOut => self.why_signed_out(&caller, message).await,
         }

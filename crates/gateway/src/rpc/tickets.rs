@@ -1,10 +1,16 @@
-//! Turns the QR payloads in a ticket's replies into HTTPS links, if the gateway has a link URL.
+//! Opens and watches tickets. Their QR payloads become HTTPS links, if the gateway has a link URL.
 
 use bytes::Bytes;
+use kindred_wire::caller::TICKET_VERSION_METADATA;
+use kindred_wire::pb::edge::v1::StartTicketWatch;
+use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::{OpenTicketReply, WatchTicketReply};
 
-use super::{Call, CallResult, map_replies};
+use super::{Call, CallResult, decode, map_replies};
+
+/// A larger request gets a stream of its own, because a message that a node cannot take would end a shared one.
+const MULTIPLEXED_BYTES_MAX: usize = 4_096;
 
 impl Call {
     pub(super) async fn open_ticket(&self, message: Bytes) -> CallResult {
@@ -14,7 +20,10 @@ impl Call {
     }
 
     pub(super) async fn watch_ticket(&self, message: Bytes) -> CallResult {
-        let response = self.forward(message).await?;
+        let seen_version = self.metadata()?.get(TICKET_VERSION_METADATA).and_then(|it| it.to_str().ok()?.parse().ok());
+        let request = (message.len() <= MULTIPLEXED_BYTES_MAX).then(|| decode(&message)).transpose()?;
+        let start = request.map(|request| Action::Ticket(StartTicketWatch { request: Some(request), seen_version }));
+        let response = self.relay_stream(message, start).await?;
         let Some(link) = self.state.config.link_url.clone() else { return Ok(response) };
         Ok(map_replies(response, move |reply: &mut WatchTicketReply| {
             if let Some(Event::Offered(offered)) = &mut reply.event {

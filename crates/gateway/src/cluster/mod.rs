@@ -3,22 +3,27 @@
 //! **Invariant:** a write goes to another node only if the previous attempt certainly had no effect. Otherwise the
 //! caller gets OUTCOME_UNKNOWN, and decides whether to repeat it.
 
+pub(crate) mod buffer;
+mod multiplex;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::StreamExt as _;
 use futures::stream::{self, BoxStream};
-use futures::{StreamExt as _, TryStreamExt as _};
 use http::uri::PathAndQuery;
 use kindred_admission::Scope;
 use kindred_wire::net::{Net, channel};
 use kindred_wire::nonce;
+use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::reason::Reason;
 use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{self, Failure, SCOPE, WHY};
 use kindred_wire::trace::{self, Span};
 use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
@@ -27,12 +32,16 @@ use tonic_health::pb::HealthCheckRequest;
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::health_client::HealthClient;
 
+use self::buffer::Events;
+use self::multiplex::Multiplexer;
 use crate::Error;
 use crate::rpc::codec::BytesCodec;
 use crate::rpc::methods::{Kind, Method};
 
-/// A node serves a limited number of streams per connection, so open watches would otherwise block all other calls.
+/// A node serves a limited number of streams per connection, so slow calls would otherwise block all others.
 pub(crate) const CALLS_PER_CONNECTION_MAX: usize = 256;
+/// Watches that look for a new connection at one time. The loss of a node interrupts all of its watches at once.
+const RESUMPTIONS_MAX: usize = 64;
 /// Time for one node to reply, or to start a stream.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// No further node is tried this long after the first.
@@ -49,6 +58,7 @@ pub(crate) struct Cluster {
     net: Arc<dyn Net>,
     nodes: Vec<Node>,
     call_timeout: Duration,
+    pub(crate) resumptions: Semaphore,
 }
 
 struct Node {
@@ -57,25 +67,32 @@ struct Node {
     is_serving: Mutex<Option<bool>>,
     /// Whether the last health check found that the node answers, but lacks a shard.
     is_degraded: AtomicBool,
-    /// Each call holds a reference to its connection, so the reference count is the connection's load.
-    connections: Mutex<Vec<Arc<Channel>>>,
+    /// A busy node reads the connections that have carried an urgent call before the others.
+    urgent_connections: Pool,
+    other_connections: Pool,
+    watches: Multiplexer,
 }
+
+/// Each call holds a reference to its connection, so the reference count is the connection's load.
+type Pool = Mutex<Vec<Arc<Channel>>>;
 
 impl Cluster {
     pub(crate) fn new(net: Arc<dyn Net>, addresses: &[String], timeout: Option<Duration>) -> Result<Self, Error> {
         let node = |address: &String| {
             let first = channel(net.clone(), address).map_err(|_| Error::Address(address.clone()))?;
-            let connections = Mutex::new(vec![Arc::new(first)]);
             Ok(Node {
                 address: address.clone(),
                 is_serving: Mutex::new(None),
                 is_degraded: AtomicBool::new(false),
-                connections,
+                urgent_connections: Mutex::new(vec![Arc::new(first)]),
+                other_connections: Pool::default(),
+                watches: Multiplexer::new(net.clone(), address.clone()),
             })
         };
         let nodes = addresses.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
         let call_timeout = timeout.unwrap_or(Duration::MAX);
-        if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes, call_timeout }) }
+        let resumptions = Semaphore::new(RESUMPTIONS_MAX);
+        if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes, call_timeout, resumptions }) }
     }
 
     /// Calls the first serving node, and others if necessary. Every error has a [`Reason`]. Of the node's metadata,
@@ -86,20 +103,68 @@ impl Cluster {
         message: Bytes,
         metadata: MetadataMap,
     ) -> Result<Response<Replies>, Status> {
+        self.with_failover(method, |node| self.call_node(node, method, &message, &metadata)).await
+    }
+
+    /// Like [`Self::call`], for a stream. With `multiplexed`, which is the same request, it shares one if it can.
+    pub(crate) async fn watch(
+        &self,
+        method: &Method,
+        message: Bytes,
+        metadata: MetadataMap,
+        multiplexed: Option<Action>,
+    ) -> Result<Response<Events>, Status> {
+        let (message, metadata, multiplexed) = (&message, &metadata, multiplexed.as_ref());
+        let watch = |node| self.watch_at(node, method, message, metadata, multiplexed);
+        Box::pin(self.with_failover(method, watch)).await
+    }
+
+    async fn watch_at(
+        &self,
+        node: &Node,
+        method: &Method,
+        message: &Bytes,
+        metadata: &MetadataMap,
+        multiplexed: Option<&Action>,
+    ) -> Result<Response<Events>, Status> {
+        if let Some(action) = multiplexed
+            && let Some(result) = node.watches.watch(action).await
+        {
+            return result;
+        }
+        Ok(Box::pin(self.call_node(node, method, message, metadata)).await?.map(buffer::buffered))
+    }
+
+    async fn call_node(
+        &self,
+        node: &Node,
+        method: &Method,
+        message: &Bytes,
+        metadata: &MetadataMap,
+    ) -> Result<Response<Replies>, Status> {
+        let row = kindred_wire::methods::position(method.path).map(|index| &kindred_wire::methods::METHODS[index]);
+        let is_urgent = row.is_some_and(|row| !row.is_low_priority());
+        let pool = if is_urgent { &node.urgent_connections } else { &node.other_connections };
+        let connection = self.connection(node, pool).ok_or_else(|| unavailable("the gateway cannot reach a node"))?;
+        resend_if_unsent(|| attempt(connection.clone(), method, metadata.clone(), message.clone())).await
+    }
+
+    async fn with_failover<'a, T, F: Future<Output = Result<T, Status>>>(
+        &'a self,
+        method: &Method,
+        attempt: impl Fn(&'a Node) -> F,
+    ) -> Result<T, Status> {
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_cached_key(|node| (!node.is_serving(), !node.can_answer()));
-        let (started, mut last) = (Instant::now(), unavailable("the gateway cannot reach the cluster"));
+        let (started, mut last) = (Instant::now(), None);
         for node in nodes {
             let time_left = self.call_timeout.saturating_sub(started.elapsed());
             if started.elapsed() > FAILOVER_TIMEOUT || time_left.is_zero() {
                 break;
             }
-            let Some(connection) = self.connection(node) else { continue };
             let span = Span::client(method.full_name());
             span.set_text("kindred.node_address", &node.address);
-            let send = || attempt(connection.clone(), method, metadata.clone(), message.clone());
-            let attempted = span.scope(resend_if_unsent(send));
-            let result = timeout(ATTEMPT_TIMEOUT.min(time_left), attempted).await;
+            let result = timeout(ATTEMPT_TIMEOUT.min(time_left), span.scope(attempt(node))).await;
             let result = result.unwrap_or_else(|_| Err(Status::deadline_exceeded("no reply in time")));
             span.set_rpc(method.full_name(), result.as_ref().err());
             let status = match result {
@@ -108,8 +173,8 @@ impl Cluster {
             };
             match Reason::of(&status) {
                 // These had no effect, and may be particular to the node.
-                Some(Reason::ShardUnavailable) => last = status,
-                Some(Reason::Overloaded) if is_node_overloaded(&status) => last = status,
+                Some(Reason::ShardUnavailable) => last = Some(status),
+                Some(Reason::Overloaded) if is_node_overloaded(&status) => last = Some(status),
                 Some(_) => return Err(status),
                 None => {
                     node.record_health(Err(&status));
@@ -119,11 +184,11 @@ impl Cluster {
                 }
             }
         }
-        Err(last)
+        Err(last.unwrap_or_else(|| unavailable("the gateway cannot reach the cluster")))
     }
 
-    fn connection(&self, node: &Node) -> Option<Arc<Channel>> {
-        let mut connections = node.connections.lock();
+    fn connection(&self, node: &Node, pool: &Pool) -> Option<Arc<Channel>> {
+        let mut connections = pool.lock();
         if let Some(free) = connections.iter().find(|open| Arc::strong_count(open) <= CALLS_PER_CONNECTION_MAX) {
             return Some(free.clone());
         }
@@ -139,7 +204,7 @@ impl Cluster {
 
     async fn check_node(&self, node: &Node) {
         loop {
-            if let Some(connection) = self.connection(node) {
+            if let Some(connection) = self.connection(node, &node.urgent_connections) {
                 let (result, is_degraded) = match check_service(&connection, "").await {
                     Ok(true) => (Ok(()), false),
                     Ok(false) => {
@@ -210,9 +275,8 @@ async fn attempt(
     let path = PathAndQuery::from_static(method.path);
     let (metadata, replies) = if method.kind == Kind::Watch {
         let (metadata, events, _) = grpc.server_streaming(request, path, BytesCodec::any()).await?.into_parts();
-        let events = events.map_err(move |status| {
+        let events = events.inspect(move |_| {
             let _kept = &connection;
-            if Reason::of(&status).is_some() { status } else { unavailable("the gateway lost its node") }
         });
         (metadata, events.boxed())
     } else {

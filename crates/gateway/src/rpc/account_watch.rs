@@ -1,0 +1,161 @@
+//! Relays the events of WatchAccount until one shows that the caller's session has ended. That event may describe other
+//! sessions, so SIGNED_OUT with the caller's tombstone takes its place.
+//!
+//! **Invariant:** a watch ends within a heartbeat once the cluster would refuse its token.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
+use kindred_wire::convert::raw;
+use kindred_wire::pb::edge::v1::StartAccountWatch;
+use kindred_wire::pb::edge::v1::multiplex_request::Action;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::watch_account_reply::Event;
+use kindred_wire::reason::Reason;
+use kindred_wire::status::Failure;
+use kindred_wire::token::unverified_kid;
+use tokio::time::timeout;
+use tonic::metadata::MetadataMap;
+use tonic::{Response, Status};
+
+use super::methods::Method;
+use super::redact::Redact as _;
+use super::{Call, CallResult, decode_reply, encode};
+use crate::State;
+use crate::auth::session::{self, Caller};
+use crate::cluster::buffer::{self, Events, Interruption};
+use crate::quota::Holder;
+
+/// How long a watch tries to continue on another connection before its client must reconnect.
+const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Call {
+    pub(super) async fn watch_account(&self, caller: Caller, request: pb::WatchAccountRequest) -> CallResult {
+        caller.require_live_in(&request.account)?;
+        // A watch from a later version could skip an unlink of the caller that commits after its validation.
+        if request.from_set_version > caller.set_version {
+            return Err(Failure::new(Reason::SetVersionConflict).with("current", caller.set_version).into());
+        }
+        let holder = Holder::Session(caller.claims.session);
+        let mut watch = Box::new(AccountWatch {
+            state: self.state.clone(),
+            method: self.method,
+            caller,
+            events: stream::empty().boxed(),
+            set_version: request.from_set_version,
+            record_version: 0,
+            client_record_version: request.from_record_version,
+            has_link_request: false,
+            is_deleted: false,
+        });
+        let open = async move {
+            watch.open(self.metadata()?).await?;
+            let replies = stream::try_unfold(watch, |mut watch| async move {
+                Ok::<_, Status>(watch.next().await?.map(|reply| (reply, watch)))
+            });
+            Ok(Response::new(replies.boxed()))
+        };
+        self.open_stream(holder, open).await
+    }
+}
+
+struct AccountWatch {
+    state: Arc<State>,
+    method: &'static Method,
+    caller: Caller,
+    events: Events,
+    /// The latest versions that the node has sent.
+    set_version: u64,
+    /// It starts at 0 whatever the client asked for, because only records show a key rotation.
+    record_version: u64,
+    client_record_version: u64,
+    has_link_request: bool,
+    is_deleted: bool,
+}
+
+impl AccountWatch {
+    async fn open(&mut self, metadata: MetadataMap) -> Result<(), Status> {
+        let request = pb::WatchAccountRequest {
+            account: raw(self.caller.claims.account.as_bytes()),
+            from_set_version: self.set_version,
+            home_region: self.caller.claims.region.clone(),
+            from_record_version: self.record_version,
+        };
+        let message = encode(&request);
+        let multiplexed = Action::Account(StartAccountWatch {
+            request: Some(request),
+            known_set_version: self.caller.set_version,
+            token_key: unverified_kid(&self.caller.token).unwrap_or_default(),
+        });
+        self.events = self.state.cluster.watch(self.method, message, metadata, Some(multiplexed)).await?.into_inner();
+        Ok(())
+    }
+
+    /// Whatever a waiting watch does not need is boxed, because this future lives as long as the stream.
+    async fn next(&mut self) -> Result<Option<bytes::Bytes>, Status> {
+        while !self.is_deleted {
+            match self.events.next().await {
+                Some(Ok(event)) => {
+                    if let Some(reply) = Box::pin(self.examine(event)).await? {
+                        return Ok(Some(reply));
+                    }
+                }
+                // A new watch would not report that a request to link has ended meanwhile.
+                Some(Err(Interruption::ConnectionLost)) if !self.has_link_request => Box::pin(self.resume()).await?,
+                Some(Err(interruption)) => return Err(interruption.into()),
+                None => return Ok(None),
+            }
+        }
+        Box::pin(session::recheck(&self.state, &self.caller)).await.map(|()| None)
+    }
+
+    /// Continues on another connection, so that the loss of a node does not make its devices reconnect.
+    async fn resume(&mut self) -> Result<(), Status> {
+        let state = self.state.clone();
+        let resumed = async {
+            let _turn = state.cluster.resumptions.acquire().await;
+            self.open(MetadataMap::new()).await
+        };
+        timeout(RESUME_TIMEOUT, resumed).await.unwrap_or_else(|_| Err(Interruption::ConnectionLost.into()))
+    }
+
+    /// Returns the reply for the client, unless it already has what the event says.
+    async fn examine(&mut self, event: buffer::Event) -> Result<Option<bytes::Bytes>, Status> {
+        let mut reply: pb::WatchAccountReply = decode_reply(event.reply)?;
+        reply.redact();
+        let claims = &self.caller.claims;
+        let is_caller = |record: &pb::SessionRecord| record.session[..] == claims.session.as_bytes()[..];
+        // Absence from the set is not a sign-out. Only the cluster's verdict is.
+        let has_caller = |sessions: &[pb::SessionRecord]| {
+            sessions.iter().any(|record| is_caller(record) && session::is_key_current(claims, record))
+        };
+        let (mut is_accepted, mut is_news) = (true, true);
+        match &reply.event {
+            Some(Event::Change(change)) => {
+                if let Some(own) = change.ended.iter().find(|ended| ended.session.as_ref().is_some_and(is_caller)) {
+                    return Err(Failure::signed_out(own.clone()).into());
+                }
+                self.set_version = change.version;
+            }
+            Some(Event::Snapshot(snapshot)) => {
+                (self.set_version, is_accepted) = (snapshot.set_version, has_caller(&snapshot.sessions));
+            }
+            Some(Event::Records(records)) => {
+                (self.record_version, is_accepted) = (records.record_version, has_caller(&records.sessions));
+                is_news = records.record_version > self.client_record_version;
+            }
+            Some(Event::Heartbeat(_)) => {
+                is_accepted = event.is_token_trusted && !claims.is_expired(self.state.env.clock.wall_ms() / 1_000);
+            }
+            Some(Event::Deleted(_)) => self.is_deleted = true,
+            Some(Event::LinkRequested(_)) => self.has_link_request = true,
+            Some(Event::LinkRequestOver(_)) => self.has_link_request = false,
+            None => {}
+        }
+        if !is_accepted {
+            Box::pin(session::recheck(&self.state, &self.caller)).await?;
+        }
+        Ok(is_news.then(|| encode(&reply)))
+    }
+}
