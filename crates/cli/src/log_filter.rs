@@ -9,6 +9,8 @@ use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{Directive, LevelFilter};
 
 pub const DEFAULT: &str = "info,openraft=error";
+/// openraft warns of each heartbeat that a leader skips on purpose, which can be one per read.
+const HEARTBEATS_OFF: &str = "openraft::core::heartbeat::worker=off";
 const LEVELS: &str = "off, error, warn, info, debug and trace";
 /// The crates that log. A target is a module path in one of them, or a prefix of one.
 const CRATES: [&str; 21] = [
@@ -87,7 +89,11 @@ impl LogFilter {
     }
 
     pub fn env_filter(&self) -> EnvFilter {
-        EnvFilter::new(&self.directives)
+        if self.directives.contains("openraft") {
+            EnvFilter::new(&self.directives)
+        } else {
+            EnvFilter::new(format!("{},{HEARTBEATS_OFF}", self.directives))
+        }
     }
 }
 

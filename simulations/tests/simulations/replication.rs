@@ -1,4 +1,4 @@
-//! Early elections and commit notifications, in simulated time.
+//! Early elections, commit notifications and standby followers, in simulated time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -197,18 +197,23 @@ fn simultaneous_candidates_rarely_split_the_vote() {
     assert!(terms_taken.len() >= 48 && splits <= terms_taken.len() / 8, "terms per election: {terms_taken:?}");
 }
 
-/// Counts the appends of shard [`BOSTON`], from the transport's trace events.
-struct AppendCounter(Arc<AtomicU64>);
+/// Counts the requests of one kind for shard [`BOSTON`], from the transport's trace events.
+struct FrameCounter {
+    kind: &'static str,
+    count: Arc<AtomicU64>,
+}
 
 #[derive(Default)]
 struct FrameFields {
-    is_append: bool,
+    kind: String,
     shard: u64,
 }
 
 impl Visit for FrameFields {
     fn record_str(&mut self, field: &Field, value: &str) {
-        self.is_append |= field.name() == "kind" && value == "KIND_APPEND";
+        if field.name() == "kind" {
+            value.clone_into(&mut self.kind);
+        }
     }
 
     fn record_u64(&mut self, field: &Field, value: u64) {
@@ -220,12 +225,26 @@ impl Visit for FrameFields {
     fn record_debug(&mut self, _: &Field, _: &dyn std::fmt::Debug) {}
 }
 
-impl<S: tracing::Subscriber> Layer<S> for AppendCounter {
+impl<S: tracing::Subscriber> Layer<S> for FrameCounter {
     fn on_event(&self, event: &tracing::Event<'_>, _: Context<'_, S>) {
         let mut fields = FrameFields::default();
         event.record(&mut fields);
-        self.0.fetch_add(u64::from(fields.is_append && fields.shard == u64::from(BOSTON.0)), Ordering::Relaxed);
+        let is_counted = fields.kind == self.kind && fields.shard == u64::from(BOSTON.0);
+        self.count.fetch_add(u64::from(is_counted), Ordering::Relaxed);
     }
+}
+
+/// Runs `test` with a running count of the requests of this `kind`.
+fn counting<T>(kind: &'static str, test: impl FnOnce(&AtomicU64) -> T) -> T {
+    let count = Arc::new(AtomicU64::new(0));
+    let filter = Targets::new().with_target("kindred_replica::transport::client", LevelFilter::TRACE);
+    let subscriber =
+        tracing_subscriber::registry().with(FrameCounter { kind, count: count.clone() }.with_filter(filter));
+    // With only one subscriber in the process, `tracing` lets the first thread that reaches an event disable it for
+    // all threads, and that may be another test's.
+    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
+    let _guard = tracing::subscriber::set_default(subscriber);
+    test(&count)
 }
 
 fn applied_index(world: &World, node: usize) -> u64 {
@@ -233,31 +252,95 @@ fn applied_index(world: &World, node: usize) -> u64 {
 }
 
 /// Appends per 100 entries and follower, while commands always wait for the next entry.
-fn appends_per_100_entries(has_first_release: bool) -> u64 {
-    let appends = Arc::new(AtomicU64::new(0));
-    let filter = Targets::new().with_target("kindred_replica::transport::client", LevelFilter::TRACE);
-    let subscriber = tracing_subscriber::registry().with(AppendCounter(appends.clone()).with_filter(filter));
-    // With only one subscriber in the process, `tracing` lets the first thread that reaches an event disable it for
-    // all threads, and that may be another test's.
-    let _second = tracing::Dispatch::new(tracing::subscriber::NoSubscriber::new());
-    let _guard = tracing::subscriber::set_default(subscriber);
-    let mut world = World::new(Setup::new(6, Network::Messages)).unwrap();
-    world.set_old_release(2, has_first_release).unwrap();
-    world.start_all().unwrap();
-    settle(&mut world);
-    write_continuously(&mut world, 8);
-    let first = applied_index(&world, 1);
-    appends.store(0, Ordering::Relaxed);
-    while applied_index(&world, 1) < first + 100 {
-        world.step().unwrap();
-    }
-    appends.load(Ordering::Relaxed) / 2
+fn appends_per_100_entries(network: Network, has_first_release: bool) -> u64 {
+    counting("KIND_APPEND", |appends| {
+        let mut world = World::new(Setup::new(6, network)).unwrap();
+        world.set_old_release(2, has_first_release).unwrap();
+        world.start_all().unwrap();
+        settle(&mut world);
+        write_continuously(&mut world, 8);
+        let first = applied_index(&world, 1);
+        appends.store(0, Ordering::Relaxed);
+        while applied_index(&world, 1) < first + 100 {
+            world.step().unwrap();
+        }
+        assert_eq!(world.violations(), []);
+        appends.load(Ordering::Relaxed) / 2
+    })
 }
 
 #[test]
 fn commit_index_travels_with_the_next_entry_from_cluster_version_2() {
-    let (version_1, version_2) = (appends_per_100_entries(true), appends_per_100_entries(false));
-    assert!(version_1 >= 190 && (99..=110).contains(&version_2), "{version_1} and {version_2} appends");
+    let [version_1, version_2] = [true, false].map(|is_old| appends_per_100_entries(Network::Messages, is_old));
+    assert!(version_1 >= 190 && (50..=110).contains(&version_2), "{version_1} and {version_2} appends");
+}
+
+/// On this network, several round trips fit in one slot. One follower needs an append for each entry.
+#[test]
+fn standby_gets_several_entries_per_append() {
+    let appends = appends_per_100_entries(Network::Tonic, false);
+    assert!((50..95).contains(&appends), "{appends} appends");
+}
+
+/// A shard that kept waiting for the slots of its standby would commit at most 20 entries in 500 ms.
+#[test]
+fn standby_replaces_a_follower_that_stalls() {
+    let mut world = start(slow_elections(8, Network::Tonic));
+    write_continuously(&mut world, 4);
+    for follower in [0, 2, 0] {
+        let first = applied_index(&world, 1);
+        world.pause(follower).unwrap();
+        world.run_for(Duration::from_millis(500)).unwrap();
+        let entries = applied_index(&world, 1) - first;
+        assert!(entries > 22, "{entries} entries without node {follower}");
+        world.resume(follower).unwrap();
+        world.run_for(Duration::from_millis(300)).unwrap();
+    }
+    assert_eq!(world.violations(), []);
+}
+
+/// Starts a cluster in which a client has Boston's leader confirm one read after another, and returns their count.
+fn read_continuously(seed: u64) -> (World, Arc<AtomicU64>) {
+    let mut setup = slow_elections(seed, Network::Tonic);
+    setup.raft_settings.heartbeat_ms = 400;
+    let (mut world, reads) = (start(setup), Arc::new(AtomicU64::new(0)));
+    let (leader, confirmed) = (world.replicas(1).unwrap().replica(BOSTON).unwrap(), reads.clone());
+    world.client("reader", async move {
+        while leader.read_index().await.is_ok() {
+            confirmed.fetch_add(1, Ordering::Relaxed);
+        }
+        Err("a read was not confirmed".into())
+    });
+    (world, reads)
+}
+
+#[test]
+fn reads_do_not_ask_the_standby() {
+    counting("KIND_HEARTBEAT", |heartbeats| {
+        let (mut world, reads) = read_continuously(9);
+        write_continuously(&mut world, 2);
+        [&*reads, heartbeats].iter().for_each(|count| count.store(0, Ordering::Relaxed));
+        while reads.load(Ordering::Relaxed) < 100 {
+            world.step().unwrap();
+        }
+        let heartbeats = heartbeats.load(Ordering::Relaxed);
+        assert!(heartbeats < 160, "{heartbeats} heartbeats for 100 reads");
+    });
+}
+
+/// Reads that kept waiting for a periodic heartbeat would number at most two in 500 ms.
+#[test]
+fn reads_ask_the_standby_when_the_other_follower_stalls() {
+    let (mut world, reads) = read_continuously(10);
+    for follower in [0, 2] {
+        // An idle shard chooses its standby with each tick.
+        world.run_for(Duration::from_secs(5)).unwrap();
+        reads.store(0, Ordering::Relaxed);
+        world.pause(follower).unwrap();
+        world.run_for(Duration::from_millis(500)).unwrap();
+        assert!(reads.load(Ordering::Relaxed) > 15, "{reads:?} reads without node {follower}");
+        world.resume(follower).unwrap();
+    }
 }
 
 #[test]

@@ -1,12 +1,13 @@
 //! A leader's pipelined stream of appends to one replica.
 //!
-//! openraft announces each commit with an append without entries, just before the next entry would carry the same
-//! commit index. That doubles the frames. From cluster version 2 on, the stream therefore defers such a
-//! notification briefly, and drops it if another append follows. openraft matches responses to requests by log id, so a
-//! dropped request needs no response.
+//! openraft sends each entry to every follower, and announces each commit with an append without entries. From cluster
+//! version 2 on, the stream holds back what no commit waits for: commit notifications, and the entries of a
+//! [standby](crate::raft::pacing). It merges them with the requests that follow, and sends the result with the next
+//! request that cannot wait, or in the next slot. openraft matches responses to requests by log id, so one response
+//! serves all the requests that were merged.
 //!
-//! Followers, and the watches and revocation feeds that they serve, learn of a commit that much later. Heartbeats use
-//! another stream and are never deferred.
+//! Followers, and the watches and revocation feeds that they serve, learn of a commit up to one slot later. Heartbeats
+//! use another stream and are never held back.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use openraft::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
 use tokio::time::{Instant, sleep_until};
 
-use crate::base::codec::AppendResult;
+use crate::base::codec::{AppendResult, append_bytes};
 use crate::base::types::{LogId, Types};
 use crate::raft::network::{RaftClient, RpcError, decode_or_delay};
 use crate::transport::client::{CallError, PendingCall};
@@ -27,9 +28,10 @@ type Append = AppendEntriesRequest<Types>;
 
 /// Maximum unanswered AppendEntries requests per follower.
 const APPENDS_IN_FLIGHT_MAX: usize = 32;
-/// How long a commit notification waits for the next entry. The wait repeats while the proposer has commands.
-const COMMIT_DELAY: Duration = Duration::from_millis(1);
-const COMMIT_DELAY_MAX: Duration = Duration::from_millis(10);
+/// An append of this size shares its fixed cost well enough, so it waits for nothing.
+const LARGE_APPEND_BYTES: usize = 8 * 1024;
+/// An append with this many entries is not held back, so that a standby stays fit to take over the leadership.
+const HELD_ENTRIES_MAX: usize = 4;
 
 /// Responses are returned in request order.
 pub(super) struct AppendStream<'a, S> {
@@ -39,9 +41,11 @@ pub(super) struct AppendStream<'a, S> {
     closed: bool,
     in_flight: VecDeque<SentAppend>,
     timeout: Duration,
-    /// Whether the latest entry sent has commands. The commit of a new term or membership is announced at once.
+    /// Whether the latest entry has commands. A new term or membership, and its commit, are announced at once.
     follows_commands: bool,
-    deferred: Option<DeferredCommit>,
+    /// The commit index of the latest request.
+    committed: Option<LogId>,
+    unsent: Option<UnsentAppend>,
     sent_with_entries: Counter,
     sent_empty: Counter,
 }
@@ -50,15 +54,15 @@ struct SentAppend {
     call: PendingCall,
     deadline: Instant,
     prev_log_id: Option<LogId>,
-    has_entries: bool,
+    last_entry: Option<LogId>,
     /// Whether openraft has since created a request that ends at the same log id.
     is_repeated: bool,
 }
 
-struct DeferredCommit {
+/// One or more consecutive requests, merged.
+struct UnsentAppend {
     request: Append,
     current_at: Option<Instant>,
-    since: Instant,
     until: Instant,
 }
 
@@ -66,6 +70,12 @@ enum Event {
     Response(Result<Bytes, CallError>),
     Request(Option<Append>),
     Timer,
+}
+
+impl<S> Drop for AppendStream<'_, S> {
+    fn drop(&mut self) {
+        self.target.set_standby(false);
+    }
 }
 
 impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
@@ -77,7 +87,8 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
             in_flight: VecDeque::new(),
             timeout,
             follows_commands: false,
-            deferred: None,
+            committed: None,
+            unsent: None,
             sent_with_entries: metrics::counter!(crate::metrics::APPENDS_SENT, "contents" => "entries"),
             sent_empty: metrics::counter!(crate::metrics::APPENDS_SENT, "contents" => "empty"),
         }
@@ -85,18 +96,22 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
 
     /// Sends requests until there is a response. The stream ends after any response that is not a success.
     pub(super) async fn next(&mut self) -> Option<Result<AppendResult, RpcError>> {
-        while !self.closed || !self.in_flight.is_empty() {
-            let sent = match self.next_event().await {
-                Event::Response(response) => match self.on_response(response).await {
-                    Some(result) => return Some(result),
-                    None => Ok(()),
-                },
-                Event::Request(Some(request)) => self.on_request(request).await,
-                Event::Request(None) => {
-                    self.closed = true;
-                    self.send_deferred().await
+        while !self.closed || !self.in_flight.is_empty() || self.unsent.is_some() {
+            let sent = if self.unsent.as_ref().is_some_and(|unsent| !self.may_hold(&unsent.request)) {
+                self.send_unsent().await
+            } else {
+                match self.next_event().await {
+                    Event::Response(response) => match self.on_response(response).await {
+                        Some(result) => return Some(result),
+                        None => Ok(()),
+                    },
+                    Event::Request(Some(request)) => self.on_request(request).await,
+                    Event::Request(None) => {
+                        self.closed = true;
+                        Ok(())
+                    }
+                    Event::Timer => self.on_timer().await,
                 }
-                Event::Timer => self.on_timer().await,
             };
             if let Err(error) = sent {
                 return self.on_response(Err(error)).await;
@@ -105,11 +120,21 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         None
     }
 
+    fn may_hold(&self, request: &Append) -> bool {
+        // While the follower has an uncommitted entry, the commit may wait for this response; see `on_response`.
+        let is_notification = request.entries.is_empty() && request.leader_commit >= request.prev_log_id;
+        let is_small = request.entries.len() < HELD_ENTRIES_MAX && append_bytes(request) < LARGE_APPEND_BYTES;
+        !self.closed
+            && self.follows_commands
+            && self.target.may_defer_commits()
+            && (is_notification || (is_small && self.target.is_standby()))
+    }
+
     async fn next_event(&mut self) -> Event {
         let has_capacity = !self.closed && self.in_flight.len() < APPENDS_IN_FLIGHT_MAX;
         let oldest = self.in_flight.front_mut();
         let deadline = oldest.as_ref().map(|sent| sent.deadline);
-        let wake_at = deadline.into_iter().chain(self.deferred.as_ref().map(|deferred| deferred.until)).min();
+        let wake_at = deadline.into_iter().chain(self.unsent.as_ref().map(|unsent| unsent.until)).min();
         let response = async {
             match oldest {
                 Some(sent) => (&mut sent.call).await,
@@ -130,50 +155,42 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         }
     }
 
-    async fn on_request(&mut self, request: Append) -> Result<(), CallError> {
-        let (current_at, replaced) = (self.target.current_at(&request), self.deferred.take());
+    async fn on_request(&mut self, mut request: Append) -> Result<(), CallError> {
+        let current_at = self.target.current_at(&request);
+        if self.unsent.as_ref().is_some_and(|unsent| !is_continued_by(&unsent.request, &request)) {
+            self.send_unsent().await?;
+        }
+        self.committed = request.leader_commit;
         if let Some(last) = request.entries.last() {
             self.follows_commands = matches!(last.payload, EntryPayload::Normal(_));
-            return self.send(request, current_at).await;
         }
-        if let Some(latest) = self.in_flight.back_mut() {
+        if let Some(unsent) = &mut self.unsent {
+            unsent.request.entries.append(&mut request.entries);
+            (unsent.request.leader_commit, unsent.current_at) = (request.leader_commit, current_at);
+            return Ok(());
+        }
+        if let Some(latest) = self.in_flight.back_mut().filter(|_| request.entries.is_empty()) {
             latest.is_repeated = true;
         }
-        if !self.follows_commands || !self.target.may_defer_commits() {
-            return self.send(request, current_at).await;
-        }
-        let since = Instant::now();
-        let until = replaced.map_or(since + COMMIT_DELAY, |deferred| deferred.until);
-        self.deferred = Some(DeferredCommit { request, current_at, since, until });
+        self.unsent = Some(UnsentAppend { request, current_at, until: self.target.next_slot() });
         Ok(())
     }
 
     async fn on_timer(&mut self) -> Result<(), CallError> {
-        let now = Instant::now();
-        if self.in_flight.front().is_some_and(|sent| sent.deadline <= now) {
+        if self.in_flight.front().is_some_and(|sent| sent.deadline <= Instant::now()) {
             return Err(CallError::Timeout);
         }
-        match &mut self.deferred {
-            Some(deferred) if self.target.is_proposing() && now < deferred.since + COMMIT_DELAY_MAX => {
-                deferred.until = now + COMMIT_DELAY;
-                Ok(())
-            }
-            _ => self.send_deferred().await,
-        }
+        self.send_unsent().await
     }
 
-    async fn send_deferred(&mut self) -> Result<(), CallError> {
-        let Some(DeferredCommit { request, current_at, .. }) = self.deferred.take() else { return Ok(()) };
-        self.send(request, current_at).await
-    }
-
-    async fn send(&mut self, request: Append, current_at: Option<Instant>) -> Result<(), CallError> {
+    async fn send_unsent(&mut self) -> Result<(), CallError> {
+        let Some(UnsentAppend { request, current_at, .. }) = self.unsent.take() else { return Ok(()) };
         let call = self.target.send(&request, current_at).await?;
-        let (prev_log_id, has_entries) = (request.prev_log_id, !request.entries.is_empty());
-        let counter = if has_entries { &self.sent_with_entries } else { &self.sent_empty };
+        let (prev_log_id, last_entry) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
+        let counter = if last_entry.is_some() { &self.sent_with_entries } else { &self.sent_empty };
         counter.increment(1);
         let deadline = Instant::now() + self.timeout;
-        self.in_flight.push_back(SentAppend { call, deadline, prev_log_id, has_entries, is_repeated: false });
+        self.in_flight.push_back(SentAppend { call, deadline, prev_log_id, last_entry, is_repeated: false });
         Ok(())
     }
 
@@ -182,17 +199,25 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
         let sent = self.in_flight.pop_front();
         let result = decode_or_delay(response).await;
         if !matches!(result, Ok(Ok(_))) {
-            (self.closed, self.deferred) = (true, None);
+            (self.closed, self.unsent) = (true, None);
             self.in_flight.clear();
             return Some(result);
+        }
+        if let Some(last_entry) = sent.as_ref().and_then(|sent| sent.last_entry) {
+            self.target.set_standby(self.committed >= Some(last_entry) && self.target.may_defer_commits());
         }
         match sent {
             // When a follower acknowledges a log id, openraft looks up the latest request that ends at that id, and
             // concludes that the follower still accepted this leader when that request was created. It confirms
             // linearizable reads with that time. Here the latest request is a commit notification that the follower
             // may not have seen. So this response reports only the previous log id, and the next one reports this id.
-            Some(sent) if sent.is_repeated => sent.has_entries.then_some(Ok(Ok(sent.prev_log_id))),
+            Some(sent) if sent.is_repeated => sent.last_entry.map(|_| Ok(Ok(sent.prev_log_id))),
             _ => Some(result),
         }
     }
+}
+
+/// Whether `next` starts where `first` ends, so that one request can replace both.
+fn is_continued_by(first: &Append, next: &Append) -> bool {
+    first.vote == next.vote && first.entries.last().map(|entry| entry.log_id).or(first.prev_log_id) == next.prev_log_id
 }

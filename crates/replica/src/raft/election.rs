@@ -12,35 +12,43 @@
 //! openraft's per-replica timer fires five times per heartbeat and would dominate an idle node's CPU use. It is
 //! therefore enabled only when an election may soon be due.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt as _;
 use tokio::task::unconstrained;
-use tokio::time::{MissedTickBehavior, interval};
+use tokio::time::{Instant, MissedTickBehavior, interval};
 
 use crate::base::timings::Timings;
+use crate::raft::pacing::Pacing;
 use crate::raft::state_machine::Raft;
 
 /// Decides when one replica needs openraft's election timer.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct ElectionTimer {
     /// Whether an append was accepted since the last tick.
     leader_seen: AtomicBool,
     /// Ticks left before the timer is enabled, unless a leader makes contact.
     ticks_left: AtomicU32,
+    pacing: Arc<Pacing>,
 }
 
 impl ElectionTimer {
+    pub(crate) fn new(pacing: Arc<Pacing>) -> Self {
+        Self { leader_seen: AtomicBool::new(false), ticks_left: AtomicU32::new(0), pacing }
+    }
+
     pub fn record_leader_contact(&self) {
         self.leader_seen.store(true, Ordering::Relaxed);
     }
 
     /// Sends a heartbeat on a leader. Enables openraft's timer on any other replica without recent leader contact.
-    pub fn tick(&self, raft: &Raft, leads: bool, quiet_ticks: u32) {
+    pub fn tick(&self, raft: &Raft, leads: bool, due_at: Instant, quiet_ticks: u32) {
         let is_quiescent = self.is_quiescent(quiet_ticks);
         raft.runtime_config().tick(!leads && !is_quiescent);
         if leads {
+            self.pacing.on_tick(due_at);
             // Do not wait: a stuck or stopped replica must not delay the heartbeats of the others.
             let _ = unconstrained(raft.trigger().heartbeat()).now_or_never();
         }
@@ -58,13 +66,13 @@ impl ElectionTimer {
     }
 }
 
-/// Calls `tick_all` once per heartbeat interval. It must pass its argument to every [`ElectionTimer::tick`].
-pub async fn run(timings: Timings, tick_all: impl Fn(u32)) {
+/// Calls `tick_all` once per heartbeat interval. It must pass its arguments to every [`ElectionTimer::tick`].
+pub async fn run(timings: Timings, tick_all: impl Fn(Instant, u32)) {
     let mut ticker = interval(Duration::from_millis(timings.heartbeat_ms.max(1)));
     ticker.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
-        ticker.tick().await;
-        tick_all(quiet_ticks(timings));
+        let due_at = ticker.tick().await;
+        tick_all(due_at, quiet_ticks(timings));
     }
 }
 
@@ -81,8 +89,8 @@ mod tests {
 
     #[test]
     fn timer_starts_before_minimum_election_timeout() {
-        let quiet = quiet_ticks(Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 });
-        let timer = ElectionTimer::default();
+        let timings = Timings { heartbeat_ms: 75, election_min_ms: 250, election_max_ms: 500 };
+        let (quiet, timer) = (quiet_ticks(timings), ElectionTimer::new(Arc::new(Pacing::new(timings))));
         assert!(!timer.is_quiescent(quiet), "a replica without leader contact may need to campaign immediately");
         timer.record_leader_contact();
         // Contact was up to 75 ms before the first tick, so the third tick is at most 225 ms after it.

@@ -10,6 +10,7 @@ pub(crate) mod election;
 pub(crate) mod freshness;
 pub mod log_store;
 pub(crate) mod network;
+pub(crate) mod pacing;
 pub(crate) mod proposer;
 pub mod purge;
 pub(crate) mod quorum_ack;

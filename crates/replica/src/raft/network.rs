@@ -1,6 +1,5 @@
 //! Implements openraft's network traits over the peer connections.
 
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -24,6 +23,7 @@ use crate::base::codec::{
 use crate::base::types::{Member, Types, Vote};
 use crate::raft::append_stream::AppendStream;
 use crate::raft::candidates::Withdrawals;
+use crate::raft::pacing::{Heartbeat, Pacing};
 use crate::raft::quorum_ack::QuorumAck;
 use crate::raft::snapshot::send_snapshot;
 use crate::raft::snapshot_throttle::SnapshotThrottle;
@@ -45,21 +45,14 @@ pub struct Network {
     pub shard: u32,
     /// The Raft handle, set once the replica runs. Used to send its [`QuorumAck`] with each append.
     pub raft: Arc<OnceLock<Raft>>,
-    /// Whether the replica's proposer has commands, so that another entry may follow at once.
-    pub is_proposing: Arc<AtomicBool>,
+    pub(crate) pacing: Arc<Pacing>,
     pub(crate) withdrawals: Withdrawals,
 }
 
 impl Network {
     pub fn new(peers: Arc<PeerPool>, snapshots: Arc<SnapshotThrottle>, shard: u32) -> Self {
-        Self {
-            peers,
-            snapshots,
-            shard,
-            raft: Arc::default(),
-            is_proposing: Arc::default(),
-            withdrawals: Withdrawals::default(),
-        }
+        let pacing = Arc::new(Pacing::new(peers.timings()));
+        Self { peers, snapshots, shard, raft: Arc::default(), pacing, withdrawals: Withdrawals::default() }
     }
 }
 
@@ -94,7 +87,7 @@ pub struct RaftClient {
     replica: u64,
     append_kind: Kind,
     raft: Arc<OnceLock<Raft>>,
-    is_proposing: Arc<AtomicBool>,
+    pacing: Arc<Pacing>,
     withdrawals: Withdrawals,
 }
 
@@ -110,7 +103,7 @@ impl RaftNetworkFactory<Types> for Network {
             replica: target,
             append_kind: Kind::Append,
             raft: self.raft.clone(),
-            is_proposing: self.is_proposing.clone(),
+            pacing: self.pacing.clone(),
             withdrawals: self.withdrawals.clone(),
         }
     }
@@ -153,8 +146,16 @@ impl RaftClient {
         self.peers.cluster_version() >= ClusterVersion::DEFERRED_COMMITS
     }
 
-    pub(super) fn is_proposing(&self) -> bool {
-        self.is_proposing.load(Ordering::Relaxed)
+    pub(super) fn is_standby(&self) -> bool {
+        self.pacing.is_standby(self.replica)
+    }
+
+    pub(super) fn set_standby(&self, is_standby: bool) {
+        self.pacing.set_standby(self.replica, is_standby);
+    }
+
+    pub(super) fn next_slot(&self) -> Instant {
+        self.pacing.next_slot(Instant::now())
     }
 
     /// Whether the target replica votes.
@@ -191,13 +192,18 @@ impl RaftClient {
         connection.send(Frame::request(self.shard, self.replica, self.append_kind, payload), current_at).await
     }
 
-    /// Sends a heartbeat at once. It needs no timer, because openraft's heartbeat worker has its own.
-    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Result<AppendResult, RpcError> {
+    /// Sends a heartbeat at once, or returns `None` if it is unneeded. It needs no timer, because openraft's heartbeat
+    /// worker has its own.
+    async fn heartbeat(&self, request: AppendEntriesRequest<Types>) -> Option<Result<AppendResult, RpcError>> {
+        let purpose = self.pacing.next_heartbeat(self.replica);
+        if purpose == Heartbeat::Unneeded {
+            return None;
+        }
         let response = match self.send(&request, self.current_at(&request)).await {
             Ok(call) => call.await,
             Err(error) => Err(error),
         };
-        decode_or_delay(response.and_then(|frame| frame.result().map_err(CallError::Peer))).await
+        Some(decode_or_delay(response.and_then(|frame| frame.result().map_err(CallError::Peer))).await)
     }
 
     async fn request_vote(
@@ -237,7 +243,7 @@ impl RaftNetworkV2<Types> for RaftClient {
         // timeout for this call, and replication would stall while heartbeats continue.
         let client: &'s Self = self;
         let responses: BoxStream<'s, _> = if client.append_kind == Kind::Heartbeat {
-            Box::pin(input.then(move |request| client.heartbeat(request)))
+            Box::pin(input.filter_map(move |request| client.heartbeat(request)))
         } else {
             let appends = AppendStream::new(client, input, option.hard_ttl().max(APPEND_TIMEOUT_MIN));
             Box::pin(futures::stream::unfold(appends, |mut appends| async move {

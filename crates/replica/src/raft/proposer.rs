@@ -6,7 +6,6 @@
 //! another command needs an entry.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use kindred_core::cluster::features::Feature;
@@ -57,8 +56,6 @@ pub struct Proposer {
     env: Env,
     identity: Arc<Identity>,
     event_retention_ms: u64,
-    /// True from taking a command until the queue is found empty.
-    is_proposing: Arc<AtomicBool>,
     entry_commands: Histogram,
     proposal_seconds: Histogram,
     /// Term and monotonic time of this replica's latest proposal.
@@ -68,21 +65,13 @@ pub struct Proposer {
 }
 
 impl Proposer {
-    pub fn new(
-        raft: Raft,
-        state: Arc<State>,
-        env: Env,
-        identity: Arc<Identity>,
-        event_retention_ms: u64,
-        is_proposing: Arc<AtomicBool>,
-    ) -> Self {
+    pub fn new(raft: Raft, state: Arc<State>, env: Env, identity: Arc<Identity>, event_retention_ms: u64) -> Self {
         Self {
             raft,
             state,
             env,
             identity,
             event_retention_ms,
-            is_proposing,
             entry_commands: metrics::histogram!(crate::metrics::ENTRY_COMMANDS),
             proposal_seconds: metrics::histogram!(crate::metrics::PROPOSAL_SECONDS),
             previous: None,
@@ -95,11 +84,9 @@ impl Proposer {
     pub async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
         let (mut waiting, mut was_shared) = (None, false);
         loop {
-            self.is_proposing.store(waiting.is_some() || !queue.is_empty(), Ordering::Relaxed);
             let first = if waiting.is_some() { waiting } else { queue.recv().await };
             let Some(first) = first else { return };
-            let (deferred, first) = defer(first, &mut queue, &self.is_proposing).await;
-            self.is_proposing.store(true, Ordering::Relaxed);
+            let (deferred, first) = defer(first, &mut queue).await;
             if was_shared || !queue.is_empty() {
                 gather(&queue).await;
             }
@@ -192,15 +179,9 @@ impl Proposer {
 
 /// Holds deferrable commands until another command arrives, they fill a batch or [`DEFERRAL_MAX`] has passed. Returns
 /// the held commands and the last one taken.
-async fn defer(
-    first: Proposal,
-    queue: &mut mpsc::Receiver<Proposal>,
-    is_proposing: &AtomicBool,
-) -> (Vec<Proposal>, Proposal) {
+async fn defer(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Proposal) {
     let (due, mut held, mut last) = (Instant::now() + DEFERRAL_MAX, Vec::new(), first);
     while last.is_deferrable && held.len() + 1 < GATHER_COMMANDS {
-        // The notification of the previous commit must not wait for an entry that may be far off.
-        is_proposing.store(false, Ordering::Relaxed);
         let Ok(Some(next)) = timeout_at(due, queue.recv()).await else { break };
         held.push(std::mem::replace(&mut last, next));
     }
@@ -278,7 +259,7 @@ mod tests {
             }
         });
         let first = queue.recv().await.unwrap();
-        let (deferred, first) = defer(first, &mut queue, &AtomicBool::default()).await;
+        let (deferred, first) = defer(first, &mut queue).await;
         collect_batch(deferred, first, &mut queue).0.len()
     }
 

@@ -7,6 +7,7 @@
 //! a round in flight may predate a write that a newer leader completed before the read arrived.
 
 use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt as _;
@@ -16,6 +17,7 @@ use openraft::ReadPolicy;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::raft::pacing::Pacing;
 use crate::raft::state_machine::Raft;
 
 const ROUND_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,8 +40,8 @@ type Waiter = oneshot::Sender<Result<(), Unconfirmed>>;
 pub struct ReadIndex(mpsc::UnboundedSender<Waiter>);
 
 impl ReadIndex {
-    pub(crate) fn of(raft: Raft) -> Self {
-        Self::start(move || confirm(raft.clone()))
+    pub(crate) fn of(raft: Raft, pacing: Arc<Pacing>) -> Self {
+        Self::start(move || confirm(raft.clone(), pacing.clone()))
     }
 
     /// Starts the task, which calls `round` to confirm leadership for the reads that have arrived.
@@ -93,8 +95,18 @@ fn notify(waiters: Vec<Waiter>, result: Result<(), Unconfirmed>) {
 }
 
 /// Confirms leadership with a quorum, and waits until everything that was committed before is applied.
-async fn confirm(raft: Raft) -> Result<(), Unconfirmed> {
-    match raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
+async fn confirm(raft: Raft, pacing: Arc<Pacing>) -> Result<(), Unconfirmed> {
+    let mut round = pin!(raft.get_read_linearizer(ReadPolicy::ReadIndex));
+    let prompt = timeout(pacing.read_wait(), round.as_mut()).await;
+    if pacing.on_read_round(prompt.is_ok()) {
+        // If Raft has stopped, the round reports it.
+        let _ = raft.trigger().heartbeat().await;
+    }
+    let confirmed = match prompt {
+        Ok(confirmed) => confirmed,
+        Err(_) => round.await,
+    };
+    match confirmed {
         Ok(linearizer) => linearizer.await_ready(&raft).await.map(drop).map_err(|_| Unconfirmed::Unavailable),
         Err(error) if error.forward_to_leader().is_some() => Err(Unconfirmed::NotLeader),
         Err(_) => Err(Unconfirmed::Unavailable),

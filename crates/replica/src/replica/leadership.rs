@@ -7,7 +7,7 @@ use kindred_core::mutant;
 use openraft::Instant as _;
 use openraft::async_runtime::WatchReceiver as _;
 use openraft::raft::{VoteRequest, VoteResponse};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use crate::base::timings::ALIVE_WITHIN;
 use crate::base::types::{Member, Membership, Types};
@@ -58,9 +58,9 @@ impl Replica {
     }
 
     /// Sends a heartbeat if this replica leads, and otherwise advances its election timer.
-    pub(crate) fn tick(&self, quiet_ticks: u32) {
+    pub(crate) fn tick(&self, due_at: Instant, quiet_ticks: u32) {
         let leads = self.is_leader();
-        self.election_timer.tick(&self.raft, leads, quiet_ticks);
+        self.election_timer.tick(&self.raft, leads, due_at, quiet_ticks);
         if leads {
             self.record_leader_age();
         }

@@ -102,7 +102,7 @@ impl Replica {
     pub async fn start(parts: ReplicaParts, config: Arc<openraft::Config>, network: Network) -> Result<Self, Error> {
         let machine = StateMachine::new(parts.state.clone(), parts.log.clone());
         mutant!(let lease = crate::mutants::ReadLease::new(network.peers.clone()));
-        let (raft_cell, is_proposing) = (network.raft.clone(), network.is_proposing.clone());
+        let (raft_cell, pacing) = (network.raft.clone(), network.pacing.clone());
         let withdrawals = network.withdrawals.clone();
         let started = Raft::new(parts.id, config, network, parts.log, machine).await;
         let raft: Raft = started.map_err(|error| Error::Raft(error.to_string()))?;
@@ -114,14 +114,13 @@ impl Replica {
             parts.env.clone(),
             parts.identity.clone(),
             parts.event_retention_ms,
-            is_proposing,
         );
         Ok(Self {
             id: parts.id,
-            read_index: ReadIndex::of(raft.clone()),
+            read_index: ReadIndex::of(raft.clone(), pacing.clone()),
             raft,
             freshness: Freshness::new(parts.env.clone()),
-            election_timer: ElectionTimer::default(),
+            election_timer: ElectionTimer::new(pacing),
             withdrawals,
             snapshot_receiver: SnapshotReceiver::default(),
             join_queue: JoinQueue::default(),

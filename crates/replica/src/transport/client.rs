@@ -567,6 +567,10 @@ impl PeerPool {
         Some(report.replicas.iter().filter(|replica| replica.is_leader).map(|replica| replica.shard).collect())
     }
 
+    pub(crate) fn timings(&self) -> Timings {
+        self.timings
+    }
+
     pub(crate) fn cluster_version(&self) -> ClusterVersion {
         self.reports.identity.cluster_version()
     }
