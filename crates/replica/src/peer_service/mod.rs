@@ -119,7 +119,7 @@ impl PeerStream {
                 biased;
                 () = &mut stopped => return,
                 Some(response) = appends.next() => {
-                    let _ = self.responses.send(response).await;
+                    respond_to_appends(response, &mut appends, &self.responses).await;
                     continue;
                 }
                 message = incoming.message() => message,
@@ -233,5 +233,18 @@ impl PeerStream {
             appends.push(response);
         }
         ready
+    }
+}
+
+/// Queues `first` and every other response that is ready, so that they leave in one message. Shards that got their
+/// requests together, or shared a sync, respond within one round of the scheduler.
+async fn respond_to_appends(first: Frame, appends: &mut PendingAppends, responses: &mpsc::Sender<Frame>) {
+    if !appends.is_empty() {
+        tokio::task::yield_now().await;
+    }
+    let mut next = Some(first);
+    while let Some(response) = next {
+        let _ = responses.send(response).await;
+        next = appends.next().now_or_never().flatten();
     }
 }

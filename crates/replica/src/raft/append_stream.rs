@@ -185,7 +185,8 @@ impl<'a, S: Stream<Item = Append> + Unpin> AppendStream<'a, S> {
 
     async fn send_unsent(&mut self) -> Result<(), CallError> {
         let Some(UnsentAppend { request, current_at, .. }) = self.unsent.take() else { return Ok(()) };
-        let call = self.target.send(&request, current_at).await?;
+        let is_in_burst = append_bytes(&request) < LARGE_APPEND_BYTES;
+        let call = self.target.send(&request, current_at, is_in_burst).await?;
         let (prev_log_id, last_entry) = (request.prev_log_id, request.entries.last().map(|entry| entry.log_id));
         let counter = if last_entry.is_some() { &self.sent_with_entries } else { &self.sent_empty };
         counter.increment(1);

@@ -182,13 +182,18 @@ impl RaftClient {
         result
     }
 
+    /// `is_in_burst` says that other shards are likely to send at the same moment.
     pub(super) async fn send(
         &self,
         request: &AppendEntriesRequest<Types>,
         current_at: Option<Instant>,
+        is_in_burst: bool,
     ) -> Result<PendingCall, CallError> {
         let connection = self.connection().ok_or(CallError::NotSent)?;
         let payload = encode_append(request, current_at);
+        if is_in_burst {
+            connection.burst.announce();
+        }
         connection.send(Frame::request(self.shard, self.replica, self.append_kind, payload), current_at).await
     }
 
@@ -199,7 +204,7 @@ impl RaftClient {
         if purpose == Heartbeat::Unneeded {
             return None;
         }
-        let response = match self.send(&request, self.current_at(&request)).await {
+        let response = match self.send(&request, self.current_at(&request), purpose == Heartbeat::Periodic).await {
             Ok(call) => call.await,
             Err(error) => Err(error),
         };

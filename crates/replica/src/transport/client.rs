@@ -28,7 +28,7 @@ use crate::identity::hello::Hello;
 use crate::transport::frames::proto::ReplicaReport;
 use crate::transport::frames::proto::peer_client::PeerClient;
 use crate::transport::frames::{
-    FRAMES_QUEUED_MAX, Failure, Frame, Frames, Kind, MESSAGE_BYTES_MAX, PeerError, batch_frames,
+    Burst, FRAMES_QUEUED_MAX, Failure, Frame, Frames, Kind, MESSAGE_BYTES_MAX, PeerError, batch_frames,
 };
 use crate::transport::peer_clock::PeerClock;
 use crate::transport::reports::{LogPositions, PeerReport, Reports};
@@ -78,6 +78,7 @@ pub struct PeerConnection {
     timings: Timings,
     state: Mutex<State>,
     correlation: AtomicU64,
+    pub(crate) burst: Burst,
     #[cfg(kindred_mutants)]
     pub(crate) append_acks: crate::mutants::AppendAcks,
 }
@@ -348,7 +349,8 @@ impl PeerConnection {
         let (queue, outgoing) = mpsc::channel(FRAMES_QUEUED_MAX);
         queue.try_send(self.hello_frame(Kind::Hello)).map_err(|error| error.to_string())?;
         let timed_out = |_| format!("no response within {} s", CONNECT_TIMEOUT.as_secs());
-        let response = timeout(CONNECT_TIMEOUT, client.exchange(batch_frames(outgoing))).await.map_err(timed_out)?;
+        let messages = self.burst.clone().batch_frames(outgoing);
+        let response = timeout(CONNECT_TIMEOUT, client.exchange(messages)).await.map_err(timed_out)?;
         let mut incoming = response.map_err(describe_status)?.into_inner();
         let first = timeout(CONNECT_TIMEOUT, incoming.message()).await.map_err(timed_out)?;
         let first = first.map_err(describe_status)?.ok_or("the peer closed the connection")?;
@@ -504,6 +506,7 @@ impl PeerPool {
             timings: self.timings,
             state: Mutex::default(),
             correlation: AtomicU64::new(0),
+            burst: Burst::default(),
             #[cfg(kindred_mutants)]
             append_acks: Default::default(),
         });

@@ -1,5 +1,8 @@
 //! Frames of the peer protocol. One gRPC message batches frames from many shards.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use kindred_core::id::ShardId;
@@ -119,17 +122,39 @@ impl Compact for (GatewayId, bool) {
 
 /// Batches queued frames into messages. Ends when all senders are dropped.
 pub fn batch_frames(queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> + Send + 'static {
-    futures::stream::unfold(queue, |mut queue| async move {
-        let first = queue.recv().await?;
-        let mut bytes = first.payload.len();
-        let mut frames = vec![first];
-        while frames.len() < BATCH_FRAMES_MAX && bytes < BATCH_BYTES {
-            let Ok(frame) = queue.try_recv() else { break };
-            bytes += frame.payload.len();
-            frames.push(frame);
-        }
-        Some((Frames { frames, clock_ms: None }, queue))
-    })
+    Burst::default().batch_frames(queue)
+}
+
+/// Tells a stream that the tasks of several shards are about to queue frames.
+///
+/// On a runtime with several threads, the task that a frame wakes runs before all others, so each frame would leave in
+/// a message, a TLS record and a system call of its own.
+#[derive(Clone, Default)]
+pub(crate) struct Burst(Arc<AtomicBool>);
+
+impl Burst {
+    /// Makes the next message wait for the tasks that are ready to run. It waits for no timer.
+    pub(crate) fn announce(&self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+
+    pub(crate) fn batch_frames(self, queue: mpsc::Receiver<Frame>) -> impl Stream<Item = Frames> + Send + 'static {
+        futures::stream::unfold((self, queue), |(burst, mut queue)| async move {
+            let first = queue.recv().await?;
+            if burst.0.load(Ordering::Relaxed) {
+                tokio::task::yield_now().await;
+                burst.0.store(false, Ordering::Relaxed);
+            }
+            let mut bytes = first.payload.len();
+            let mut frames = vec![first];
+            while frames.len() < BATCH_FRAMES_MAX && bytes < BATCH_BYTES {
+                let Ok(frame) = queue.try_recv() else { break };
+                bytes += frame.payload.len();
+                frames.push(frame);
+            }
+            Some((Frames { frames, clock_ms: None }, (burst, queue)))
+        })
+    }
 }
 
 impl From<RequestError> for PeerError {
@@ -144,5 +169,37 @@ impl From<RequestError> for PeerError {
             RequestError::Shard(ShardError::OutcomeUnknown) => Failure::Unknown.into(),
             RequestError::Shard(ShardError::DiskFull) => Failure::DiskFull.into(),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::StreamExt as _;
+
+    use super::*;
+
+    /// The number of frames in each message when six tasks that are ready together queue one frame each.
+    async fn message_sizes(is_announced: bool) -> Vec<usize> {
+        let (burst, (queue, outgoing)) = (Burst::default(), mpsc::channel(FRAMES_QUEUED_MAX));
+        let messages = burst.clone().batch_frames(outgoing).map(|message| message.frames.len());
+        let sizes = tokio::spawn(messages.collect::<Vec<_>>());
+        tokio::spawn(async move {
+            for shard in 0..6 {
+                let (burst, queue) = (burst.clone(), queue.clone());
+                tokio::spawn(async move {
+                    if is_announced {
+                        burst.announce();
+                    }
+                    queue.try_send(Frame::request(shard, 0, Kind::Append, Bytes::new())).unwrap();
+                });
+            }
+        });
+        sizes.await.unwrap()
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn frames_of_an_announced_burst_share_one_message() {
+        assert_eq!(message_sizes(true).await, [6]);
+        assert!(message_sizes(false).await.len() > 1, "other frames must not wait");
     }
 }
