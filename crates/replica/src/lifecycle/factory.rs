@@ -19,6 +19,7 @@ use crate::raft::log_store::LogStore;
 use crate::raft::network::Network;
 use crate::raft::purge::Purger;
 use crate::raft::snapshot_throttle::SnapshotThrottle;
+use crate::raft::waves::Waves;
 use crate::replica::batch_verifier::BatchVerifier;
 use crate::replica::disk_space::DiskSpace;
 use crate::replica::keyring::Keyring;
@@ -40,6 +41,7 @@ pub(crate) struct ReplicaFactory {
     pub(crate) disk_space: Arc<DiskSpace>,
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) verifier: BatchVerifier,
+    pub(crate) waves: Arc<Waves>,
     pub(crate) event_retention_ms: u64,
     pub(crate) replica_reports: Arc<ReplicaReports>,
     pub(crate) peers: Arc<PeerPool>,
@@ -85,6 +87,7 @@ impl ReplicaFactory {
             identity: self.identity.clone(),
             disk_space: self.disk_space.clone(),
             verifier: self.verifier.clone(),
+            waves: self.waves.clone(),
             event_retention_ms: self.event_retention_ms,
         };
         let network = Network::new(self.peers.clone(), self.snapshots.clone(), shard.0);

@@ -18,5 +18,6 @@ pub mod read_index;
 pub(crate) mod snapshot;
 pub(crate) mod snapshot_throttle;
 pub mod state_machine;
+pub(crate) mod waves;
 
 pub use crate::base::{codec, runtime, types};

@@ -28,15 +28,9 @@ use crate::failpoints::{ANSWERED, PROPOSED};
 use crate::identity::Identity;
 use crate::raft::quorum_ack::leader_age_ms;
 use crate::raft::state_machine::Raft;
+use crate::raft::waves::{GATHER_COMMANDS, Waves};
 use crate::state::State;
 
-/// A batch of this size shares the fixed cost of an entry well enough, so it is proposed without yielding.
-const GATHER_COMMANDS: usize = 32;
-/// How often the proposer yields for one entry.
-const GATHER_YIELDS_MAX: usize = 6;
-/// The proposer stops after this many yields without a new command. One is too few, because a request that has just
-/// arrived also waits for a yield of the signature verifier.
-const GATHER_IDLE_YIELDS: usize = 2;
 /// How long a deferrable command waits for another. A shard with longer gaps has so few entries that they cost little.
 const DEFERRAL_MAX: Duration = Duration::from_millis(250);
 
@@ -81,18 +75,19 @@ impl Proposer {
     }
 
     /// Proposes queued commands in batches until the queue is closed.
-    pub async fn run(mut self, mut queue: mpsc::Receiver<Proposal>) {
-        let (mut waiting, mut was_shared) = (None, false);
+    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Proposal>, waves: Arc<Waves>) {
+        let (mut waiting, mut was_shared, mut commit_time) = (None, false, Duration::ZERO);
         loop {
             let first = if waiting.is_some() { waiting } else { queue.recv().await };
             let Some(first) = first else { return };
             let (deferred, first) = defer(first, &mut queue).await;
-            if was_shared || !queue.is_empty() {
-                gather(&queue).await;
-            }
+            let is_busy = was_shared || !queue.is_empty();
+            let _in_flight = if is_busy { waves.join(|| queue.len(), commit_time).await } else { None };
             let (batch, left_over) = collect_batch(deferred, first, &mut queue);
             (waiting, was_shared) = (left_over, batch.iter().filter(|it| !it.is_deferrable).count() > 1);
+            let proposed_at = Instant::now();
             self.propose(batch).await;
+            commit_time = proposed_at.elapsed();
         }
     }
 
@@ -186,20 +181,6 @@ async fn defer(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Pr
         held.push(std::mem::replace(&mut last, next));
     }
     (held, last)
-}
-
-/// Yields while the queue grows, so that commands that are already being read or verified join the entry. It uses no
-/// timer, so an idle runtime returns at once.
-async fn gather(queue: &mpsc::Receiver<Proposal>) {
-    let mut idle_yields = 0;
-    for _ in 0..GATHER_YIELDS_MAX {
-        let queued = queue.len();
-        if queued + 1 >= GATHER_COMMANDS || idle_yields == GATHER_IDLE_YIELDS {
-            return;
-        }
-        tokio::task::yield_now().await;
-        idle_yields = if queue.len() == queued { idle_yields + 1 } else { 0 };
-    }
 }
 
 /// Adds `first` and the queued proposals to the deferred ones in `batch`, up to the limits of one entry. Also returns

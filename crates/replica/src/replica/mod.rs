@@ -44,6 +44,7 @@ use crate::raft::quorum_ack::QuorumAck;
 use crate::raft::read_index::{ReadIndex, Unconfirmed};
 use crate::raft::snapshot::SnapshotReceiver;
 use crate::raft::state_machine::{Raft, StateMachine};
+use crate::raft::waves::Waves;
 use crate::replica::batch_verifier::BatchVerifier;
 use crate::replica::disk_space::DiskSpace;
 use crate::replica::join_queue::JoinQueue;
@@ -95,6 +96,7 @@ pub struct ReplicaParts {
     pub identity: Arc<Identity>,
     pub(crate) disk_space: Arc<DiskSpace>,
     pub verifier: BatchVerifier,
+    pub(crate) waves: Arc<Waves>,
     pub event_retention_ms: u64,
 }
 
@@ -133,7 +135,7 @@ impl Replica {
             disk_space: parts.disk_space,
             state: parts.state,
             proposals,
-            proposer: tokio::spawn(proposer.run(queue)),
+            proposer: tokio::spawn(proposer.run(queue, parts.waves)),
             verifier: parts.verifier,
             #[cfg(kindred_mutants)]
             lease,

@@ -97,6 +97,7 @@ fn lifecycle(
         observer: host.observer.clone(),
         snapshots: snapshots.clone(),
         records: Arc::default(),
+        waves: Arc::default(),
         failpoints: LinkFailpoints::new(options.failpoints.clone()),
         raft_config,
     };
