@@ -64,6 +64,7 @@ built_in! {
     "placement",
     "refused-keeps-credentials",
     "region-cut-off",
+    "regional-sagas",
     "regions",
     "registered-too-soon",
     "replays-end-nobody",

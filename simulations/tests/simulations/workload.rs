@@ -97,6 +97,12 @@ fn scans_report_where_a_ticket_was_opened() {
 }
 
 #[test]
+fn links_within_a_region_are_settled_after_their_companions_are_told() {
+    let summary = assert_passes("regional-sagas", 1, &[]);
+    assert!(summary["checkers"]["effect_not_delivered"]["judged"].as_u64() > Some(1), "{summary:#}");
+}
+
+#[test]
 fn retry_storm_is_refused_and_pairing_recovers() {
     assert_reaches(&assert_passes("retry-storm", 1, &[]), &["storm_recovered"]);
     // In this seed the storm has few addresses, so an owner still gets the tickets to spend its budget on.

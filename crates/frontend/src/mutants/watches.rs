@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use kindred_core::id::{ShardId, TicketId};
-use kindred_core::model::SetChange;
+use kindred_core::id::{AccountId, ShardId, TicketId};
+use kindred_core::model::{Receipt, SetChange};
 use kindred_core::mutants;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
@@ -21,6 +21,26 @@ pub(crate) async fn trust_local_absence(router: &ShardRouter, shard: ShardId, id
         Some(Answer::Ticket(None)) => Err(Failure::new(Reason::TicketNotFound)),
         _ => Ok(()),
     }
+}
+
+/// The account's newest session is taken for the one that an approved ticket links.
+pub(crate) async fn guess_receipt(router: &ShardRouter, shard: ShardId, id: &AccountId) -> Option<Receipt> {
+    if !mutants::is("watch-guesses-receipt") {
+        return None;
+    }
+    let read = router.query_recent(shard, Query::Account(id.clone())).await?;
+    let Answer::Account(Some(account)) = read.answer else { return None };
+    let (newest, siblings) = account.sessions.split_last()?;
+    Some(Receipt {
+        session: newest.id,
+        seq: newest.seq,
+        version_before: account.set_version.saturating_sub(1),
+        version_after: account.set_version,
+        digest_after: account.set_digest,
+        sessions_before: siblings.iter().map(|session| session.id).collect(),
+        sessions_after: account.sessions.iter().map(|session| session.id).collect(),
+        log_index: read.applied_index,
+    })
 }
 
 /// A ticket watch that has sent an event never reports a refusal.

@@ -34,7 +34,7 @@ use crate::subsystems::Subsystems;
 pub(super) const FAILPOINT_APPROVED: &str = "ticket.approved";
 /// The failpoint reached after the new session is committed and before the ticket records that outcome.
 pub(super) const FAILPOINT_LINKED: &str = "link.committed";
-/// The failpoint reached after the ticket records its outcome and before the companion is notified.
+/// The failpoint reached before a device is told of a link that is recorded.
 pub(super) const FAILPOINT_SETTLED: &str = "ticket.settled";
 
 /// How long the `Link` command is retried. Only the caller's wait is bounded; the cluster completes the link anyway.

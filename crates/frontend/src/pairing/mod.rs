@@ -4,6 +4,7 @@ mod annotations;
 mod approve;
 mod approve_stream;
 mod cancel;
+mod early_link;
 mod observation;
 mod offer;
 mod open;

@@ -14,6 +14,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::shards::Consistency;
 use kindred_wire::status::{Failure, LOST_REGION};
 
+use super::early_link::mark_linked;
 use super::tickets::{TicketRead, Tickets};
 use crate::routing::accounts::AccountRouter;
 use crate::routing::unreachable_shards::UnreachableShards;
@@ -64,13 +65,11 @@ impl RegionOutages {
     pub(super) async fn linked_despite_outage(&self, id: &TicketId) -> Option<TicketRead> {
         let local = query_nearest(self.router.shards(), self.router.ticket_shard(id).ok()?, Query::Ticket(*id)).await?;
         let Answer::Ticket(Some(mut answer)) = local.answer else { return None };
-        if let TicketState::Approved { scan, envelope, .. } = answer.ticket.state.clone() {
+        if let TicketState::Approved { scan, .. } = &answer.ticket.state {
             let query = Query::Outcome(scan.account.clone(), *id);
             let (_, home) = self.accounts.query(&scan.account, "", query, Consistency::Linearizable).await.ok()?;
             let Answer::Outcome(Some(TicketOutcome::Linked(receipt))) = home.answer else { return None };
-            let ticket = Arc::make_mut(&mut answer.ticket);
-            ticket.state = TicketState::Linked { account: scan.account, receipt, envelope };
-            ticket.version += 1;
+            mark_linked(&mut answer, receipt);
         }
         let is_linked = matches!(answer.ticket.state, TicketState::Linked { .. });
         is_linked.then_some(TicketRead { answer, shard: local.shard, applied_index: local.applied_index })

@@ -24,7 +24,7 @@ use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::FailpointHook;
+use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::status::Failure;
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
@@ -33,6 +33,7 @@ use tonic::metadata::MetadataMap;
 
 use super::annotations::Annotator;
 use super::approve::{FAILPOINT_SETTLED, linked_message};
+use super::early_link;
 use super::offer::ticket_offer;
 use super::region_outage::RegionOutages;
 use super::tickets::{TicketRead, Tickets};
@@ -76,6 +77,8 @@ struct TicketWatch {
     sent: SentState,
     sent_contested: bool,
     first_read: Option<TicketRead>,
+    /// Completes if the account's shard links the ticket of the latest read.
+    early_link: Option<BoxFuture<'static, TicketRead>>,
     /// The shard and applied index of the latest read.
     position: (ShardId, u64),
     subscription: Subscription,
@@ -150,15 +153,19 @@ impl TicketWatcher {
             },
             None => Vec::new(),
         };
+        // An earlier watch may have learnt of the link from the account's shard.
+        let is_past_approval = matches!(read.answer.ticket.state, TicketState::Approved { .. })
+            && seen_version > Some(read.answer.ticket.version);
         let watch = Box::new(TicketWatch {
             watcher: self,
             ticket,
             policy_version: read.answer.ticket.policy_version(),
             by_device: nonce.is_some(),
-            sent: SentState::Nothing,
-            sent_contested: false,
+            sent: if is_past_approval { SentState::Approved } else { SentState::Nothing },
+            sent_contested: is_past_approval,
             position: (read.shard, read.applied_index),
             first_read: Some(read),
+            early_link: None,
             subscription,
             is_idle: false,
             rotates_at: None,
@@ -225,10 +232,17 @@ impl TicketWatch {
 
     async fn next_reply(&mut self) -> Result<pb::WatchTicketReply, Failure> {
         loop {
-            let read = match self.first_read.take() {
-                Some(read) => read,
-                None => self.next_read().await?,
+            let read = match (self.first_read.take(), self.early_link.take()) {
+                (Some(read), _) => read,
+                (None, None) => self.next_read().await?,
+                // LINKED ends the watch, so the read that it cancels leaves nothing behind.
+                (None, Some(linked)) => tokio::select! {
+                    biased;
+                    read = linked => read,
+                    read = Box::pin(self.next_read()) => read?,
+                },
             };
+            self.early_link = early_link::follow(&self.watcher.router, &read);
             let answer = &read.answer;
             self.position = (read.shard, read.applied_index);
             self.is_idle = read.shard == self.subscription.shard();

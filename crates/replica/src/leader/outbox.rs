@@ -12,6 +12,7 @@ use futures::stream::FuturesUnordered;
 use kindred_core::id::ShardId;
 use kindred_core::limits::ACK_EFFECTS_MAX;
 use kindred_core::migration::account::MoveStep;
+use kindred_core::mutant;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::{Effect, OutboxItem};
 use kindred_core::state_machine::state::{ReadError, Shard, View};
@@ -66,6 +67,7 @@ pub(super) async fn run(replica: Arc<Replica>, shards: Arc<dyn ShardData>) {
 
 impl Outbox {
     async fn deliver(&self, mut lane: Lane) {
+        mutant! { if crate::mutants::skips_deferred_effects(lane.is_deferred) { return std::future::pending().await } }
         let mut changes = self.replica.state.watch_effects();
         let mut retry = tokio::time::interval(UNREACHABLE_BACKOFF);
         retry.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -26,3 +26,8 @@ pub(crate) fn refuse_unanswered_unlink<T>(outcome: Option<T>, refused: T) -> Opt
 pub(crate) fn acknowledges_undelivered() -> bool {
     mutants::is("effect-acknowledged-undelivered")
 }
+
+/// Leaves the settlements that their targets defer in the outbox. The takeover of each saga hides that from devices.
+pub(crate) fn skips_deferred_effects(is_deferred: bool) -> bool {
+    is_deferred && mutants::is("deferred-settlement-undelivered")
+}

@@ -4,6 +4,7 @@ mod admission;
 mod approve_stream;
 mod codes;
 mod context;
+mod early_link;
 mod local_state;
 mod location;
 mod nonces;
