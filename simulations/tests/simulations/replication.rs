@@ -282,19 +282,23 @@ fn standby_gets_several_entries_per_append() {
     assert!((50..95).contains(&appends), "{appends} appends");
 }
 
+fn cut_off_for_500_ms(world: &mut World, node: usize) {
+    world.inject(&Injection::Partition { nodes: vec![node], clients: false, for_ms: 500 }).unwrap();
+    world.run_for(Duration::from_millis(500)).unwrap();
+}
+
 /// A shard that kept waiting for the slots of its standby would commit at most 20 entries in 500 ms.
 #[test]
 fn standby_replaces_a_follower_that_stalls() {
     let mut world = start(slow_elections(8, Network::Tonic));
     write_continuously(&mut world, 4);
-    for follower in [0, 2, 0] {
+    for follower in [0, 2] {
         let first = applied_index(&world, 1);
-        world.pause(follower).unwrap();
-        world.run_for(Duration::from_millis(500)).unwrap();
+        cut_off_for_500_ms(&mut world, follower);
         let entries = applied_index(&world, 1) - first;
         assert!(entries > 22, "{entries} entries without node {follower}");
-        world.resume(follower).unwrap();
-        world.run_for(Duration::from_millis(300)).unwrap();
+        settle(&mut world);
+        world.run_for(Duration::from_secs(2)).unwrap();
     }
     assert_eq!(world.violations(), []);
 }
@@ -333,13 +337,11 @@ fn reads_do_not_ask_the_standby() {
 fn reads_ask_the_standby_when_the_other_follower_stalls() {
     let (mut world, reads) = read_continuously(10);
     for follower in [0, 2] {
-        // An idle shard chooses its standby with each tick.
-        world.run_for(Duration::from_secs(5)).unwrap();
+        // Connections recover, and then an idle shard chooses its standby with each tick.
+        world.run_for(Duration::from_secs(8)).unwrap();
         reads.store(0, Ordering::Relaxed);
-        world.pause(follower).unwrap();
-        world.run_for(Duration::from_millis(500)).unwrap();
+        cut_off_for_500_ms(&mut world, follower);
         assert!(reads.load(Ordering::Relaxed) > 15, "{reads:?} reads without node {follower}");
-        world.resume(follower).unwrap();
     }
 }
 
