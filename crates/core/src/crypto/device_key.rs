@@ -3,6 +3,7 @@
 //! **Invariant:** a key has one byte form, [`PublicKey::as_bytes`]. Everything that is signed, hashed, compared or
 //! stored uses it, so a P-256 key is the same device whether it arrived compressed or not.
 
+use std::cell::RefCell;
 use std::fmt;
 use std::str::FromStr;
 
@@ -93,7 +94,8 @@ impl PublicKey {
     pub fn from_slice(bytes: &[u8]) -> Option<Self> {
         match (bytes.len(), bytes.first()) {
             (Self::LEN, _) => bytes.try_into().ok().map(Self::ed25519),
-            (Self::P256_LEN, Some(2 | 3)) | (Self::P256_UNCOMPRESSED_LEN, Some(4)) => {
+            (Self::P256_LEN, Some(2 | 3)) => Self::from_stored(bytes).filter(|key| key.uncompressed().is_some()),
+            (Self::P256_UNCOMPRESSED_LEN, Some(4)) => {
                 p256::ecdsa::VerifyingKey::from_sec1_bytes(bytes).ok().map(|key| Self::p256(&key))
             }
             _ => None,
@@ -129,12 +131,29 @@ impl PublicKey {
 
     /// A P-256 key as an uncompressed point, `04` ‖ x ‖ y; `None` for an Ed25519 key.
     pub fn uncompressed(&self) -> Option<[u8; Self::P256_UNCOMPRESSED_LEN]> {
-        self.p256_verifier()?.to_sec1_point(false).as_bytes().try_into().ok()
+        decompress(self.1.as_ref()?)
     }
+}
 
-    fn p256_verifier(&self) -> Option<p256::ecdsa::VerifyingKey> {
-        p256::ecdsa::VerifyingKey::from_sec1_bytes(self.1.as_ref()?).ok()
+type Point = [u8; PublicKey::P256_UNCOMPRESSED_LEN];
+
+/// `None` if the point is not on the curve. Each thread remembers its latest results, because a call decodes a key,
+/// verifies with it and takes its thumbprint, and each step would otherwise compute the same modular square root.
+fn decompress(compressed: &[u8; PublicKey::P256_LEN]) -> Option<Point> {
+    thread_local! {
+        /// Indexed by the first byte of x.
+        static RECENT: RefCell<[Option<Point>; 256]> = const { RefCell::new([None; 256]) };
     }
+    let [tag, x @ ..] = compressed;
+    let is_same = |point: &Point| point[1..PublicKey::P256_LEN] == *x && 2 + (point[point.len() - 1] & 1) == *tag;
+    RECENT.with_borrow_mut(|recent| {
+        let entry = &mut recent[usize::from(x[0])];
+        if !entry.as_ref().is_some_and(is_same) {
+            let key = p256::ecdsa::VerifyingKey::from_sec1_bytes(compressed).ok()?;
+            *entry = key.to_sec1_point(false).as_bytes().try_into().ok();
+        }
+        *entry
+    })
 }
 
 impl fmt::Display for PublicKey {
@@ -188,5 +207,29 @@ impl SecretKey {
                 Signature(signature.to_bytes().into())
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn remembered_points_decode_as_the_library_decodes_them() {
+        let mut on_curve = 0;
+        for seed in 0..200_u8 {
+            // Few first bytes, so that different points share an entry. About half of all x are on the curve.
+            let mut x = sha256(&[&[seed]]).0;
+            x[0] = seed % 3;
+            for tag in [2, 2, 3, 3, 2] {
+                let bytes = [&[tag][..], &x[..]].concat();
+                let expected = p256::ecdsa::VerifyingKey::from_sec1_bytes(&bytes).ok();
+                assert_eq!(PublicKey::from_slice(&bytes), expected.as_ref().map(PublicKey::p256));
+                let point = PublicKey::from_stored(&bytes).unwrap().uncompressed().map(Vec::from);
+                on_curve += usize::from(point.is_some());
+                assert_eq!(point, expected.map(|key| key.to_sec1_point(false).as_bytes().to_vec()));
+            }
+        }
+        assert!((300..700).contains(&on_curve), "{on_curve}");
     }
 }
