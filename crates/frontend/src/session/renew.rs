@@ -19,6 +19,7 @@ use crate::request::submission::SignedRequest;
 use crate::routing::accounts::AccountRouter;
 use crate::subsystems::Subsystems;
 use crate::tokens::issuer::TokenIssuer;
+use crate::tokens::renewal_windows::RenewalWindows;
 
 pub(super) struct Renewer {
     env: Env,
@@ -28,6 +29,7 @@ pub(super) struct Renewer {
     activity: Arc<ActivityReporter>,
     issuer: TokenIssuer,
     repairs: Repairs,
+    windows: RenewalWindows,
 }
 
 impl Renewer {
@@ -40,6 +42,7 @@ impl Renewer {
             activity: shared.activity.clone(),
             issuer: TokenIssuer::new(shared),
             repairs: Repairs::new(shared),
+            windows: RenewalWindows::default(),
         }
     }
 
@@ -52,6 +55,10 @@ impl Renewer {
         };
         let signed = SignedRequest::decode(request.proof)?;
         let (id, session) = (signed.account()?, signed.session()?);
+        // A device without a token can do nothing until it has one.
+        if !request.token.is_empty() {
+            self.windows.wait().await;
+        }
         let _permit =
             self.admission.admit_renewal(&id, &session, self.accounts.likely_shard(&id, &request.home_region)).await?;
         let arguments = renew_arguments(&id, &session, audience.name());
@@ -60,22 +67,30 @@ impl Renewer {
         let has_session = account.live_sessions().any(|s| s.id == session && s.device_key == signed.key);
         if !has_session
             && !request.token.is_empty()
-            && self
-                .repairs
-                .readmit(home, &signed, &request.token, account.set_version, METHOD_RENEW, &arguments)
-                .await?
+            && Box::pin(self.repairs.readmit(
+                home,
+                &signed,
+                &request.token,
+                account.set_version,
+                METHOD_RENEW,
+                &arguments,
+            ))
+            .await?
         {
             (home, account, read) = self.accounts.read_for_caller(Some(&session), &id, &request.home_region).await?;
         }
         let Some(session) = account.live_sessions().find(|s| s.id == session) else {
-            return Err(self.proofs.not_live_failure(home, &signed, METHOD_RENEW, &arguments).await);
+            return Err(Box::pin(self.proofs.not_live_failure(home, &signed, METHOD_RENEW, &arguments)).await);
         };
         if !self.proofs.is_valid(&session.device_key, METHOD_RENEW, &signed.proof, &arguments) {
             return Err(Failure::new(Reason::ProofInvalid));
         }
         // Check the nonce, so that a replayed proof cannot obtain tokens indefinitely.
         let shard = read.shard;
-        let next = self.proofs.check_nonce(shard, &signed.proof.nonce).await?;
+        let next = match self.proofs.accept_recent_nonce(shard, &signed.proof.nonce).await {
+            Some(next) => next,
+            None => Box::pin(self.proofs.check_nonce(shard, &signed.proof.nonce)).await?,
+        };
         // A session of a locked account still counts as active.
         self.activity.record_session(shard, &id, session);
         if account.locked_at_ms.is_some() {

@@ -3,5 +3,6 @@
 mod document;
 pub(crate) mod issuer;
 pub mod keys;
+pub(crate) mod renewal_windows;
 pub mod signing;
 mod status_lists;
