@@ -86,8 +86,13 @@ pub struct Limits {
     pub connections_max: usize,
     /// Does not apply to trusted proxies.
     pub connections_per_address_max: usize,
-    /// Open streams, and apart from them calls in progress. Unlinks and renewals each have half as many more.
+    /// Calls in progress. Unlinks and renewals each have half as many more.
     pub requests_max: usize,
+    /// Open streams. A connected device has one.
+    pub streams_max: usize,
+    /// Calls of ListSessions and WatchAccount that start at once. Returning devices make these, so a low value keeps
+    /// them from delaying other calls.
+    pub reconnects_max: usize,
     /// Calls in progress. A session may have a sixteenth as many watches, and an address four times as many others.
     pub requests_per_address_max: usize,
     /// Requests that one address may start per minute, and as many unlinks and renewals. It may use a minute's
@@ -105,13 +110,15 @@ impl Limits {
         connections_max: 16_384,
         connections_per_address_max: 8_192,
         requests_max: 8_192,
+        streams_max: 262_144,
+        reconnects_max: 32,
         requests_per_address_max: 256,
         requests_per_minute: 6_000,
         anonymous_writes_per_minute: 1_200,
         read_timeout: Duration::from_secs(10),
     };
 
-    /// The most connections that the gateway opens to one node.
+    /// The connections to one node that the gateway needs for its calls.
     pub fn connections_per_node(&self) -> usize {
         3 * self.requests_max / crate::cluster::CALLS_PER_CONNECTION_MAX + 1
     }

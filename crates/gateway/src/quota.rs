@@ -12,6 +12,7 @@ use kindred_core::env::Env;
 use kindred_core::id::SessionId;
 use parking_lot::Mutex;
 
+use crate::request::pacer::Pacer;
 use crate::{Limits, metrics};
 
 /// A session may have the requests per address divided by this as streams.
@@ -26,7 +27,9 @@ pub(crate) struct Quotas {
     pub(crate) connections: Arc<Concurrency>,
     pub(crate) streams: Arc<Concurrency>,
     /// By [`Lane`].
-    lanes: [CallQuota; 4],
+    lanes: [CallQuota; 6],
+    /// For the lanes that are [`Lane::is_paced`].
+    pub(crate) reconnects: Pacer,
     pub(crate) anonymous_write_rate: AddressRate,
 }
 
@@ -36,8 +39,17 @@ pub(crate) enum Lane {
     Urgent,
     Renewal,
     Other,
-    /// The start of a stream.
+    /// The start of any stream but an account's watch.
     Watch,
+    Listing,
+    AccountWatch,
+}
+
+impl Lane {
+    /// Whether devices make such a call when they return after a restart.
+    pub(crate) fn is_paced(self) -> bool {
+        matches!(self, Self::Listing | Self::AccountWatch)
+    }
 }
 
 pub(crate) struct CallQuota {
@@ -56,10 +68,13 @@ impl Quotas {
         };
         let per_session = per_address.div_ceil(SESSION_STREAMS_DIVISOR);
         let connections_per_address = limits.connections_per_address_max;
+        let streams_per_address = per_address * ADDRESS_STREAMS_FACTOR;
+        let (half, calls, watches) = ((total.div_ceil(2), 1), (total, 1), (total, WATCH_RATE_FACTOR));
         Self {
             connections: Concurrency::new(metrics::CONNECTIONS, limits.connections_max, connections_per_address, 0),
-            streams: Concurrency::new(metrics::REQUESTS, total, per_address * ADDRESS_STREAMS_FACTOR, per_session),
-            lanes: [(total.div_ceil(2), 1), (total.div_ceil(2), 1), (total, 1), (total, WATCH_RATE_FACTOR)].map(lane),
+            streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
+            lanes: [half, half, calls, watches, calls, watches].map(lane),
+            reconnects: Pacer::new(limits.reconnects_max, env),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),
         }
     }
@@ -92,7 +107,7 @@ fn subscriber(address: IpAddr) -> IpAddr {
 
 /// Counts the connections or requests that are open.
 pub(crate) struct Concurrency {
-    gauge: &'static str,
+    gauge: ::metrics::Gauge,
     total_max: usize,
     per_address_max: usize,
     per_session_max: usize,
@@ -118,7 +133,12 @@ pub(crate) struct Permit(Arc<Concurrency>, Option<Holder>);
 
 impl Concurrency {
     fn new(gauge: &'static str, total_max: usize, per_address_max: usize, per_session_max: usize) -> Arc<Self> {
+        let gauge = ::metrics::gauge!(gauge);
         Arc::new(Self { gauge, total_max, per_address_max, per_session_max, counts: Mutex::default() })
+    }
+
+    pub(crate) fn total(&self) -> usize {
+        self.counts.lock().total
     }
 
     /// Without a holder, only the total is limited.
@@ -136,7 +156,7 @@ impl Concurrency {
             };
         }
         counts.total += 1;
-        ::metrics::gauge!(self.gauge).increment(1);
+        self.gauge.increment(1);
         Ok(Permit(self.clone(), holder))
     }
 }
@@ -145,7 +165,7 @@ impl Drop for Permit {
     fn drop(&mut self) {
         let mut counts = self.0.counts.lock();
         counts.total -= 1;
-        ::metrics::gauge!(self.0.gauge).decrement(1);
+        self.0.gauge.decrement(1);
         if let Some(holder) = self.1
             && let Some(held @ 2..) = counts.by_holder.remove(&holder)
         {
@@ -199,10 +219,20 @@ mod tests {
     fn the_polls_of_an_office_use_up_no_other_rate() {
         let (quotas, office) = (Quotas::new(&Limits::DEFAULT, &kindred_client::env::real()), ip("192.0.2.1"));
         // A minute's polls of 5,000 devices.
-        assert!((0..45_000).all(|_| quotas.calls(Lane::Watch).rate.take(office).is_ok()));
+        assert!((0..45_000).all(|_| quotas.calls(Lane::AccountWatch).rate.take(office).is_ok()));
         assert!(
             [Lane::Urgent, Lane::Renewal, Lane::Other].iter().all(|it| quotas.calls(*it).rate.take(office).is_ok())
         );
+    }
+
+    #[test]
+    fn the_returning_devices_of_an_office_leave_room_for_its_pairings_and_unlinks() {
+        let quotas = Quotas::new(&Limits::DEFAULT, &kindred_client::env::real());
+        let start = |lane| quotas.calls(lane).in_progress.acquire(Some(Holder::address(ip("192.0.2.1")))).ok();
+        let fill = |lane| std::iter::from_fn(|| start(lane)).collect::<Vec<_>>();
+        let _returning = [Lane::Listing, Lane::AccountWatch, Lane::Renewal].map(fill);
+        let room = [Lane::Urgent, Lane::Other, Lane::Watch].map(|lane| fill(lane).len());
+        assert_eq!(room, [Limits::DEFAULT.requests_per_address_max; 3]);
     }
 
     #[test]

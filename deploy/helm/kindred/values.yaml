@@ -207,10 +207,11 @@ gateway:
   # extraVolumes and extraVolumeMounts, as for a file that extraArgs names.
   extraVolumes: []
   extraVolumeMounts: []
-  # resources, nodeSelector and tolerations also apply to the sidecar example.
+  # resources, nodeSelector and tolerations also apply to the sidecar example. Memory grows with the connected
+  # devices. Raise its limit with --max-connections, which is 16,384 unless extraArgs sets it.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
-    limits: {memory: 512Mi}
+    limits: {memory: 2Gi}
   nodeSelector: {}
   tolerations: []
 

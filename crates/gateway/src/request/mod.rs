@@ -1,11 +1,13 @@
-//! What every HTTP request goes through: the origin rule, the quotas, the allow list and the body limit, in that order.
+//! What every HTTP request goes through: the origin rule, the quotas, the allow list, the body limit and the pacing of
+//! returning devices, in that order.
 
 pub(crate) mod client;
 pub(crate) mod origin;
+pub(crate) mod pacer;
 mod rejection;
 
 use std::convert::Infallible;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -95,23 +97,23 @@ pub(crate) async fn respond(
     }
     let context = Context { state, routes, peer, protocol, url, closing };
     let service = tower::service_fn(move |request| {
-        let accepted = context.clone().accept(request);
+        let accepted = Box::pin(context.clone().accept(request));
         async move { Ok::<_, Infallible>(accepted.await.unwrap_or_else(|why| why.into_response(protocol, version))) }
     });
-    let Ok(mut response) = cors().layer(service).oneshot(Request::from_parts(parts, body)).await;
+    let Ok(mut response) = CORS.layer(service).oneshot(Request::from_parts(parts, body)).await;
     response.headers_mut().insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
     response
 }
 
 /// CORS for a request whose origin is allowed. Credentials stay off: the gateway uses no cookies.
-fn cors() -> CorsLayer {
+static CORS: LazyLock<CorsLayer> = LazyLock::new(|| {
     CorsLayer::new()
         .allow_origin(AllowOrigin::mirror_request())
         .allow_headers(AllowHeaders::mirror_request())
         .allow_methods([Method::GET, Method::POST, Method::PUT])
         .expose_headers(EXPOSED_HEADERS.map(HeaderName::from_static))
         .max_age(PREFLIGHT_MAX_AGE)
-}
+});
 
 impl Context {
     async fn accept(self, request: Request<Body>) -> Result<Response, Rejection> {
@@ -120,7 +122,8 @@ impl Context {
         let client = self.peer.client_address(&parts.headers, &config.trusted_proxies);
         let client = config.loopback_alias.filter(|_| client.is_loopback()).unwrap_or(client);
         let method = methods::find(parts.uri.path(), &config.methods);
-        let quota = quotas.calls(method.map_or(Lane::Other, methods::Method::lane));
+        let lane = method.map_or(Lane::Other, methods::Method::lane);
+        let quota = quotas.calls(lane);
         quota.rate.take(client).map_err(Rejection::Rate)?;
         let permit = quota.in_progress.acquire(Some(Holder::address(client))).map_err(Rejection::Concurrency)?;
         let response = match (self.protocol, method) {
@@ -130,7 +133,7 @@ impl Context {
                 if parts.uri.path() == summary::PATH
                     && methods::find(methods::GET_SUMMARY.path, &config.methods).is_some() =>
             {
-                summary::respond(&self.state.cluster, &parts.method, client).await
+                Box::pin(summary::respond(&self.state.cluster, &parts.method, client)).await
             }
             (None, None) => {
                 let body = read_body(body, &config.limits).await?;
@@ -156,12 +159,17 @@ impl Context {
                     closing: self.closing,
                     state: self.state.clone(),
                 };
-                call.serve(Request::from_parts(parts, body)).await
+                let serve = move || call.serve(Request::from_parts(parts, body));
+                match lane.is_paced() {
+                    true => quotas.reconnects.run(serve).await.map_err(Rejection::Pacing)?,
+                    // Every layer around this future would otherwise copy it.
+                    false => Box::pin(serve()).await,
+                }
             }
         };
         // From its start, a stream has a permit of its own.
         let is_stream = method.is_some_and(|method| method.kind == methods::Kind::Watch);
-        Ok(keep_until_sent(response, (!is_stream).then_some(permit)))
+        Ok(if is_stream { response } else { keep_until_sent(response, permit) })
     }
 }
 

@@ -1,5 +1,7 @@
 //! Responses to requests that are rejected before they become a call.
 
+use std::time::Duration;
+
 use axum::response::{IntoResponse as _, Response};
 use http::header::{CONNECTION, CONTENT_TYPE, RETRY_AFTER};
 use http::{HeaderValue, StatusCode, Version};
@@ -17,6 +19,8 @@ pub(crate) enum Rejection {
     Origin,
     Concurrency(Exceeded),
     Rate(Refusal),
+    /// With the retry delay. The request's body has been read.
+    Pacing(Duration),
     Method,
     ContentType,
     /// With the limit.
@@ -51,6 +55,12 @@ impl Rejection {
                 let why = "this address has sent too many requests; try again later";
                 let failure = failure(Reason::RateLimited, why).with(SCOPE, Scope::Address.name());
                 ("rate", StatusCode::TOO_MANY_REQUESTS, failure.after(wait_ms))
+            }
+            Self::Pacing(retry_after) => {
+                let wait_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
+                let why = "many devices are reconnecting; keep the credentials and try again later";
+                let failure = failure(Reason::Overloaded, why).with(SCOPE, Scope::Gateway.name());
+                ("pacing", StatusCode::SERVICE_UNAVAILABLE, failure.after(wait_ms))
             }
             Self::Method => {
                 let why = "this method is not on the gateway's allow list";
@@ -97,9 +107,24 @@ impl Rejection {
             *response.status_mut() = code;
         }
         // hyper closes a connection whose request body was not read, but would not announce that.
-        if version < Version::HTTP_2 {
+        if version < Version::HTTP_2 && !matches!(self, Self::Pacing(_)) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_paced_device_gets_a_retry_delay_and_needs_no_new_handshake() {
+        let response =
+            Rejection::Pacing(Duration::from_secs(3)).into_response(Some(Protocol::GrpcWeb), Version::HTTP_11);
+        let status = tonic::Status::from_header_map(response.headers()).unwrap();
+        assert_eq!(Reason::of(&status), Some(Reason::Overloaded));
+        assert_eq!(kindred_wire::status::retry_after(&status), Some(Duration::from_secs(3)));
+        assert!(!response.headers().contains_key(CONNECTION));
     }
 }

@@ -39,6 +39,8 @@ impl Method {
         match self.name() {
             "Session/Unlink" | "Session/UnlinkOthers" | "Session/Validate" | "Lifecycle/SignOutPrimary" => Lane::Urgent,
             "Session/RenewToken" => Lane::Renewal,
+            "Session/ListSessions" => Lane::Listing,
+            "Session/WatchAccount" => Lane::AccountWatch,
             _ if self.kind == Kind::Watch => Lane::Watch,
             _ => Lane::Other,
         }

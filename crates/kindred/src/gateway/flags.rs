@@ -112,10 +112,16 @@ struct LimitFlags {
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.connections_per_address_max, value_parser = up_to::<usize>(1_000_000))]
     max_connections_per_address: usize,
-    /// Open streams, and apart from them calls in progress. Unlinks and renewals each have half as many more.
-    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS",
-          default_value_t = Limits::DEFAULT.requests_max, value_parser = up_to::<usize>(1_000_000))]
-    max_requests: usize,
+    /// Calls in progress. Unlinks and renewals each have half as many more [default: 8192]
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS", value_parser = up_to::<usize>(1_000_000))]
+    max_requests: Option<usize>,
+    /// Open streams, one for each connected device [default: --max-requests if it is set, or else 262144]
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_STREAMS", value_parser = up_to::<usize>(1_000_000))]
+    max_streams: Option<usize>,
+    /// Listings and account watches that start at once. Others wait, so that returning devices delay no other call.
+    #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_RECONNECTS",
+          default_value_t = Limits::DEFAULT.reconnects_max, value_parser = up_to::<usize>(1_000_000))]
+    max_reconnects: usize,
     /// Calls in progress from one client address. The limits on its streams, and on those of a session, follow it.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.requests_per_address_max, value_parser = up_to::<usize>(1_000_000))]
@@ -133,6 +139,9 @@ struct LimitFlags {
           default_value_t = Limits::DEFAULT.read_timeout.as_secs(), value_parser = seconds_in::<u64>(1..=300))]
     read_timeout: u64,
 }
+
+// The help texts state these defaults.
+const _: () = assert!(Limits::DEFAULT.requests_max == 8_192 && Limits::DEFAULT.streams_max == 262_144);
 
 fn up_to<T: TryFrom<u64>>(max: u64) -> RangedU64ValueParser<T> {
     RangedU64ValueParser::new().range(1..=max)
@@ -166,7 +175,10 @@ impl ConfigFlags {
                 body_bytes_max: limits.max_body_bytes,
                 connections_max: limits.max_connections,
                 connections_per_address_max: limits.max_connections_per_address,
-                requests_max: limits.max_requests,
+                requests_max: limits.max_requests.unwrap_or(Limits::DEFAULT.requests_max),
+                // In release 0.2.0, --max-requests also limits the streams.
+                streams_max: limits.max_streams.or(limits.max_requests).unwrap_or(Limits::DEFAULT.streams_max),
+                reconnects_max: limits.max_reconnects,
                 requests_per_address_max: limits.max_requests_per_address,
                 requests_per_minute: limits.requests_per_minute,
                 anonymous_writes_per_minute: limits.anonymous_writes_per_minute,

@@ -248,6 +248,28 @@ async fn sizes_connections_streams_and_rates_are_limited() {
     .await;
 }
 
+#[tokio::test]
+async fn returning_devices_are_paced_and_other_calls_are_not() {
+    run_test(async {
+        let site = Site::start().await;
+        let phone = site.register("ann").await;
+        let gateway = site.gateway("--open-registration --max-reconnects 1 --requests-per-minute 1000000").await;
+        let browser = gateway.browser().bearer(&site.token(&phone).await);
+        let refused = wait_for("a refusal", async || {
+            let listings = futures::future::join_all((0..100).map(|_| browser.list(&phone)));
+            let others = futures::future::join_all((0..100).map(|_| get_cluster(&browser)));
+            let (listings, others) = tokio::join!(listings, others);
+            assert!(others.iter().all(Result::is_ok) && listings.iter().any(Result::is_ok));
+            listings.into_iter().find_map(Result::err).ok_or_else(String::new)
+        })
+        .await;
+        assert!(kindred_wire::status::retry_after(&refused).is_some());
+        assert_eq!(refusal(Err::<(), _>(refused)), "OVERLOADED gateway");
+        browser.watch(&phone, 1).await.unwrap();
+    })
+    .await;
+}
+
 fn issue_certificate(site: &Site) -> rcgen::Certificate {
     let issued = rcgen::generate_simple_self_signed(["localhost".to_owned()]).unwrap();
     std::fs::write(site.path("public.key"), issued.signing_key.serialize_pem()).unwrap();
