@@ -10,12 +10,12 @@ use http::{Request, Version};
 use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
-use kindred_gateway::{Activity, Timeouts, TrackedStream, keep_until_sent};
+use kindred_gateway::{Activity, Ending, Timeouts, TrackedStream, keep_until_sent};
 use kindred_wire::accept::accept_until;
 use kindred_wire::net::Stream;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Notify;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::limits::READ_TIMEOUT;
@@ -30,7 +30,6 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
 /// Time that requests in progress get once the connection is closing.
 const GRACE: Duration = Duration::from_secs(10);
-const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(crate) async fn run(api: Arc<BackendApi>, listener: TcpListener, stop: impl Future<Output = ()>) {
     let closing = CancellationToken::new();
@@ -81,16 +80,10 @@ async fn serve(api: Arc<BackendApi>, tcp: TcpStream, closing: CancellationToken)
         }
     });
     let mut connection = pin!(builder().serve_connection(io, service).into_owned());
-    let opened = Instant::now();
-    while !activity.is_idle() && opened.elapsed() < AGE_MAX {
-        tokio::select! {
-            _ = connection.as_mut() => return,
-            () = closing.cancelled() => break,
-            () = sleep(TIMEOUT_CHECK_INTERVAL) => {}
-        }
-        if activity.is_stalled() {
-            return tracing::debug!("closed the connection of a slow backend");
-        }
+    match closing.run_until_cancelled(activity.supervise(connection.as_mut(), Instant::now() + AGE_MAX)).await {
+        Some(Ending::Closed) => return,
+        Some(Ending::Stalled) => return tracing::debug!("closed the connection of a slow backend"),
+        Some(Ending::Expired) | None => {}
     }
     closing.cancel();
     connection.as_mut().graceful_shutdown();

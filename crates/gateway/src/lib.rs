@@ -41,7 +41,7 @@ pub use self::request::client::parse_network;
 pub use self::request::keep_until_sent;
 pub use self::request::origin::{AllowedOrigin, PublicUrl};
 pub use self::rpc::methods::MethodPattern;
-pub use self::server::activity::{Activity, RequestInProgress, Timeouts, TrackedStream};
+pub use self::server::activity::{Activity, Ending, RequestInProgress, Timeouts, TrackedStream};
 pub use self::server::tls::ServerTls;
 
 /// Why the gateway cannot start.
@@ -92,8 +92,8 @@ impl PublicGateway {
         })))
     }
 
-    /// Serves until `shutdown` completes, then lets requests in progress finish for a few seconds. Requests that are
-    /// neither gRPC nor for `/status` go to `routes`, under the same limits and origin rule.
+    /// Serves until `shutdown` completes, then closes the connections over a few seconds and lets requests finish.
+    /// Requests that are neither gRPC nor for `/status` go to `routes`, under the same limits and origin rule.
     pub async fn serve(self, listener: TcpListener, routes: axum::Router, shutdown: impl Future<Output = ()>) {
         let state = &self.0;
         let reload_tls = async {

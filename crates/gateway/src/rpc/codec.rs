@@ -2,7 +2,12 @@
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::Status;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+
+/// The initial size of a call's buffers. An open stream keeps one, and tonic's default is 8 KiB.
+const BUFFER_BYTES: usize = 256;
+/// Bytes of a stream's ready messages that are collected before they are sent. This is tonic's default.
+const YIELD_BYTES: usize = 32 * 1024;
 
 #[derive(Clone, Copy)]
 pub(crate) struct BytesCodec {
@@ -44,6 +49,10 @@ impl Encoder for BytesCodec {
         output.put_slice(&message);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+    }
 }
 
 impl Decoder for BytesCodec {
@@ -54,5 +63,9 @@ impl Decoder for BytesCodec {
         let left = self.messages_left.checked_sub(1);
         self.messages_left = left.ok_or_else(|| Status::invalid_argument("the request has more than one message"))?;
         Ok(Some(input.copy_to_bytes(input.remaining())))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
     }
 }

@@ -1,15 +1,16 @@
 //! Tracks what a connection is waiting for, so that idle and slow clients can be told from open streams.
 
+use std::future::poll_fn;
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 use std::time::Duration;
 
 use kindred_wire::net::Stream;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio::time::{Instant, Sleep, sleep};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 /// How long input is discarded after the last response.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -38,6 +39,30 @@ struct Progress {
     write_deadline: Option<Instant>,
     /// HTTP/2 also sends bytes that start no request.
     is_http2: bool,
+    /// When the timer of [`Activity::supervise`] fires, and the task that runs it.
+    timer: Option<(Instant, Waker)>,
+}
+
+/// Why [`Activity::supervise`] returned.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Ending {
+    /// The connection has ended.
+    Closed,
+    /// The client is too slow in sending headers or in reading.
+    Stalled,
+    /// The connection is idle or too old, and should be shut down gracefully.
+    Expired,
+}
+
+impl Progress {
+    fn next_deadline(&self, expires_at: Instant) -> (Instant, Ending) {
+        let is_idle = self.requests == 0 && self.headers_deadline.is_none();
+        let expiry = if is_idle { self.idle_deadline.min(expires_at) } else { expires_at };
+        match [self.headers_deadline, self.write_deadline].into_iter().flatten().min() {
+            Some(stall) if stall <= expiry => (stall, Ending::Stalled),
+            _ => (expiry, Ending::Expired),
+        }
+    }
 }
 
 /// Keeps the connection from being idle until it is dropped.
@@ -46,8 +71,14 @@ pub struct RequestInProgress(Arc<Activity>);
 impl Activity {
     pub fn new(timeouts: Timeouts) -> Arc<Self> {
         let idle_deadline = Instant::now() + timeouts.first_request;
-        let progress =
-            Progress { requests: 0, idle_deadline, headers_deadline: None, write_deadline: None, is_http2: false };
+        let progress = Progress {
+            requests: 0,
+            idle_deadline,
+            headers_deadline: None,
+            write_deadline: None,
+            is_http2: false,
+            timer: None,
+        };
         Arc::new(Self { timeouts, progress: Mutex::new(progress) })
     }
 
@@ -59,15 +90,31 @@ impl Activity {
         RequestInProgress(self.clone())
     }
 
-    pub fn is_idle(&self) -> bool {
-        let progress = self.progress.lock();
-        progress.requests == 0 && Instant::now() >= progress.idle_deadline
-    }
-
-    /// Whether the client is too slow in sending headers or in reading.
-    pub fn is_stalled(&self) -> bool {
-        let progress = self.progress.lock();
-        [progress.headers_deadline, progress.write_deadline].into_iter().flatten().any(|at| Instant::now() >= at)
+    /// Runs `connection`, which must own the [`TrackedStream`], until it ends, a timeout passes or `expires_at` comes.
+    /// A connection with a silent stream is not woken before then.
+    pub async fn supervise<F: Future>(&self, mut connection: Pin<&mut F>, expires_at: Instant) -> Ending {
+        let mut timer = pin!(sleep_until(expires_at));
+        poll_fn(|cx| {
+            // Reads and writes set their deadlines during this poll, so they need not wake the task.
+            if connection.as_mut().poll(cx).is_ready() {
+                return Poll::Ready(Ending::Closed);
+            }
+            loop {
+                let mut progress = self.progress.lock();
+                let (deadline, ending) = progress.next_deadline(expires_at);
+                if Instant::now() >= deadline {
+                    return Poll::Ready(ending);
+                }
+                // Most deadlines move later with every request, and one early wakeup costs less than following them.
+                if deadline < timer.deadline() || timer.is_elapsed() {
+                    timer.as_mut().reset(deadline);
+                }
+                progress.timer = Some((timer.deadline(), cx.waker().clone()));
+                drop(progress);
+                ready!(timer.as_mut().poll(cx));
+            }
+        })
+        .await
     }
 
     fn record_input(&self, bytes: &[u8]) {
@@ -91,7 +138,14 @@ impl Drop for RequestInProgress {
     fn drop(&mut self) {
         let mut progress = self.0.progress.lock();
         progress.requests -= 1;
-        progress.idle_deadline = Instant::now() + self.0.timeouts.idle;
+        let idle_deadline = Instant::now() + self.0.timeouts.idle;
+        progress.idle_deadline = idle_deadline;
+        // An HTTP/2 request ends in a task of its own.
+        if progress.requests == 0
+            && let Some((_, task)) = progress.timer.take_if(|(fires_at, _)| idle_deadline < *fires_at)
+        {
+            task.wake();
+        }
     }
 }
 
@@ -148,33 +202,72 @@ impl AsyncWrite for TrackedStream {
 
 #[cfg(test)]
 mod tests {
+    use std::future::pending;
+
+    use futures::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
 
+    const SOON: Duration = Duration::from_secs(10);
     const NEVER: Duration = Duration::from_secs(3_600);
     const PATIENT: Timeouts = Timeouts { first_request: NEVER, idle: NEVER, headers: NEVER, write: NEVER };
 
-    #[tokio::test]
-    async fn a_client_that_does_not_read_is_stalled_until_it_does() {
-        let activity = Activity::new(Timeouts { write: Duration::ZERO, ..PATIENT });
-        let (near, mut far) = tokio::io::duplex(4);
-        let mut stream = TrackedStream::new(Stream::new(near), activity.clone());
-        assert!(futures::FutureExt::now_or_never(stream.write_all(b"12345")).is_none() && activity.is_stalled());
-        far.read_u32().await.unwrap();
-        stream.write_all(b"5").await.unwrap();
-        assert!(!activity.is_stalled());
+    /// How a silent connection ends long before [`NEVER`], on the paused clock.
+    async fn ending(activity: &Activity) -> Option<Ending> {
+        let connection = pin!(pending::<()>());
+        // Unlike `timeout`, this does not poll the connection once more at the end.
+        tokio::select! {
+            biased;
+            () = sleep(3 * SOON) => None,
+            ending = activity.supervise(connection, Instant::now() + NEVER) => Some(ending),
+        }
     }
 
-    #[test]
-    fn an_open_request_is_neither_idle_nor_stalled() {
-        let activity = Activity::new(Timeouts { idle: Duration::ZERO, headers: Duration::ZERO, ..PATIENT });
+    #[tokio::test(start_paused = true)]
+    async fn a_client_that_does_not_read_is_stalled_until_it_does() {
+        let activity = Activity::new(Timeouts { write: SOON, ..PATIENT });
+        let (near, mut far) = tokio::io::duplex(4);
+        let mut stream = TrackedStream::new(Stream::new(near), activity.clone());
+        assert!(stream.write_all(b"12345").now_or_never().is_none());
+        assert_eq!(ending(&activity).await, Some(Ending::Stalled));
+        far.read_u32().await.unwrap();
+        stream.write_all(b"5").await.unwrap();
+        assert_eq!(ending(&activity).await, None);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_open_request_is_neither_idle_nor_stalled() {
+        let activity = Activity::new(Timeouts { idle: SOON, headers: SOON, ..PATIENT });
         activity.record_input(b"PO");
-        assert!(activity.is_stalled());
+        assert_eq!(ending(&activity).await, Some(Ending::Stalled));
         let request = activity.begin_request(false);
         activity.record_input(b"body");
-        assert!(!activity.is_stalled() && !activity.is_idle());
+        assert_eq!(ending(&activity).await, None);
         drop(request);
-        assert!(activity.is_idle());
+        assert_eq!(ending(&activity).await, Some(Ending::Expired));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_that_ends_in_another_task_starts_the_idle_timeout() {
+        let activity = Activity::new(Timeouts { idle: SOON, ..PATIENT });
+        let request = activity.begin_request(true);
+        tokio::spawn(async move {
+            sleep(SOON).await;
+            drop(request);
+        });
+        assert_eq!(ending(&activity).await, Some(Ending::Expired));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_silent_stream_is_polled_only_when_it_starts_and_expires() {
+        let activity = Activity::new(Timeouts { first_request: SOON, idle: SOON, headers: SOON, write: SOON });
+        let (_request, mut polls) = (activity.begin_request(false), 0);
+        let mut connection = poll_fn(|_| {
+            polls += 1;
+            Poll::<()>::Pending
+        });
+        assert_eq!(activity.supervise(Pin::new(&mut connection), Instant::now() + NEVER).await, Ending::Expired);
+        assert_eq!(polls, 2);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::pin;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -11,70 +11,123 @@ use hyper::body::Incoming;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kindred_wire::net::Stream;
+use rustls::server::Acceptor;
 use tokio::net::TcpStream;
+use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
-use super::activity::{Activity, Timeouts, TrackedStream};
+use super::activity::{Activity, Ending, Timeouts, TrackedStream};
+use super::handshakes::Handshakes;
 use crate::State;
+use crate::quota::Permit;
 use crate::request::client::Peer;
+use crate::request::pacer::jitter;
 use crate::request::{self, keep_until_sent};
 
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
 const STREAMS_PER_CONNECTION_MAX: u32 = 128;
-const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(30);
+/// A ping and its reply cost more than a watch's heartbeat, whose missing TCP acknowledgement also shows that a client
+/// has vanished. Pings remain for a client behind a TCP proxy, and keep a load balancer from dropping the connection.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(180);
 const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(20);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(75);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Bounds what the other timeouts cannot see, such as an HTTP/2 client that answers pings but never reads a response.
 const AGE_MAX: Duration = Duration::from_secs(60 * 60);
+/// A connection closes up to this much earlier, so that devices that connected together do not return together.
+const AGE_JITTER: Duration = Duration::from_secs(20 * 60);
+/// A draining gateway spreads its closings over this much time per device, so that the other replicas keep up.
+const DRAIN_PER_DEVICE: Duration = Duration::from_micros(200);
+const DRAIN_MAX: Duration = Duration::from_secs(10);
 /// Time that requests in progress get once the connection is closing.
 const GRACE: Duration = Duration::from_secs(10);
-const TIMEOUT_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Serves the connection until it ends. `closing` asks it to end, and tells its streams so.
-pub(super) async fn serve(
+/// What all connections of a listener share.
+pub(super) struct Server {
     state: Arc<State>,
     routes: axum::Router,
-    tcp: TcpStream,
-    peer: Peer,
-    closing: CancellationToken,
-) {
-    let read = state.config.limits.read_timeout;
-    let Some(Ok(Some(stream))) = closing.run_until_cancelled(timeout(read, secure(&state, tcp))).await else { return };
-    // A proxy opens connections in advance, and fails a request that crosses the closing of an idle connection.
-    let (first_request, idle) = if peer.is_trusted { (AGE_MAX, AGE_MAX) } else { (read, IDLE_TIMEOUT) };
-    let activity = Activity::new(Timeouts { first_request, idle, headers: read, write: WRITE_TIMEOUT });
-    let io = TokioIo::new(TrackedStream::new(stream, activity.clone()));
-    let (tracked, requests_closing) = (activity.clone(), closing.clone());
-    let service = hyper::service::service_fn(move |incoming: Request<Incoming>| {
-        let in_progress = tracked.begin_request(incoming.version() == Version::HTTP_2);
-        let response =
-            request::respond(state.clone(), routes.clone(), incoming.map(Body::new), peer, requests_closing.clone());
-        async move { Ok::<_, Infallible>(keep_until_sent(response.await, in_progress)) }
-    });
-    let mut connection = pin!(builder().serve_connection(io, service).into_owned());
-    let opened = Instant::now();
-    while !activity.is_idle() && opened.elapsed() < AGE_MAX {
-        tokio::select! {
-            _ = connection.as_mut() => return,
-            () = closing.cancelled() => break,
-            () = sleep(TIMEOUT_CHECK_INTERVAL) => {}
-        }
-        if activity.is_stalled() {
-            return tracing::debug!(peer = %peer.address, "closed the connection of a slow client");
-        }
-    }
-    closing.cancel();
-    connection.as_mut().graceful_shutdown();
-    let _ = timeout(GRACE, connection).await;
+    http: Builder<TokioExecutor>,
+    handshakes: Arc<Handshakes>,
+    draining: CancellationToken,
+    drain_time: OnceLock<Duration>,
 }
 
-async fn secure(state: &State, tcp: TcpStream) -> Option<Stream> {
-    tcp.set_nodelay(true).ok()?;
-    match &state.tls {
-        Some(tls) => tls.acceptor().accept(tcp).await.ok().map(Stream::new),
-        None => Some(Stream::new(tcp)),
+impl Server {
+    pub(super) fn new(state: Arc<State>, routes: axum::Router) -> Arc<Self> {
+        Arc::new(Self {
+            state,
+            routes,
+            http: builder(),
+            handshakes: Handshakes::new(Handle::current().metrics().num_workers()),
+            draining: CancellationToken::new(),
+            drain_time: OnceLock::new(),
+        })
+    }
+
+    /// Asks every connection to end.
+    pub(super) fn drain(&self) {
+        let quotas = &self.state.quotas;
+        let devices = u32::try_from(quotas.connections.total().max(quotas.streams.total())).unwrap_or(u32::MAX);
+        self.drain_time.get_or_init(|| (DRAIN_PER_DEVICE * devices).min(DRAIN_MAX));
+        self.draining.cancel();
+    }
+
+    /// Serves the connection until it ends. This future lives as long, so whatever is large and brief is boxed.
+    pub(super) async fn serve(self: Arc<Self>, tcp: TcpStream, peer: Peer, _permit: Permit) {
+        // Each poll of a token takes its lock, so the connections do not share one.
+        let (draining, read) = (self.draining.child_token(), self.state.config.limits.read_timeout);
+        let secured = Box::pin(draining.run_until_cancelled(timeout(read, self.secure(tcp)))).await;
+        let Some(Ok(Some(stream))) = secured else { return };
+        // A proxy opens connections in advance, and fails a request that crosses the closing of an idle connection.
+        let (first_request, idle) = if peer.is_trusted { (AGE_MAX, AGE_MAX) } else { (read, IDLE_TIMEOUT) };
+        let activity = Activity::new(Timeouts { first_request, idle, headers: read, write: WRITE_TIMEOUT });
+        let io = TokioIo::new(TrackedStream::new(stream, activity.clone()));
+        let closing = CancellationToken::new();
+        let (server, tracked, requests_closing) = (self.clone(), activity.clone(), closing.clone());
+        let service = hyper::service::service_fn(move |incoming: Request<Incoming>| {
+            let in_progress = tracked.begin_request(incoming.version() == Version::HTTP_2);
+            let (state, routes, closing) = (server.state.clone(), server.routes.clone(), requests_closing.clone());
+            // hyper keeps the space of this future for as long as the response's stream is open.
+            Box::pin(async move {
+                let response = request::respond(state, routes, incoming.map(Body::new), peer, closing).await;
+                Ok::<_, Infallible>(keep_until_sent(response, in_progress))
+            })
+        });
+        let mut connection = pin!(self.http.serve_connection(io, service));
+        let expires_at = Instant::now() + (AGE_MAX - jitter(&self.state.env, AGE_JITTER));
+        let ending = tokio::select! {
+            biased;
+            () = self.wait_for_drain(&draining) => Ending::Expired,
+            ending = activity.supervise(connection.as_mut(), expires_at) => ending,
+        };
+        match ending {
+            Ending::Closed => {}
+            Ending::Stalled => tracing::debug!(peer = %peer.address, "closed the connection of a slow client"),
+            Ending::Expired => {
+                closing.cancel();
+                connection.as_mut().graceful_shutdown();
+                let _ = timeout(GRACE, connection).await;
+            }
+        }
+    }
+
+    async fn wait_for_drain(&self, draining: &CancellationToken) {
+        draining.cancelled().await;
+        sleep(jitter(&self.state.env, self.drain_time.get().copied().unwrap_or_default())).await;
+    }
+
+    async fn secure(&self, tcp: TcpStream) -> Option<Stream> {
+        tcp.set_nodelay(true).ok()?;
+        // Without this option, which some sandboxes lack, the kernel retransmits for a quarter of an hour.
+        #[cfg(target_os = "linux")]
+        let _ = socket2::SockRef::from(&tcp).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
+        let Some(tls) = &self.state.tls else { return Some(Stream::new(tcp)) };
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await.ok()?;
+        // This step signs, and in TLS 1.3 agrees on the key. It waits for no input, so no client can hold a turn.
+        let accepting = self.handshakes.run(|| hello.into_stream(tls.config())).await;
+        accepting.await.ok().map(Stream::new)
     }
 }
 

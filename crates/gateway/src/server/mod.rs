@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 mod connection;
+mod handshakes;
 pub(crate) mod tls;
 
 use std::io;
@@ -10,8 +11,8 @@ use std::sync::Arc;
 
 use kindred_wire::accept::{Accept, accept_until};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_util::sync::CancellationToken;
 
+use self::connection::Server;
 use crate::quota::Holder;
 use crate::request::client::Peer;
 use crate::{State, metrics};
@@ -41,7 +42,7 @@ pub(crate) async fn run(
     routes: axum::Router,
     shutdown: impl Future<Output = ()>,
 ) {
-    let (listener, closing) = (LoggingListener { listener, is_failing: false }, CancellationToken::new());
+    let (listener, server) = (LoggingListener { listener, is_failing: false }, Server::new(state.clone(), routes));
     let mut connections = accept_until(listener, None, shutdown, |_, (stream, address), connections| {
         let peer = Peer::new(address.ip(), &state.config.trusted_proxies);
         let Ok(permit) = state.quotas.connections.acquire((!peer.is_trusted).then_some(Holder::address(peer.address)))
@@ -49,13 +50,9 @@ pub(crate) async fn run(
             metrics::record_rejection("connections");
             return;
         };
-        let served = connection::serve(state.clone(), routes.clone(), stream, peer, closing.child_token());
-        connections.spawn(async move {
-            served.await;
-            drop(permit);
-        });
+        connections.spawn(server.clone().serve(stream, peer, permit));
     })
     .await;
-    closing.cancel();
+    server.drain();
     while connections.join_next().await.is_some() {}
 }

@@ -34,7 +34,11 @@ impl ServerTls {
     }
 
     pub fn acceptor(&self) -> TlsAcceptor {
-        self.current.load().config.clone().into()
+        self.config().into()
+    }
+
+    pub(super) fn config(&self) -> Arc<ServerConfig> {
+        self.current.load().config.clone()
     }
 
     /// Reads the files every few seconds and on `trigger`, until dropped. A repeated error is logged once.
