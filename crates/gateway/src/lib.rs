@@ -18,6 +18,7 @@ mod config;
 pub mod demo;
 pub mod links;
 pub mod metrics;
+mod nonce_cache;
 mod place;
 mod quota;
 mod request;
@@ -69,6 +70,7 @@ struct State {
     cluster: cluster::Cluster,
     owners: auth::owner::Owners,
     dpop: kindred_client::dpop::Verifier,
+    nonces: nonce_cache::NonceCache,
     quotas: quota::Quotas,
     tls: Option<ServerTls>,
     geo_database: Option<Arc<place::GeoDatabase>>,
@@ -83,6 +85,7 @@ impl PublicGateway {
             cluster: cluster::Cluster::new(net, addresses, config.cluster_timeout)?,
             owners: auth::owner::Owners::new(&config.ownership)?,
             dpop: kindred_client::dpop::Verifier::new(env, config.dpop.clone()),
+            nonces: nonce_cache::NonceCache::default(),
             quotas: quota::Quotas::new(&config.limits, env),
             tls: config.tls.clone().map(|files| ServerTls::load("public", files)).transpose()?,
             geo_database: config.geo_database.clone().map(place::GeoDatabase::load).transpose()?,

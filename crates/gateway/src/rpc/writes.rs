@@ -1,15 +1,17 @@
 //! Access rules for the calls that carry a device proof, and for the nonces that they sign.
 
 use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use kindred_wire::caller::LOGIN_AGE_METADATA;
 use kindred_wire::pb::account::v1::{RegisterRequest, StartRecoveryRequest};
-use kindred_wire::pb::session::v1::{DeviceProof, GetNonceRequest, UnlinkReply, UnlinkRequest};
+use kindred_wire::pb::session::v1::{DeviceProof, GetNonceReply, GetNonceRequest, UnlinkReply, UnlinkRequest};
 use prost::Message as _;
-use tonic::Status;
+use tonic::{Response, Status};
 
-use super::{Call, CallResult, decode, encode, not_allowed, redacted};
+use super::{Call, CallResult, decode, encode, map_replies, not_allowed, redacted};
 use crate::auth::owner::{Owner, Purpose};
 use crate::auth::{Credential, session};
+use crate::nonce_cache::Position;
 
 /// The part that all signed requests share.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -35,7 +37,13 @@ impl Call {
         if request.home_region.is_empty() {
             request.home_region.clone_from(&self.state.config.home_region);
         }
-        self.forward(encode(&request)).await
+        let Some(position) = Position::of(&request) else { return self.forward(encode(&request)).await };
+        let (state, now_ms) = (self.state.clone(), self.state.env.clock.monotonic_ms());
+        if let Some(reply) = state.nonces.get(&position, now_ms) {
+            return Ok(Response::new(stream::iter([Ok(encode(&reply))]).boxed()));
+        }
+        let response = self.forward(encode(&request)).await?;
+        Ok(map_replies(response, move |reply: &mut GetNonceReply| state.nonces.put(&position, reply, now_ms)))
     }
 
     pub(super) async fn register(&self, message: Bytes) -> CallResult {

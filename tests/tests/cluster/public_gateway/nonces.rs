@@ -1,10 +1,16 @@
-//! A pairing through the gateway signs each call once.
+//! A pairing through the gateway signs each call once, and devices share the nonces that the gateway fetches.
+
+use std::collections::BTreeSet;
 
 use kindred_client::{Device, Qr, env};
 use kindred_core::model::Requester;
 use kindred_tests::http::get;
 use kindred_tests::run_test;
 use kindred_wire::caller::TICKET_VERSION_METADATA;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::session::v1::GetNonceRequest;
+use kindred_wire::pb::session::v1::get_nonce_request::Subject;
+use kindred_wire::pb::session::v1::nonces_client::NoncesClient;
 
 use super::browser::refusal;
 use super::site::Site;
@@ -32,6 +38,27 @@ async fn open_watch_and_scan_are_each_signed_once() {
         let confused = gateway.browser().with(TICKET_VERSION_METADATA, "latest").client();
         let refused = confused.watch_ticket_as(&laptop, &ticket, site.users.request_id()).next().await;
         assert_eq!(refusal(refused), "INVALID_REQUEST kindred-ticket-version");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn accounts_of_one_shard_share_a_nonce() {
+    run_test(async {
+        let site = Site::start().await;
+        let gateway = site.gateway("--open-registration").await;
+        let ask = async |account: &[u8]| {
+            let request = GetNonceRequest { subject: Some(Subject::Account(raw(account))), ..Default::default() };
+            NoncesClient::new(gateway.browser().service()).get_nonce(request).await
+        };
+        let mut nonces = BTreeSet::new();
+        for number in 0..60 {
+            nonces.insert(ask(&[number]).await.unwrap().into_inner().nonce);
+            // A node's nonce changes every millisecond.
+            tokio::time::sleep(std::time::Duration::from_millis(2)).await;
+        }
+        assert!(nonces.len() < 30 && nonces.iter().any(|nonce| !nonce.is_empty()), "{nonces:?}");
+        assert_eq!(refusal(ask(b"").await), "INVALID_REQUEST account");
     })
     .await;
 }

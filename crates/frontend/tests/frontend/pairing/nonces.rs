@@ -14,6 +14,7 @@ use kindred_wire::pb::session::v1::GetNonceRequest;
 use kindred_wire::pb::session::v1::get_nonce_request::Subject;
 use kindred_wire::pb::session::v1::nonces_client::NoncesClient;
 use kindred_wire::reason::Reason;
+use kindred_wire::token::Audience;
 
 use crate::support::{Cluster, OLD};
 
@@ -170,4 +171,36 @@ async fn a_signed_watch_needs_no_leader_while_its_nonce_is_recent() {
         client.watch_ticket(&ticket, Access::Proof(proof.clone())).after_open().next().await.unwrap();
         assert_eq!(cluster.groups.take_leader_calls(), asked);
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_renewal_with_a_recent_nonce_takes_one_linearizable_read() {
+    let (cluster, phone) = Cluster::with_account("north").await;
+    let client = cluster.client(&["north"]);
+    let renew = async || client.renew_token(&phone, Audience::Edge, || 0, cluster.request()).await.unwrap();
+    renew().await;
+    for (age_ms, asked) in [(0, vec!["read Account"]), (OPEN_NONCE_TTL_MS + 1, vec!["read Account", "read Nonce"])] {
+        cluster.advance(age_ms);
+        cluster.groups.take_leader_calls();
+        renew().await;
+        assert_eq!(cluster.groups.take_leader_calls(), asked);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_nonce_names_the_slots_that_it_serves() {
+    let cluster = Cluster::start().await;
+    let ask = async |account: &AccountId, home_region: &str| {
+        let subject = Some(Subject::Account(raw(account.as_bytes())));
+        let request = GetNonceRequest { subject, home_region: home_region.into() };
+        NoncesClient::new(cluster.channel("north")).get_nonce(request).await.unwrap().into_inner()
+    };
+    let ann = AccountId::new(b"ann").unwrap();
+    let reply = ask(&ann, "north").await;
+    let slots = reply.first_slot..reply.first_slot + reply.slot_count;
+    assert!(slots.contains(&u32::from(ann.slot().0)), "{slots:?}");
+    for other in (1..40).map(|byte| AccountId::new(&[byte]).unwrap()) {
+        assert_eq!(ask(&other, "north").await.nonce == reply.nonce, slots.contains(&u32::from(other.slot().0)));
+    }
+    assert_eq!(ask(&ann, "nowhere").await.slot_count, 0);
 }

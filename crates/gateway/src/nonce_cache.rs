@@ -1,0 +1,99 @@
+//! The latest replies to GetNonce. One nonce serves a whole shard, so most devices get theirs without a call to a node.
+//!
+//! A wrong nonce, as just after a slot migration, is harmless: the node answers the proof with the right one.
+
+use kindred_core::id::{AccountId, PublicKey, RegionIndex, Slot, TicketId};
+use kindred_wire::convert::raw;
+use kindred_wire::pb::session::v1::get_nonce_request::Subject;
+use kindred_wire::pb::session::v1::{GetNonceReply, GetNonceRequest};
+use parking_lot::Mutex;
+
+/// Devices stop using a nonce 10 s before it expires, which leaves 8 s for their call.
+const REUSE_MS: u64 = 2_000;
+const ENTRIES_MAX: usize = 1_024;
+
+/// A region, as a request identifies it. The gateway does not know which of these are the same.
+#[derive(Clone, PartialEq, Eq)]
+enum Region {
+    /// An empty name is the region of the node that answers.
+    Name(String),
+    Index(RegionIndex),
+}
+
+/// What decides the shard of a request's subject.
+pub(crate) struct Position {
+    region: Region,
+    slot: Slot,
+}
+
+impl Position {
+    /// `None` for an invalid request, which the node must answer.
+    pub(crate) fn of(request: &GetNonceRequest) -> Option<Self> {
+        let (region, slot) = match request.subject.as_ref()? {
+            Subject::DeviceKey(key) => (Region::Name(String::new()), Slot::of(PublicKey::from_slice(key)?.as_bytes())),
+            Subject::Ticket(ticket) => {
+                TicketId::from_slice(ticket).map(|id| (Region::Index(id.region()), id.slot()))?
+            }
+            Subject::Account(account) => (Region::Name(request.home_region.clone()), AccountId::new(account)?.slot()),
+        };
+        Some(Self { region, slot })
+    }
+}
+
+struct Entry {
+    region: Region,
+    reply: GetNonceReply,
+    expires_ms: u64,
+}
+
+#[derive(Default)]
+pub(crate) struct NonceCache(Mutex<Vec<Entry>>);
+
+impl NonceCache {
+    pub(crate) fn get(&self, position: &Position, now_ms: u64) -> Option<GetNonceReply> {
+        let serves = |Entry { region, reply, expires_ms }: &Entry| {
+            let offset = u32::from(position.slot.0).checked_sub(reply.first_slot);
+            now_ms < *expires_ms && offset.is_some_and(|offset| offset < reply.slot_count) && *region == position.region
+        };
+        self.0.lock().iter().find(|entry| serves(entry)).map(|entry| entry.reply.clone())
+    }
+
+    /// `asked_ms` is from before the call to the node, so that a slow reply is not reused for longer.
+    pub(crate) fn put(&self, position: &Position, reply: &GetNonceReply, asked_ms: u64) {
+        let mut entries = self.0.lock();
+        entries.retain(|entry| asked_ms < entry.expires_ms);
+        if reply.slot_count > 0 && entries.len() < ENTRIES_MAX {
+            // A slice of the reply would keep its whole buffer.
+            let reply = GetNonceReply { nonce: raw(&reply.nonce), ..*reply };
+            entries.push(Entry { region: position.region.clone(), reply, expires_ms: asked_ms + REUSE_MS });
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(region: &str, slot: u16) -> Position {
+        Position { region: Region::Name(region.to_owned()), slot: Slot(slot) }
+    }
+
+    #[test]
+    fn a_reply_serves_its_slots_in_its_region_until_it_expires() {
+        let (cache, reply) = (NonceCache::default(), GetNonceReply { nonce: raw(b"n"), first_slot: 10, slot_count: 5 });
+        cache.put(&at("eu", 12), &reply, 100);
+        let hits = [9, 10, 14, 15].map(|slot| cache.get(&at("eu", slot), 100).is_some());
+        assert_eq!(hits, [false, true, true, false]);
+        assert_eq!(cache.get(&at("us", 12), 100), None);
+        assert_eq!([99, 100].map(|ms| cache.get(&at("eu", 12), REUSE_MS + ms)), [Some(reply), None]);
+    }
+
+    #[test]
+    fn only_reusable_replies_are_kept_and_only_so_many() {
+        let (cache, reply) = (NonceCache::default(), GetNonceReply { nonce: raw(b"n"), first_slot: 0, slot_count: 1 });
+        (0..2 * ENTRIES_MAX).for_each(|_| cache.put(&at("eu", 0), &reply, 0));
+        assert_eq!(cache.0.lock().len(), ENTRIES_MAX);
+        cache.put(&at("eu", 0), &GetNonceReply { slot_count: 0, ..reply }, REUSE_MS);
+        assert_eq!(cache.0.lock().len(), 0);
+    }
+}
