@@ -156,6 +156,7 @@ fn replicas(
             placement: host.placement.clone(),
             routes: routing.routes.clone(),
             remote: RemoteWatchers::default(),
+            waiting_for_replica: Default::default(),
         }),
         keyring: base.keyring.clone(),
         verifier: base.verifier.clone(),
