@@ -11,6 +11,7 @@ mod replication;
 mod resharding;
 mod shared_entries;
 mod tool;
+mod watches;
 mod workload;
 mod world;
 

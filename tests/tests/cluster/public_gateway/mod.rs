@@ -11,3 +11,4 @@ mod outages;
 mod ownership;
 mod reads;
 pub mod site;
+mod watches;
