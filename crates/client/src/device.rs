@@ -139,7 +139,9 @@ impl Device {
         SigningContext { device: self, topic, home_region: "" }
     }
 
-    fn sign(&self, method: &str, mut proof: DeviceProof, hash: &Digest) -> pb::DeviceProof {
+    /// Signs a proof whose nonce the caller manages.
+    #[doc(hidden)]
+    pub fn sign(&self, method: &str, mut proof: DeviceProof, hash: &Digest) -> pb::DeviceProof {
         proof.signature = self.signature(&proof_bytes(&self.cluster, method, &proof, hash));
         convert::proof(&proof, &self.key())
     }
