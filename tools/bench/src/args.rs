@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::ValueEnum as _;
 use kindred_cli::output::Output;
 
-use super::{backup, compare, edge, idle, outage, overload, scale};
+use super::{backup, compare, edge, fleet, idle, outage, overload, scale};
 use crate::harness::ClusterArgs;
 use crate::loadgen::driver::Pace;
 use crate::loadgen::schedule::{Arrivals, Schedule};
@@ -87,6 +87,11 @@ pub(super) enum BenchCommand {
     /// Exit codes: 0 all measurements are valid · 1 a measurement was rejected or a system failed · 2 usage error, or a
     /// required program is not installed.
     Compare(compare::Args),
+    /// Measure what connected devices cost behind the public gateway, and how soon they learn of an unlink.
+    ///
+    /// A round takes about 5 minutes for each Kindred build, and 2 for each of etcd and Redis. Exit codes: 0 all checks
+    /// passed · 1 an operation or a check failed · 2 usage error, a missing program, or too few open files.
+    Fleet(fleet::Args),
     /// Measure the cost of local token checks in a gateway. Starts no cluster.
     Edge(edge::Args),
     /// Kill all nodes and verify that gateways still accept every session. Also measures sidecar throughput.

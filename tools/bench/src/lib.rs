@@ -1,19 +1,21 @@
 //! `kindred bench`: measures throughput and latency of a local three-node cluster. The subcommands compare it with
-//! etcd, PostgreSQL and Redis (`compare`), and measure gateway token checks (`edge`), gateways during a total outage
-//! (`outage`), idle cost (`idle`), a storm of new pairings (`overload`), backups (`backup`) and costs as
-//! nodes and accounts grow (`scale`). Server crates must not depend on this crate. Start reading at `bench` below.
+//! etcd, PostgreSQL and Redis (`compare`), and measure connected devices behind the public gateway (`fleet`), gateway
+//! token checks (`edge`), gateways during a total outage (`outage`), idle cost (`idle`), a storm of new pairings
+//! (`overload`), backups (`backup`) and costs as nodes and accounts grow (`scale`). Server crates must not depend on
+//! this crate. Start reading at `bench` below.
 //!
 //! ```text
 //!   args ─► harness (cluster, test data) ─► workloads ─► loadgen (closed or open loop, statistics) ─► report
 //! ```
 //!
-//! Measured calls are not retried: a failure is counted as an error. A result is valid only if every replica of every
-//! shard applied every entry.
+//! Except in `fleet`, measured calls are not retried: a failure is counted as an error. A result is valid only if every
+//! replica of every shard applied every entry.
 
 mod args;
 mod backup;
 mod compare;
 mod edge;
+mod fleet;
 mod harness;
 mod idle;
 mod loadgen;
@@ -50,6 +52,7 @@ async fn run(args: Args) -> anyhow::Result<()> {
             Some(BenchCommand::Backup(backup)) => backup::run(backup).await,
             Some(BenchCommand::Compare(compare)) => compare::run(compare).await,
             Some(BenchCommand::Edge(edge)) => edge::run(edge).await,
+            Some(BenchCommand::Fleet(fleet)) => fleet::run(fleet).await,
             Some(BenchCommand::Outage(outage)) => outage::run(outage).await,
             Some(BenchCommand::Idle(idle)) => idle::run(idle).await,
             Some(BenchCommand::Overload(overload)) => overload::run(overload).await,

@@ -111,6 +111,43 @@ fn overload_bench_reports_every_phase() {
     assert!(run["fairness"]["success_percent_calm"].as_f64() > Some(0.0), "{report}");
 }
 
+/// Runs one round of a small fleet, and returns its figures.
+fn fleet(flags: &str) -> Value {
+    let sizes = "fleet --systems kindred --rounds 1 --shards 2 --devices 20 --pages 4 --seconds 1 --page-seconds 1 \
+                 --renewals 10 --pairings 10 --unlinks 10 --output json";
+    let output = bench(&sizes.split(' ').chain(flags.split_whitespace()).collect::<Vec<_>>(), None);
+    let (report, stderr) = parse(&output);
+    assert_eq!((output.status.code(), &report["failures"]), (Some(0), &Value::from(0)), "{report} {stderr}");
+    report["systems"]["Kindred"]["medians"].clone()
+}
+
+#[test]
+fn fleet_bench_reports_every_phase() {
+    let figures = fleet("");
+    // At this size, the differences between two measurements are noise.
+    for cost in ["device_cpu_us_per_s", "device_memory_kib", "renewal_cpu_us", "pairing_cpu_us", "page_cpu_us_per_s"] {
+        assert!(figures[cost].is_f64(), "{cost}: {figures}");
+    }
+    for figure in ["load_cores_gateway", "delivery_p99_ms", "pairing_p99_ms", "restart_return_s"] {
+        assert!(figures[figure].as_f64() > Some(0.0), "{figure}: {figures}");
+    }
+}
+
+#[test]
+fn fleet_bench_returns_through_a_load_balancer() {
+    let figures = fleet("--only restart --devices-per-connection 8 --public-plaintext");
+    assert!(figures["restart_return_s"].as_f64() > Some(0.0) && figures["device_memory_kib"].is_null(), "{figures}");
+}
+
+#[test]
+fn fleet_bench_explains_a_low_limit_on_open_files() {
+    let mut command = std::process::Command::new("sh");
+    command.args(["-c", "ulimit -n 256 && exec \"$0\" bench fleet --systems kindred"]);
+    let output = command.arg(kindred_tests::binary().unwrap()).output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(2) && stderr.contains("--devices-per-connection"), "{stderr}");
+}
+
 #[test]
 fn compare_lists_missing_packages() {
     let output = bench(&["compare", "--peers", "etcd,redis"], Some("/nowhere"));

@@ -45,7 +45,7 @@
 mod failover;
 mod measures;
 mod output;
-mod peers;
+pub(crate) mod peers;
 mod plan;
 mod report;
 mod results;
@@ -63,6 +63,7 @@ use tokio::time::Instant;
 pub(super) use self::plan::Args;
 use self::plan::Plan;
 use self::report::Report;
+pub(super) use self::results::median;
 use self::runner::Runner;
 use self::subject::{Programs, Subject};
 

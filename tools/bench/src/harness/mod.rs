@@ -58,7 +58,7 @@ pub(super) struct ClusterArgs {
     /// Log filter for the nodes, in RUST_LOG syntax.
     #[arg(long, default_value = "warn,openraft=error", value_parser = kindred_cli::log_filter::flag)]
     pub(super) log: String,
-    /// Worker threads per node [default: 1; compare: the best in a trial].
+    /// Worker threads per node [default: 1; compare: the best in a trial; fleet: one per core].
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=64))]
     pub(super) threads: Option<u32>,
     /// Disable TLS, both between nodes and for clients. `compare` uses TLS only in its `tls` section.
@@ -177,7 +177,8 @@ impl<'a> Harness<'a> {
         Self::launch(env, local, name, Layout::OneRegion { nodes, started: nodes }, 1, shards, admission).await
     }
 
-    async fn launch(
+    /// Starts the nodes, without waiting for the leaders to move.
+    pub(super) async fn launch(
         env: &'a Env,
         local: &ClusterArgs,
         name: &str,

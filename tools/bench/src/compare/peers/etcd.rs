@@ -17,7 +17,7 @@ use crate::harness::open_channels;
 use crate::harness::raw_rpc::CALL_TIMEOUT;
 
 #[allow(clippy::all, clippy::pedantic, clippy::unwrap_used)]
-mod proto {
+pub(crate) mod proto {
     tonic::include_proto!("etcdserverpb");
 }
 
@@ -34,6 +34,8 @@ const QUOTA_BYTES: u64 = 8 << 30;
 
 pub(crate) struct Etcd {
     pub(crate) servers: Vec<Server>,
+    /// Each member's client address.
+    pub(crate) addresses: Vec<String>,
     /// The gRPC channels, indexed by connection number, then member.
     channels: Vec<Vec<Channel>>,
     /// Index of the member that receives calls.
@@ -70,7 +72,7 @@ impl Etcd {
         let addresses: Vec<_> = ports[..MEMBERS].iter().map(|port| format!("127.0.0.1:{port}")).collect();
         let net: Arc<dyn Net> = Arc::new(Tcp);
         let channels = open_channels(&net, &addresses, connections)?;
-        let mut etcd = Self { servers, channels, leader: 0 };
+        let mut etcd = Self { servers, addresses, channels, leader: 0 };
         etcd.wait_converged().await?;
         Ok(etcd)
     }

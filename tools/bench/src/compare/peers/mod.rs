@@ -1,7 +1,7 @@
 //! The systems that Kindred is compared with, and their workload.
 
-pub(super) mod etcd;
+pub(crate) mod etcd;
 pub(super) mod postgres;
-pub(super) mod process;
-pub(super) mod redis;
-pub(super) mod store;
+pub(crate) mod process;
+pub(crate) mod redis;
+pub(crate) mod store;

@@ -23,7 +23,7 @@ redis.call('SET', KEYS[2], ARGV[3]) return 1";
 
 pub(crate) struct Redis {
     servers: Vec<Server>,
-    client: redis::Client,
+    pub(crate) client: redis::Client,
     connections: Vec<MultiplexedConnection>,
     /// SHA-1 of the loaded `LINK` script.
     link: String,
@@ -67,7 +67,7 @@ impl Redis {
         self.check().await
     }
 
-    fn connection(&self, worker: usize) -> Result<MultiplexedConnection, String> {
+    pub(crate) fn connection(&self, worker: usize) -> Result<MultiplexedConnection, String> {
         self.connections.get(worker).cloned().ok_or_else(|| "no connection".to_owned())
     }
 }

@@ -1,0 +1,199 @@
+//! The flags of `kindred bench fleet`, and the sizes that follow from them.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::{ValueEnum as _, value_parser};
+use kindred_cli::duration::seconds_in;
+use kindred_cli::output::{Exit, Output};
+
+use crate::harness::{ClusterArgs, server_path};
+
+/// A phone and a browser.
+pub(super) const DEVICES_PER_ACCOUNT: usize = 2;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct Args {
+    /// Phases to run, comma separated.
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "PHASES", default_values_t = Phase::WITH_FLEET)]
+    only: Vec<Phase>,
+    /// Systems to measure, comma separated [default: all].
+    #[arg(long, value_enum, value_delimiter = ',')]
+    systems: Vec<System>,
+    /// An earlier `kindred` binary, measured as one more system in the same rounds.
+    #[arg(long, value_name = "PATH", value_parser = server_path)]
+    pub(super) baseline: Option<PathBuf>,
+    /// How many times to measure each system. The systems take turns.
+    #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
+    pub(super) rounds: u32,
+    /// Connected devices: half are phones, and half browsers.
+    #[arg(long, default_value_t = 3_000, value_parser = value_parser!(u32).range(2..=500_000))]
+    pub(super) devices: u32,
+    /// Devices that share an HTTP/2 connection. With 1, each has its own, as browsers do. With more, the connections
+    /// are those of a load balancer, which names each device in X-Forwarded-For.
+    #[arg(long, default_value_t = 1, value_name = "COUNT", value_parser = value_parser!(u32).range(1..=100))]
+    pub(super) devices_per_connection: u32,
+    /// Run the gateway's public listener without TLS, as behind an ingress.
+    #[arg(long)]
+    pub(super) public_plaintext: bool,
+    /// Open QR pages.
+    #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..=50_000))]
+    pub(super) pages: u32,
+    /// Renewals per second in the renewal phase. Later phases renew each device every ten minutes.
+    #[arg(long, default_value_t = 200, value_name = "PER_SECOND", value_parser = value_parser!(u32).range(1..=5_000))]
+    pub(super) renewals: u32,
+    /// Pairings per second.
+    #[arg(long, default_value_t = 50, value_name = "PER_SECOND", value_parser = value_parser!(u32).range(1..=1_000))]
+    pub(super) pairings: u32,
+    /// Unlinks per second.
+    #[arg(long, default_value_t = 20, value_name = "PER_SECOND", value_parser = value_parser!(u32).range(1..=1_000))]
+    pub(super) unlinks: u32,
+    /// Duration of each phase. CPU figures need a multiple of the heartbeat period, which is 30 s.
+    #[arg(long, default_value_t = 30, value_parser = seconds_in::<u32>(1..=120))]
+    pub(super) seconds: u32,
+    /// How long the open QR pages are measured. A code first changes after 60 s, and expires after 160 s [default:
+    /// twice --seconds].
+    #[arg(long, value_name = "SECONDS", value_parser = seconds_in::<u32>(1..=600))]
+    page_seconds: Option<u32>,
+    /// Shards in the region.
+    #[arg(long, default_value_t = 6, value_parser = value_parser!(u32).range(1..=64))]
+    pub(super) shards: u32,
+    /// Save the results to this file as JSON, after each system's round.
+    #[arg(long, value_name = "FILE")]
+    pub(super) save: Option<PathBuf>,
+    #[command(flatten)]
+    pub(super) local: ClusterArgs,
+    /// Output format.
+    #[arg(long, value_enum, default_value_t)]
+    pub(super) output: Output,
+}
+
+/// In the order in which they run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Phase {
+    /// CPU and memory per idle connected device.
+    Idle,
+    /// CPU per token renewal.
+    Renewal,
+    /// CPU per whole pairing through the gateway.
+    Pairing,
+    /// CPU and memory per open QR page.
+    Pages,
+    /// Time from an unlink until the device knows, beside renewals, QR pages and pairings.
+    Unlink,
+    /// The same load while all devices return to a restarted gateway.
+    Restart,
+    /// Without fleet or gateway: pairings at saturation with --shards shards and with one. --round sets their number.
+    Saturation,
+    /// Without fleet or gateway: validation in the storm of `kindred bench overload`.
+    Storm,
+}
+
+impl Phase {
+    pub(super) const WITH_FLEET: [Self; 6] =
+        [Self::Idle, Self::Renewal, Self::Pairing, Self::Pages, Self::Unlink, Self::Restart];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]
+pub(super) enum System {
+    /// The Kindred build under test.
+    Kindred,
+    /// The Kindred build given with --baseline.
+    Baseline,
+    /// Watches on an etcd cluster of three members, in the idle and unlink phases.
+    Etcd,
+    /// Pub/Sub on a Redis master with two replicas, in the idle and unlink phases.
+    Redis,
+}
+
+impl System {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::Kindred => "Kindred",
+            Self::Baseline => "Baseline",
+            Self::Etcd => "etcd",
+            Self::Redis => "Redis",
+        }
+    }
+}
+
+impl Args {
+    pub(super) fn has(&self, phase: Phase) -> bool {
+        self.only.contains(&phase)
+    }
+
+    pub(super) fn has_any(&self, phases: &[Phase]) -> bool {
+        phases.iter().any(|phase| self.has(*phase))
+    }
+
+    /// The selected systems that take part in one of the phases.
+    pub(super) fn systems(&self) -> anyhow::Result<Vec<System>> {
+        if self.systems.contains(&System::Baseline) && self.baseline.is_none() {
+            return Err(Exit::usage("--systems names the baseline; give its binary with --baseline PATH"));
+        }
+        let mut systems = System::value_variants().to_vec();
+        systems.retain(|system| self.systems.is_empty() || self.systems.contains(system));
+        systems.retain(|system| match system {
+            System::Kindred => true,
+            System::Baseline => self.baseline.is_some(),
+            System::Etcd | System::Redis => self.has_any(&[Phase::Idle, Phase::Unlink]),
+        });
+        if systems.is_empty() {
+            return Err(Exit::usage("no selected system takes part in a selected phase; change --only or --systems"));
+        }
+        Ok(systems)
+    }
+
+    pub(super) fn phase_length(&self) -> Duration {
+        Duration::from_secs(self.seconds.into())
+    }
+
+    pub(super) fn page_length(&self) -> Duration {
+        self.page_seconds.map_or(2 * self.phase_length(), |seconds| Duration::from_secs(seconds.into()))
+    }
+
+    /// The pause before an idle measurement. By default it outlasts the nodes' flushes of their store and of the
+    /// sessions' activity.
+    pub(super) fn settling_time(&self) -> Duration {
+        self.phase_length() * 2 / 5
+    }
+
+    pub(super) fn accounts(&self) -> usize {
+        (self.devices as usize).div_ceil(DEVICES_PER_ACCOUNT)
+    }
+
+    /// Accounts beside the fleet, whose browsers are there to be unlinked.
+    pub(super) fn spare_accounts(&self) -> usize {
+        let phases = usize::from(self.has(Phase::Unlink)) + usize::from(self.has(Phase::Restart));
+        phases * (self.unlinks * self.seconds) as usize
+    }
+
+    /// The most watches that are open at once, apart from those of pairings in progress.
+    pub(super) fn watches(&self) -> usize {
+        DEVICES_PER_ACCOUNT * (self.accounts() + self.spare_accounts()) + self.pages as usize
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use clap::Parser as _;
+
+    use super::*;
+    use crate::args::BenchCommand;
+
+    fn systems(flags: &str) -> anyhow::Result<Vec<System>> {
+        let args = crate::args::Args::try_parse_from(["bench", "fleet"].into_iter().chain(flags.split_whitespace()))?;
+        let Some(BenchCommand::Fleet(args)) = args.command else { unreachable!() };
+        args.systems()
+    }
+
+    #[test]
+    fn only_systems_with_a_selected_phase_run() {
+        use System::{Baseline, Etcd, Kindred, Redis};
+        assert_eq!(systems("").unwrap(), [Kindred, Etcd, Redis]);
+        assert_eq!(systems("--only renewal,storm --baseline /bin/sh").unwrap(), [Kindred, Baseline]);
+        for (flags, cause) in [("--systems baseline", "--baseline PATH"), ("--only pages --systems etcd", "--only")] {
+            assert!(systems(flags).unwrap_err().to_string().contains(cause), "{flags}");
+        }
+    }
+}

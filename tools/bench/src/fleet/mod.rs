@@ -1,0 +1,112 @@
+//! `kindred bench fleet`: what connected devices cost in the deployed configuration, and how soon they learn of an
+//! unlink.
+//!
+//! ```text
+//!   devices (sdk) ─► gRPC-Web, HTTP/2, TLS ─► kindred gateway ─► mutual TLS ─► three nodes in one region
+//!
+//!   one round:  import ─► empty ─► connect ─► idle ─► renewal ─► pairing ─► pages ─► unlink ─► restart
+//! ```
+//!
+//! Device keys are P-256, DPoP is required, and admission control is on. Nodes and gateway have their default settings,
+//! except that the gateway's limits on connections and streams fit the fleet. Each account has a phone and a browser.
+//! Both are connected, from addresses in different /24 networks.
+//!
+//! # Method
+//!
+//! - **Rounds.** Every round starts each system anew and alone. The order is reversed in every second round.
+//! - **Idle devices** cost what the servers use with them, minus what they use with the same accounts and no device.
+//!   Nothing renews meanwhile. Memory is the resident set.
+//! - **Renewals, pairings and QR pages** run beside the idle fleet, whose cost is subtracted. Heartbeats come in waves
+//!   of 30 s, so the subtraction is exact only if a phase lasts a multiple of that.
+//! - **A renewal** is `GetNonce` and `RenewToken`. The SDK leaves the device's watch open.
+//! - **A pairing** costs everything from the browser's TLS handshake until it has a token and watches its account. Its
+//!   latency ends when both devices have the result.
+//! - **QR pages** open evenly during one phase, and are then held. A visitor whose code expires is replaced by another.
+//! - **Unlinks** end browsers that connect in addition to the fleet. Latency counts from the scheduled start.
+//! - **The restart** is SIGKILL and an immediate start. Unlinks and pairings begin when the new gateway listens.
+//! - **Checks.** Each unlinked browser must get its own tombstone, no other device may get one, and no watch may skip a
+//!   version. Devices retry as the SDK does, and the report lists every retry.
+//!
+//! # Fairness
+//!
+//! etcd and Redis have three processes each, and as many subscribers and connections as the fleet has devices and
+//! connections. Each subscriber follows one key or channel at the leader or master. Delivery is the time from the start
+//! of a write of 700 bytes until its subscriber has it, at the rate of the unlinks.
+//!
+//! Both do less than Kindred. They run without TLS, authentication, a gateway or any other load. They send no
+//! heartbeats, so a subscriber cannot tell a quiet key from a member that is cut off. etcd replicates the write and can
+//! resume a watch. Redis Pub/Sub stores nothing, so a subscriber that is away misses the message.
+
+mod args;
+mod direct;
+mod gateway;
+mod meter;
+mod peers;
+mod phases;
+mod population;
+mod report;
+mod sdk;
+mod transport;
+
+use kindred_cli::output::{self, Exit, Output};
+use kindred_core::env::Env;
+use tokio::task::LocalSet;
+
+pub(super) use self::args::Args;
+use self::args::{Phase, System};
+use self::report::{Report, Round};
+use crate::harness::{ClusterArgs, print_status};
+use crate::page;
+
+pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
+    let (mut systems, env) = (args.systems()?, kindred_client::env::real());
+    peers::check_installed(&systems)?;
+    gateway::check_open_files(args)?;
+    args.save.iter().try_for_each(|file| page::check_destination(file))?;
+    let mut report = Report::new(args, &env)?;
+    for number in 1..=args.rounds {
+        for system in systems.iter().copied() {
+            print_status(&format!("round {number} of {}: {}", args.rounds, system.name()));
+            let (name, mut round) = (format!("fleet-{}-{number}", system.name().to_lowercase()), Round::default());
+            if let Err(error) = Box::pin(measure(args, &env, system, &name, &mut round)).await {
+                round.fail(format!("{error:#}"));
+            }
+            report.add(system, round);
+            args.save.iter().try_for_each(|file| page::save(file, &report.to_json()))?;
+        }
+        systems.reverse();
+    }
+    match args.output {
+        Output::Json => output::json(&report.to_json())?,
+        Output::Table => report.print(),
+    }
+    match report.failures() {
+        0 => Ok(()),
+        count => Err(Exit::failed(format!("{count} operations or checks failed; the report lists them"))),
+    }
+}
+
+/// Runs one system's round. `name` is its subdirectory of `--data`.
+async fn measure(args: &Args, env: &Env, system: System, name: &str, round: &mut Round) -> anyhow::Result<()> {
+    let server = match system {
+        System::Kindred => args.local.server.clone(),
+        System::Baseline => args.baseline.clone(),
+        System::Etcd | System::Redis => return with_tasks(peers::measure(args, system, name, round)).await,
+    };
+    let local = ClusterArgs { server, ..args.local.clone() };
+    if args.has_any(&Phase::WITH_FLEET) {
+        with_tasks(phases::measure(args, env, &local, name, round)).await?;
+    }
+    if args.has(Phase::Saturation) {
+        direct::saturation(args, env, &local, name, round).await?;
+    }
+    if args.has(Phase::Storm) {
+        direct::storm(args, &local, name, round).await?;
+    }
+    Ok(())
+}
+
+/// Runs `work`, and then ends the tasks of its devices and connections.
+async fn with_tasks<T>(work: impl Future<Output = T>) -> T {
+    LocalSet::new().run_until(work).await
+}

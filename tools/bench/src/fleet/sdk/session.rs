@@ -1,0 +1,188 @@
+//! A device with a session, as in `sdk/src/session`: it renews its token, follows its account and unlinks others.
+
+use std::cell::{Cell, RefCell};
+
+use kindred_client::{LinkedDevice, request_id};
+use kindred_core::crypto::canonical::DeviceProof;
+use kindred_core::crypto::request_hash::{self, METHOD_RENEW, METHOD_UNLINK};
+use kindred_core::id::{Digest, RequestId, SessionId, Signature};
+use kindred_wire::convert::raw;
+use kindred_wire::pb::session::v1 as pb;
+use kindred_wire::pb::session::v1::get_nonce_request::Subject;
+use kindred_wire::pb::session::v1::watch_account_reply::Event;
+use kindred_wire::status;
+use kindred_wire::token::Audience;
+use prost::Message as _;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+use super::{Call, Client, Credential, Failure, NONCE_AGE_MAX, Nonce, Progress};
+
+const LIST_SESSIONS: &str = "kindred.session.v1.Session/ListSessions";
+const WATCH_ACCOUNT: &str = "kindred.session.v1.Session/WatchAccount";
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::fleet) enum State {
+    Starting,
+    /// With the time at which the account's watch last opened.
+    Watching(Instant),
+    SignedOut,
+    Failed,
+}
+
+pub(in crate::fleet) struct Session {
+    pub(super) client: Client,
+    pub(in crate::fleet) linked: LinkedDevice,
+    nonce: Nonce,
+    token: RefCell<String>,
+    state: watch::Sender<State>,
+    is_unlinked: Cell<bool>,
+}
+
+impl Session {
+    pub(in crate::fleet) fn new(client: Client, linked: LinkedDevice) -> Self {
+        let (nonce, token, state) = (Nonce::default(), RefCell::default(), watch::Sender::new(State::Starting));
+        Self { client, linked, nonce, token, state, is_unlinked: Cell::new(false) }
+    }
+
+    /// Announces an unlink of this device. Without that, a tombstone is a failure.
+    pub(in crate::fleet) fn expect_unlink(&self) {
+        self.is_unlinked.set(true);
+        self.client.start_measuring();
+    }
+
+    pub(in crate::fleet) fn state(&self) -> State {
+        *self.state.borrow()
+    }
+
+    pub(in crate::fleet) async fn wait_until(&self, is_reached: impl Fn(State) -> bool) {
+        let mut changes = self.state.subscribe();
+        // The sender outlives this call, so the wait cannot fail.
+        let _ = changes.wait_for(|state| is_reached(*state)).await;
+    }
+
+    /// Gets a token, lists the account and follows it. Returns when the device has its own tombstone.
+    pub(in crate::fleet) async fn run(&self) -> Result<(), Failure> {
+        let result = self.follow().await.and_then(|()| match self.is_unlinked.get() {
+            true => Ok(()),
+            false => Err(Failure("a device was signed out without an unlink".to_owned())),
+        });
+        self.state.send_replace(if result.is_ok() { State::SignedOut } else { State::Failed });
+        result
+    }
+
+    async fn follow(&self) -> Result<(), Failure> {
+        // Boxed, so that an idle device's task does not keep the space of these calls.
+        Box::pin(self.renew()).await?;
+        let (set_version, record_version) = Box::pin(self.list()).await?;
+        let (set_version, record_version) = (Cell::new(set_version), Cell::new(record_version));
+        let message = |_| {
+            let request = pb::WatchAccountRequest {
+                account: raw(self.linked.account.as_bytes()),
+                home_region: self.linked.home_region.clone(),
+                from_set_version: set_version.get(),
+                from_record_version: record_version.get(),
+            };
+            request.encode_to_vec()
+        };
+        let call = Call { method: WATCH_ACCOUNT, credential: Credential::Token(&self.token), message: &message };
+        let observe = |progress: Progress<pb::WatchAccountReply>| {
+            let Progress::Reply(reply) = progress else {
+                self.state.send_replace(State::Watching(Instant::now()));
+                return None;
+            };
+            let fits = match reply.event? {
+                Event::Change(change) if change.ended.iter().any(|ended| self.is_own(ended)) => return Some(Ok(())),
+                Event::Change(change) => set_version.replace(change.version) + 1 == change.version,
+                Event::Snapshot(snapshot) => set_version.replace(snapshot.set_version) < snapshot.set_version,
+                Event::Records(records) => {
+                    record_version.set(records.record_version);
+                    records.set_version == set_version.get()
+                }
+                Event::Heartbeat(heartbeat) => heartbeat.set_version == set_version.get(),
+                _ => true,
+            };
+            (!fits).then(|| Err(Failure("WatchAccount: an event skipped or repeated a version".to_owned())))
+        };
+        match self.client.watch(&call, None, observe).await {
+            Ok(result) => result,
+            Err(status) if status::tombstone(&status).is_some_and(|ended| self.is_own(&ended)) => Ok(()),
+            Err(status) => Err(call.failure(&status)),
+        }
+    }
+
+    fn is_own(&self, tombstone: &pb::Tombstone) -> bool {
+        tombstone.session.as_ref().is_some_and(|record| record.session[..] == self.linked.session.as_bytes()[..])
+    }
+
+    /// Returns the account's set version and record version.
+    async fn list(&self) -> Result<(u64, u64), Failure> {
+        let LinkedDevice { account, home_region, .. } = &self.linked;
+        let request = pb::ListSessionsRequest { account: raw(account.as_bytes()), home_region: home_region.clone() };
+        let (credential, message) = (Credential::Token(&self.token), |_| request.encode_to_vec());
+        let call = Call { method: LIST_SESSIONS, credential, message: &message };
+        let list: pb::ListSessionsReply = self.client.unary(&call).await.map_err(|status| call.failure(&status))?;
+        Ok((list.set_version, list.record_version))
+    }
+
+    pub(in crate::fleet) async fn renew(&self) -> Result<(), Failure> {
+        let (env, linked) = (&self.client.context.env, &self.linked);
+        let (id, hash) =
+            (request_id(env), request_hash::renew(&linked.account, &linked.session, Audience::Edge.name()));
+        let message = |nonce| {
+            let request = pb::RenewTokenRequest {
+                proof: Some(self.prove(METHOD_RENEW, id, nonce, &hash)),
+                device_wall_ms: env.clock.wall_ms(),
+                home_region: linked.home_region.clone(),
+                token: self.token.borrow().clone(),
+                ..Default::default()
+            };
+            request.encode_to_vec()
+        };
+        let call = self.account_call(METHOD_RENEW, &message);
+        let reply: pb::RenewTokenReply = self.client.unary(&call).await.map_err(|status| call.failure(&status))?;
+        self.token.replace(reply.token.ok_or_else(|| Failure("RenewToken: the reply has no token".to_owned()))?.jwt);
+        Ok(())
+    }
+
+    pub(in crate::fleet) async fn unlink(&self, target: SessionId) -> Result<(), Failure> {
+        let (id, hash) = (request_id(&self.client.context.env), request_hash::unlink(&self.linked.account, &target));
+        let message = |nonce| {
+            let request = pb::UnlinkRequest {
+                proof: Some(self.prove(METHOD_UNLINK, id, nonce, &hash)),
+                session: raw(target.as_bytes()),
+                home_region: self.linked.home_region.clone(),
+                ..Default::default()
+            };
+            request.encode_to_vec()
+        };
+        let call = self.account_call(METHOD_UNLINK, &message);
+        let reply: pb::UnlinkReply = self.client.unary(&call).await.map_err(|status| call.failure(&status))?;
+        reply.tombstone.map(drop).ok_or_else(|| Failure("Unlink: the reply has no tombstone".to_owned()))
+    }
+
+    /// A real device's nonce has expired by the time of its next renewal or unlink, so each of them fetches one.
+    fn account_call<'a>(&'a self, method: &'static str, message: &'a dyn Fn(Vec<u8>) -> Vec<u8>) -> Call<'a> {
+        self.nonce.0.take();
+        let subject = Subject::Account(raw(self.linked.account.as_bytes()));
+        self.signed_call(method, &self.nonce, subject, message)
+    }
+
+    pub(super) fn signed_call<'a>(
+        &self,
+        method: &'static str,
+        nonce: &'a Nonce,
+        subject: Subject,
+        message: &'a dyn Fn(Vec<u8>) -> Vec<u8>,
+    ) -> Call<'a> {
+        let request = pb::GetNonceRequest { subject: Some(subject), home_region: self.linked.home_region.clone() };
+        let credential = Credential::Proof { nonce, age_max: NONCE_AGE_MAX, request };
+        Call { method, credential, message }
+    }
+
+    pub(super) fn prove(&self, method: &str, request: RequestId, nonce: Vec<u8>, hash: &Digest) -> pb::DeviceProof {
+        let LinkedDevice { device, account, session, auth_epoch, .. } = &self.linked;
+        let (account, session, signature) = (Some(account.clone()), Some(*session), Signature([0; 64]));
+        device.sign(method, DeviceProof { account, session, request, auth_epoch: *auth_epoch, nonce, signature }, hash)
+    }
+}
