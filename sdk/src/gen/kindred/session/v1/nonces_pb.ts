@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/session/v1/nonces.proto.
  */
 export const file_kindred_session_v1_nonces: GenFile = /*@__PURE__*/
-  fileDesc("Ch9raW5kcmVkL3Nlc3Npb24vdjEvbm9uY2VzLnByb3RvEhJraW5kcmVkLnNlc3Npb24udjEibAoPR2V0Tm9uY2VSZXF1ZXN0EhQKCmRldmljZV9rZXkYASABKAxIABIQCgZ0aWNrZXQYAiABKAxIABIRCgdhY2NvdW50GAMgASgMSAASEwoLaG9tZV9yZWdpb24YBCABKAlCCQoHc3ViamVjdCIeCg1HZXROb25jZVJlcGx5Eg0KBW5vbmNlGAEgASgMMlwKBk5vbmNlcxJSCghHZXROb25jZRIjLmtpbmRyZWQuc2Vzc2lvbi52MS5HZXROb25jZVJlcXVlc3QaIS5raW5kcmVkLnNlc3Npb24udjEuR2V0Tm9uY2VSZXBseUJjChVpby5raW5kcmVkLnNlc3Npb24udjFCC05vbmNlc1Byb3RvUAFaO2V4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3Nlc3Npb24vdjE7c2Vzc2lvbnYxYgZwcm90bzM");
+  fileDesc("Ch9raW5kcmVkL3Nlc3Npb24vdjEvbm9uY2VzLnByb3RvEhJraW5kcmVkLnNlc3Npb24udjEibAoPR2V0Tm9uY2VSZXF1ZXN0EhQKCmRldmljZV9rZXkYASABKAxIABIQCgZ0aWNrZXQYAiABKAxIABIRCgdhY2NvdW50GAMgASgMSAASEwoLaG9tZV9yZWdpb24YBCABKAlCCQoHc3ViamVjdCJGCg1HZXROb25jZVJlcGx5Eg0KBW5vbmNlGAEgASgMEhIKCmZpcnN0X3Nsb3QYAiABKA0SEgoKc2xvdF9jb3VudBgDIAEoDTJcCgZOb25jZXMSUgoIR2V0Tm9uY2USIy5raW5kcmVkLnNlc3Npb24udjEuR2V0Tm9uY2VSZXF1ZXN0GiEua2luZHJlZC5zZXNzaW9uLnYxLkdldE5vbmNlUmVwbHlCYwoVaW8ua2luZHJlZC5zZXNzaW9uLnYxQgtOb25jZXNQcm90b1ABWjtleGFtcGxlLmludmFsaWQva2luZHJlZC9nZW4vZ28va2luZHJlZC9zZXNzaW9uL3YxO3Nlc3Npb252MWIGcHJvdG8z");
 
 /**
  * Request for GetNonce.
@@ -78,6 +78,21 @@ export type GetNonceReply = Message<"kindred.session.v1.GetNonceReply"> & {
    * @generated from field: bytes nonce = 1;
    */
   nonce: Uint8Array;
+
+  /**
+   * The nonce also serves the subjects in the same region whose slots are among `slot_count` from this one, so a
+   * gateway may reuse the reply for 2 s.
+   *
+   * @generated from field: uint32 first_slot = 2;
+   */
+  firstSlot: number;
+
+  /**
+   * 0 if the reply must not be reused, and from release 0.2.0.
+   *
+   * @generated from field: uint32 slot_count = 3;
+   */
+  slotCount: number;
 };
 
 /**
