@@ -45,7 +45,7 @@ pub(crate) const CONCURRENT_MAX: usize = 1;
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time to freeze all shards, including waits for lagging replicas and repeated attempts.
 const CUT_TIMEOUT: Duration = Duration::from_secs(10);
-/// Per-shard backups, and backups of other nodes, for which a node holds snapshots at once.
+/// A node holds snapshots for this many backups of other nodes at once, and for as many per-shard backups.
 const SESSIONS_MAX: usize = 4;
 /// A node drops the snapshots of a peer's backup after this long without a frame for it.
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30);

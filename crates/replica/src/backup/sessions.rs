@@ -19,7 +19,7 @@ use crate::host::running::RunningReplicas;
 use crate::state::State;
 use crate::transport::frames::{Failure, PeerError};
 
-const ENDED: &str = "it has dropped its snapshots after a restart or a timeout";
+const ENDED: &str = "it has dropped its snapshots after a restart, a timeout or too many later backups";
 
 type ById = BTreeMap<u64, Session>;
 type SharedReader = Arc<tokio::sync::Mutex<ShardReader>>;
@@ -91,7 +91,10 @@ impl Sessions {
                 self.watch(caller, session, replica.state.clone())?;
             }
             Step::KeepAlive => self.with(caller, session, |_| ())?,
-            Step::Share => self.with(caller, session, |open| open.owner = None)?,
+            Step::Share => {
+                self.with(caller, session, |open| open.owner = None)?;
+                self.limit_shared();
+            }
             Step::Close => self.0.lock().retain(|id, open| *id != session || !open.is_owned_by(caller)),
             Step::Release => self.0.lock().retain(|id, open| *id != session || open.owner.is_some()),
             Step::Freeze(_) | Step::LaterReleases(_) | Step::Page(_) => {
@@ -108,7 +111,19 @@ impl Sessions {
     pub(super) fn share_local(&self, id: u64, readers: BTreeMap<ShardId, ShardReader>) -> Result<(), String> {
         let readers = readers.into_iter().map(|(shard, reader)| (shard, Arc::new(tokio::sync::Mutex::new(reader))));
         self.open(&mut self.0.lock(), id, None)?.readers.extend(readers);
+        self.limit_shared();
         Ok(())
+    }
+
+    /// Drops the longest unused sessions. Refusing the new one would let those of a killed caller block its retries.
+    fn limit_shared(&self) {
+        let mut sessions = self.0.lock();
+        let shared = sessions.iter().filter(|(_, open)| open.owner.is_none());
+        let mut shared: Vec<_> = shared.map(|(id, open)| (open.used_at, *id)).collect();
+        shared.sort_unstable();
+        for (_, id) in shared.iter().rev().skip(SESSIONS_MAX) {
+            sessions.remove(id);
+        }
     }
 
     fn watch(&self, caller: &str, id: u64, state: Arc<State>) -> Result<(), String> {
@@ -122,7 +137,8 @@ impl Sessions {
 
     /// Returns the session, which it creates if it is new.
     fn open<'a>(&self, sessions: &'a mut ById, id: u64, owner: Option<&str>) -> Result<&'a mut Session, String> {
-        if !sessions.contains_key(&id) && sessions.len() >= SESSIONS_MAX {
+        let others = sessions.iter().filter(|(other, open)| **other != id && open.owner.is_some()).count();
+        if owner.is_some() && others >= SESSIONS_MAX {
             return Err(format!("it already serves {SESSIONS_MAX} other backups"));
         }
         let session = sessions.entry(id).or_insert_with(|| {
