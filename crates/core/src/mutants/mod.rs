@@ -161,6 +161,7 @@ pub const ALL: &[&str] = &[
     "age-of-later-commit",
     "backup-reads-stale-replica",
     "backup-drops-moving-account",
+    "restore-skips-indexes",
     // frontend
     "finalize-ignores-versions",
     "suspension-is-signed-out",

@@ -13,11 +13,16 @@
 //!
 //! Migrating accounts are resolved first (docs/design/sharding.md). The region with the highest `home_epoch`, staged or
 //! live, has the newest copy and becomes the home region. The others keep a forwarding record.
+//!
+//! **Invariant:** the repair of an account depends only on the records that [`index_record`] keeps of it. The nodes of
+//! a restore onto several therefore reach the same result without contacting each other.
+
+use std::sync::Arc;
 
 use kindred_core::cluster::shard_map::ShardMap;
 use kindred_core::id::{AccountId, ClaimId, RegionIndex, RequestId, ShardId};
 use kindred_core::migration::account::MoveStep;
-use kindred_core::model::{Account, DirectoryEntry, DirectoryState, ForwardingRecord};
+use kindred_core::model::{Account, Deletion, DirectoryEntry, DirectoryState, ForwardingRecord};
 use kindred_core::state_machine::command::{Command, Entry, Invocation, Principal};
 use kindred_core::state_machine::state::{AccountPayload, Change, Key, Record, View as _};
 use kindred_store::keys;
@@ -28,6 +33,20 @@ use crate::error::Error;
 
 /// The actor recorded for repeated deletions.
 const OPERATOR: &str = "kindred recover";
+
+/// The part of a record that the repair of other shards depends on, if any.
+pub(crate) fn index_record(record: Record) -> Option<Record> {
+    match record {
+        Record::Account(account) => {
+            let account = Account { sessions: Vec::new(), audit_trail: Vec::new(), ..Arc::unwrap_or_clone(account) };
+            Some(Record::Account(account.into()))
+        }
+        Record::Shard(_) | Record::Directory(_) | Record::Deleted(_) | Record::StagedPayload(_) | Record::Moved(_) => {
+            Some(record)
+        }
+        _ => None,
+    }
+}
 
 impl Rebuild<'_> {
     pub(crate) fn reconcile_homes(&mut self, map: &ShardMap) -> Result<(), Error> {
@@ -57,6 +76,9 @@ impl Rebuild<'_> {
             })?;
         }
         for shard in &map.directory {
+            if self.foreign.contains(shard) {
+                continue;
+            }
             self.for_each_record(*shard, keys::directory_range, |rebuild, _, record| match record {
                 Record::Directory(entry) => rebuild.check_missing(map, entry),
                 _ => Ok(()),
@@ -110,7 +132,7 @@ impl Rebuild<'_> {
             }
         }
         let step = if follows_deletions && latest.is_none_or(|(is_deleted, at, _)| is_deleted || at < home_epoch) {
-            self.report.accounts += 1;
+            self.count(shard, |report| report.accounts += 1);
             MoveStep::Activate { account, home_epoch }
         } else {
             MoveStep::DiscardStaged { account, home_epoch }
@@ -178,14 +200,14 @@ impl Rebuild<'_> {
                     && latest != home
                 {
                     self.replace_with_forwarding(shard, &account.id, ForwardingRecord { home: latest, home_epoch })?;
-                    self.report.accounts = self.report.accounts.saturating_sub(1);
+                    self.count(shard, |report| report.accounts = report.accounts.saturating_sub(1));
                     continue;
                 }
                 let Some((directory, entry)) = self.directory_entry(map, &account.id)? else { continue };
                 let is_known = entry.as_ref().is_some_and(|entry| entry.home == home);
                 match entry {
                     None => {
-                        self.report.entries_restored += 1;
+                        self.count(directory, |report| report.entries_restored += 1);
                         self.change(directory, &[home_entry(&account, home)])?;
                     }
                     Some(entry) if entry.claim.deleted_version() < account.claim.deleted_version() => {
@@ -209,6 +231,14 @@ impl Rebuild<'_> {
     }
 
     fn delete(&mut self, shard: ShardId, accounts: Vec<Account>) -> Result<(), Error> {
+        if self.foreign.contains(&shard) {
+            // These accounts lack their sessions, so the command would fail its assertions.
+            let changes = accounts.into_iter().flat_map(|account| {
+                let deletion = Deletion { set_version: account.set_version + 1, log_index: 0, at_ms: 0 };
+                [(Key::Account(account.id.clone()), None), (Key::Deleted(account.id), Some(Record::Deleted(deletion)))]
+            });
+            return self.change(shard, &changes.collect::<Vec<_>>());
+        }
         let count = u64::try_from(accounts.len()).unwrap_or(u64::MAX);
         self.report.deleted_again += count;
         self.report.accounts = self.report.accounts.saturating_sub(count);

@@ -16,7 +16,7 @@
 //!
 //! **Invariant:** the survivor's live data is unchanged until that batch is durable. The others are only read.
 
-mod home_regions;
+pub(crate) mod home_regions;
 mod lost_shards;
 mod lost_slots;
 pub(crate) mod rebuild;

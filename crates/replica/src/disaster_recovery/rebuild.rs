@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
+use kindred_core::cluster::registry::Registry;
 use kindred_core::cluster::slots::Slots;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::disaster_recovery::incarnation;
@@ -45,6 +46,11 @@ pub(crate) struct Rebuild<'a> {
     on_progress: &'a mut dyn FnMut(Progress),
     records: u64,
     staged: BTreeMap<ShardId, StagedShard>,
+    /// The staged shards that other nodes restore. They hold only the records that reconciling this node's shards
+    /// reads, and the activation deletes them.
+    pub(super) foreign: BTreeSet<ShardId>,
+    /// The new incarnation's tag, if several nodes must agree on it.
+    tag: Option<u64>,
     /// The staged shards that start again empty.
     pub(super) abandoned: BTreeSet<ShardId>,
     /// The slots that the operator has given up, with their shard and its region.
@@ -93,6 +99,8 @@ impl<'a> Rebuild<'a> {
             on_progress,
             records: 0,
             staged,
+            foreign: BTreeSet::new(),
+            tag: None,
             abandoned: BTreeSet::new(),
             given_up: Vec::new(),
             cleared: Vec::new(),
@@ -107,6 +115,25 @@ impl<'a> Rebuild<'a> {
         let StoredIdentity { node_id, name, .. } = &self.identity;
         self.members.insert(*node_id, Member { node_id: *node_id, region: region.0, name: name.clone() });
         Self { is_restore: true, ..self }
+    }
+
+    /// Makes this one node's part of a restore onto several, of which the others keep the `foreign` shards.
+    pub(crate) fn shared(self, tag: u64, foreign: BTreeSet<ShardId>) -> Self {
+        Self { tag: Some(tag), foreign, ..self }
+    }
+
+    /// Updates the report, unless another node reports on the shard.
+    pub(super) fn count(&mut self, shard: ShardId, update: impl FnOnce(&mut RecoveryReport)) {
+        if !self.foreign.contains(&shard) {
+            update(&mut self.report);
+        }
+    }
+
+    /// Has no effect if the staged shard has no node registry.
+    pub(crate) fn edit_registry(&mut self, shard: ShardId, edit: impl FnOnce(&mut Registry)) -> Result<(), Error> {
+        let Some(Record::Registry(mut registry)) = self.view(shard)?.get(&Key::Registry)? else { return Ok(()) };
+        edit(&mut registry);
+        self.change(shard, &[(Key::Registry, Some(Record::Registry(registry)))])
     }
 
     /// Counters advance once per incarnation between the staged state's and the new one.
@@ -294,7 +321,7 @@ impl<'a> Rebuild<'a> {
             let accounts = view.accounts(after.as_ref(), PAGE_ACCOUNTS)?;
             let Some(last) = accounts.last() else { return Ok(()) };
             after = Some(last.id.clone());
-            self.report.accounts += u64::try_from(accounts.len()).unwrap_or(u64::MAX);
+            self.count(shard, |report| report.accounts += accounts.len() as u64);
             let raise = |account| incarnation::account(account, is_repairing);
             let raised = accounts.into_iter().map(|account| repeated(times, account, raise));
             let changes: Vec<_> = raised
@@ -313,10 +340,16 @@ impl<'a> Rebuild<'a> {
         let term = incarnation::with_incarnation(self.term + 1, self.incarnation);
         let mut batch = Batch::new();
         for (shard, StagedShard { generation, index, .. }) in &self.staged {
+            if self.foreign.contains(shard) {
+                let (from, to) = keys::state_range(*shard, *generation);
+                batch.push(Write::DeleteRange(Column::State, from, to));
+                continue;
+            }
             let (replica, last) = (random_id(self.env), log_id(term, *index));
             batch.extend(single_voter_batch(*shard, replica, member.clone(), last, *generation)?);
         }
-        let new_incarnation = Incarnation { number: self.incarnation, tag: random_id(self.env) };
+        let new_incarnation =
+            Incarnation { number: self.incarnation, tag: self.tag.unwrap_or_else(|| random_id(self.env)) };
         batch.push(StoredIdentity { incarnations: Incarnations::new(new_incarnation), ..identity }.to_write());
         self.engine.commit(batch, Durability::Synced)?;
         Ok(self.report)

@@ -159,7 +159,8 @@ impl Rebuild<'_> {
             }
             keys.retain(|key| key.slot().is_some_and(|slot| slots.contains(slot)));
             if !keys.is_empty() {
-                self.report.accounts -= keys.iter().filter(|key| matches!(key, Key::Account(_))).count() as u64;
+                let accounts = keys.iter().filter(|key| matches!(key, Key::Account(_))).count() as u64;
+                self.count(shard, |report| report.accounts -= accounts);
                 self.apply_step(shard, SlotMigrationStep::Clear { epoch, keys })?;
             }
         }

@@ -96,3 +96,8 @@ pub(crate) fn keeps_stale_session_index() -> bool {
 pub(crate) fn drops_moving_account() -> bool {
     mutants::is("backup-drops-moving-account")
 }
+
+/// Restores a node's shards without the indexes of the shards that share their slots.
+pub(crate) fn skip_indexes<T: Default>(overlapping: T) -> T {
+    if mutants::is("restore-skips-indexes") { T::default() } else { overlapping }
+}

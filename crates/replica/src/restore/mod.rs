@@ -1,9 +1,13 @@
 //! Restores a backup into an empty data directory, which becomes the whole cluster. It is a disaster recovery whose
-//! shards come from the backup instead of from surviving replicas (docs/design/backup.md).
+//! shards come from the backup instead of from surviving replicas (docs/design/backup.md). A per-shard
+//! backup can also be divided among several data directories (`placement`, `per_shard`).
 //!
 //! **Invariant:** from the first write until the batch that activates all shards, the identity record is a marker that
 //! no release accepts.
 
+mod manifest;
+mod per_shard;
+mod placement;
 mod verify;
 
 use std::fmt::Display;
@@ -17,10 +21,10 @@ use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::limits::INCARNATIONS_MAX;
 use kindred_store::engine::{Column, Durability, Engine, Write};
 use kindred_store::keys;
-use kindred_wire::pb::admin::v1::{BackupRecord, TakeBackupReply};
+use kindred_wire::pb::admin::v1::{BackupChunk, BackupRecord, TakeBackupReply};
 use kindred_wire::token::signing::Vault;
 
-use self::verify::{Messages, as_text, read_backup};
+use self::verify::{as_text, read_backup};
 use crate::disaster_recovery::rebuild::Rebuild;
 use crate::disaster_recovery::{Progress, RecoveryReport, unrecoverable};
 use crate::error::Error;
@@ -28,6 +32,9 @@ use crate::identity::incarnation::{Incarnation, Incarnations};
 use crate::identity::{ClusterIdentity, DataFormat, StoredIdentity, random_id};
 use crate::state::FIRST_GENERATION;
 
+pub use manifest::{Manifest, ShardVerifier};
+pub use per_shard::{Chunks, Parts, restore_shards};
+pub use placement::Placement;
 pub use verify::{BACKUP_FORMAT, BackupSummary, verify_backup};
 
 /// Incarnations that a restore leaves unused, for recoveries that neither the backup nor the operator knows of.
@@ -104,39 +111,46 @@ pub fn restore<E: Display>(
     env: &Env,
     on_progress: &mut dyn FnMut(Progress),
 ) -> Result<RecoveryReport, Error> {
+    let mut rebuild = begin(engine, backup, target, env, on_progress)?;
+    let mut write = |chunk: BackupChunk| write_records(&mut rebuild, ShardId(chunk.shard), chunk.records);
+    if read_backup(&mut as_text(messages), &mut write)? != *backup {
+        return unrecoverable("the backup changed after it was verified; repeat the restore");
+    }
+    reconcile(&mut rebuild, backup)?;
+    rebuild.activate()
+}
+
+/// Checks the target, removes what an interrupted restore left, and marks the data directory as unfinished.
+fn begin<'a>(
+    engine: &'a dyn Engine,
+    backup: &BackupSummary,
+    target: &RestoreTarget,
+    env: &'a Env,
+    on_progress: &'a mut dyn FnMut(Progress),
+) -> Result<Rebuild<'a>, Error> {
     let incarnation = plan_restore(backup, target)?;
     if !can_restore_into(engine)? {
         return unrecoverable("the data directory already belongs to a cluster; restore into an empty one");
     }
-    let rebuild = Rebuild::new(engine, identity(backup, target, env), env, incarnation, on_progress);
-    restore_with(rebuild.of_backup(target.region), backup, &mut as_text(messages))
-}
-
-fn restore_with(
-    mut rebuild: Rebuild<'_>,
-    backup: &BackupSummary,
-    messages: &mut Messages<'_>,
-) -> Result<RecoveryReport, Error> {
-    // Remove what an interrupted restore left.
     let (first, end) = (0_u32.to_be_bytes(), keys::NODE.0.to_be_bytes());
     let clear = Column::ALL.map(|column| Write::DeleteRange(column, first.to_vec(), end.to_vec()));
-    let batch = clear.into_iter().chain([StoredIdentity::restore_marker()]).collect();
-    rebuild.engine.commit(batch, Durability::Synced)?;
-    let read = read_backup(messages, &mut |chunk| {
-        let shard = ShardId(chunk.shard);
-        let (prefix, _) = keys::state_range(shard, FIRST_GENERATION);
-        let put = |BackupRecord { key, value }| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value);
-        rebuild.write(shard, chunk.records.into_iter().map(put).collect())
-    })?;
-    if read != *backup {
-        return unrecoverable("the backup changed after it was verified; repeat the restore");
-    }
+    engine.commit(clear.into_iter().chain([StoredIdentity::restore_marker()]).collect(), Durability::Synced)?;
+    Ok(Rebuild::new(engine, identity(backup, target, env), env, incarnation, on_progress).of_backup(target.region))
+}
+
+fn write_records(rebuild: &mut Rebuild<'_>, shard: ShardId, records: Vec<BackupRecord>) -> Result<(), Error> {
+    let (prefix, _) = keys::state_range(shard, FIRST_GENERATION);
+    let put = |BackupRecord { key, value }| Write::Put(Column::State, [&prefix[..], &key[..]].concat(), value);
+    rebuild.write(shard, records.into_iter().map(put).collect())
+}
+
+/// Stages the shards that have been written, and makes them agree.
+fn reconcile(rebuild: &mut Rebuild<'_>, backup: &BackupSummary) -> Result<(), Error> {
     for (shard, (term, index)) in &backup.shards {
         rebuild.adopt(*shard, backup.map.home(*shard), *term, *index)?;
     }
     let map = rebuild.reconcile_slots(&backup.map)?;
-    rebuild.reconcile_homes(&map)?;
-    rebuild.activate()
+    rebuild.reconcile_homes(&map)
 }
 
 /// A new node of the backed-up cluster, still in the backup's incarnation.

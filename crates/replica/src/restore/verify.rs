@@ -6,6 +6,7 @@ use std::fmt::Display;
 use bytes::Bytes;
 use kindred_core::cluster::settings::{REGIONS, SHARDS_PER_REGION, Settings};
 use kindred_core::cluster::shard_map::ShardMap;
+use kindred_core::cluster::slots::Slots;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::crypto::region_keys::RegionKeys;
 use kindred_core::disaster_recovery::incarnation;
@@ -14,7 +15,9 @@ use kindred_core::limits::{INCARNATIONS_MAX, NODES_MAX, SHARDS_PER_REGION_MAX};
 use kindred_core::state_machine::state::{Key, Record};
 use kindred_store::{codec, keys};
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
-use kindred_wire::pb::admin::v1::{BackupChunk, BackupHeader, BackupRecord, BackupTrailer, TakeBackupReply};
+use kindred_wire::pb::admin::v1::{
+    BackupChunk, BackupHeader, BackupRecord, BackupShardSummary, BackupTrailer, TakeBackupReply,
+};
 
 use crate::disaster_recovery::slots::{CutMaps, slot_owners};
 use crate::disaster_recovery::unrecoverable;
@@ -56,6 +59,7 @@ pub fn verify_backup<E: Display>(
     read_backup(&mut as_text(messages), &mut |_| Ok(()))
 }
 
+pub(super) type Owners = BTreeMap<ShardId, Slots>;
 pub(super) type Messages<'a> = dyn Iterator<Item = Result<TakeBackupReply, String>> + 'a;
 
 pub(super) fn as_text<E: Display>(
@@ -81,7 +85,10 @@ pub(super) fn read_backup(
                 visit(chunk)?;
             }
             Some(Some(Part::Trailer(trailer))) => {
-                return if next()?.is_none() { verifier.finish(&trailer) } else { damaged("data follows its trailer") };
+                if next()?.is_some() {
+                    return damaged("data follows its trailer");
+                }
+                return Ok(verifier.finish(&trailer)?.0);
             }
             Some(Some(Part::Header(_))) => return damaged("it has a second header"),
             Some(None) => return damaged("it has a message of an unknown kind"),
@@ -90,7 +97,47 @@ pub(super) fn read_backup(
     }
 }
 
-fn damaged<T>(cause: impl Display) -> Result<T, Error> {
+/// Like [`read_backup`], from a manifest alone. Also returns the slots that a restore takes from each shard.
+pub(super) fn summarize(header: BackupHeader, shards: &[BackupShardSummary]) -> Result<(BackupSummary, Owners), Error> {
+    let mut verifier = Verifier::new(header)?;
+    if !shards.iter().map(|it| ShardId(it.shard)).eq(verifier.summary.shards.keys().copied()) {
+        return damaged("its manifest does not describe the shards of its header");
+    }
+    let mut all = BackupTrailer::default();
+    for BackupShardSummary { shard, totals, accounts, shared_records } in shards {
+        let (shard, totals) = (ShardId(*shard), totals.unwrap_or_default());
+        if let Err(cause) = shared_records.iter().try_for_each(|record| verifier.check_record(shard, record)) {
+            return damaged(format!("a record of shard {shard} in its manifest: {cause}"));
+        }
+        for (slot, count) in accounts {
+            let Some(slot) = u16::try_from(*slot).ok().filter(|slot| *slot < Slot::COUNT) else {
+                return damaged(format!("its manifest names slot {slot}"));
+            };
+            verifier.accounts.insert((shard, Slot(slot)), *count);
+        }
+        (all.records, all.bytes) = (all.records.saturating_add(totals.records), all.bytes.saturating_add(totals.bytes));
+    }
+    (verifier.summary.records, verifier.summary.bytes) = (all.records, all.bytes);
+    verifier.finish(&all)
+}
+
+/// Decodes a record, and checks that it belongs under its key.
+pub(super) fn decode(record: &BackupRecord) -> Result<(Key, Record), codec::Malformed> {
+    let key = keys::parse_record(&record.key)?;
+    let decoded = codec::decode_record(&key, &record.value)?;
+    match (&decoded, &key) {
+        (Record::Account(account), Key::Account(id)) if account.id == *id => {}
+        (Record::Directory(entry), Key::Directory(id)) if entry.account == *id => {}
+        (Record::StagedPayload(payload), Key::StagedPayload(id)) if payload.account == *id => {}
+        (Record::Account(_) | Record::Directory(_) | Record::StagedPayload(_), _) => {
+            return Err(codec::Malformed("account id, which differs from the key"));
+        }
+        _ => {}
+    }
+    Ok((key, decoded))
+}
+
+pub(super) fn damaged<T>(cause: impl Display) -> Result<T, Error> {
     unrecoverable(format!("the backup is damaged: {cause}; use another backup"))
 }
 
@@ -165,25 +212,16 @@ impl Verifier {
             return Err(codec::Malformed("order of the keys"));
         }
         self.previous = position;
-        let (prefix, _) = keys::state_range(shard, 0);
-        let (_, _, key) = keys::parse_state(&[&prefix[..], &record.key[..]].concat())?;
-        match (codec::decode_record(&key, &record.value)?, key) {
-            (Record::Account(account), Key::Account(id)) if account.id == id => {
-                *self.accounts.entry((shard, id.slot())).or_default() += 1;
-            }
-            (Record::Directory(entry), Key::Directory(id)) if entry.account == id => {}
-            (Record::StagedPayload(payload), Key::StagedPayload(id)) if payload.account == id => {}
-            (Record::Account(_) | Record::Directory(_) | Record::StagedPayload(_), _) => {
-                return Err(codec::Malformed("account id, which differs from the key"));
-            }
-            (Record::Map(map), _) => _ = self.maps.insert(shard, Some(*map)),
-            (Record::RegionKeys(keys), _) => self.summary.region_keys = keys,
+        match decode(record)? {
+            (Key::Account(id), _) => *self.accounts.entry((shard, id.slot())).or_default() += 1,
+            (_, Record::Map(map)) => _ = self.maps.insert(shard, Some(*map)),
+            (_, Record::RegionKeys(keys)) => self.summary.region_keys = keys,
             _ => {}
         }
         Ok(())
     }
 
-    fn finish(self, trailer: &BackupTrailer) -> Result<BackupSummary, Error> {
+    fn finish(self, trailer: &BackupTrailer) -> Result<(BackupSummary, Owners), Error> {
         let Self { summary, maps, accounts, .. } = self;
         if (trailer.records, trailer.bytes) != (summary.records, summary.bytes) {
             return damaged(format!(
@@ -193,8 +231,9 @@ impl Verifier {
         }
         let (map, owners) = slot_owners(&summary.map, &maps).or_else(damaged)?;
         let is_owned = |(shard, slot): &(ShardId, Slot)| owners.get(shard).is_some_and(|slots| slots.contains(*slot));
-        let accounts = accounts.iter().filter(|(at, _)| is_owned(at)).map(|(_, count)| count).sum();
-        Ok(BackupSummary { accounts, map, ..summary })
+        let accounts =
+            accounts.iter().filter(|(at, _)| is_owned(at)).fold(0, |sum, (_, count)| count.saturating_add(sum));
+        Ok((BackupSummary { accounts, map, ..summary }, owners))
     }
 }
 

@@ -1,19 +1,25 @@
-//! Takes backups through every node and restores each into a scratch disk. The reference model then checks that the
+//! Takes backups through every node and restores each into scratch disks. The reference model then checks that the
 //! result has every account exactly once, with all that was applied before the backup began (I34).
 
+use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
+use kindred_client::Client;
 use kindred_core::cluster::shard_map::ShardMap;
-use kindred_core::id::RegionIndex;
+use kindred_core::id::{RegionIndex, ShardId};
 use kindred_core::state_machine::state::Key;
 use kindred_node::vault::KekVault;
-use kindred_replica::disaster_recovery;
-use kindred_replica::restore::{self, RestoreTarget};
+use kindred_replica::disaster_recovery::{self, RecoveryReport};
+use kindred_replica::restore::{self, BackupSummary, Chunks, Manifest, Parts, Placement, RestoreTarget, ShardVerifier};
+use kindred_store::engine::Engine;
 use kindred_store::simulated::SimEngine;
-use kindred_wire::pb::admin::v1::TakeBackupReply;
+use kindred_wire::pb::admin::v1::{
+    BackupChunk, BackupHeader, BackupSource, HoldBackupRequest, OpenBackupReply, ReadBackupRequest, TakeBackupReply,
+};
+use kindred_wire::reason::Reason;
 use rand::RngExt as _;
 use tokio::time::{sleep, timeout};
 
@@ -33,6 +39,21 @@ const RESTORE_RNG_STREAM: u64 = 950;
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(15);
 /// After healing, a node has this many attempts. A migration may still be finishing.
 const FINAL_ATTEMPTS: usize = 5;
+/// A per-shard backup is restored onto this many nodes, so that most shards meet only through their indexes.
+const RESTORED_NODES: u16 = 5;
+
+type ShardChunks = BTreeMap<ShardId, Vec<BackupChunk>>;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Form {
+    Streamed,
+    PerShard,
+}
+
+enum Backup {
+    Streamed(Vec<TakeBackupReply>),
+    PerShard(BackupHeader, ShardChunks),
+}
 
 pub struct RestoredBackup {
     /// The node that took it.
@@ -49,9 +70,10 @@ pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
     let Some(interval_ms) = spec.backup_interval_ms else { return };
     let back_up = async |node: usize| {
         let mut rng = spec.rng(RNG_STREAM + node as u64);
-        while clients.run_state.phase() == Phase::Faults {
+        let forms = [Form::Streamed, Form::Streamed, Form::PerShard].into_iter().cycle().skip(node);
+        for form in forms.take_while(|_| clients.run_state.phase() == Phase::Faults) {
             sleep(Duration::from_millis(rng.random_range(0..=2 * interval_ms))).await;
-            check_backup(clients, spec, node).await;
+            check_backup(clients, spec, node, form).await;
         }
     };
     join_all(clients.run_state.members().into_iter().map(back_up)).await;
@@ -62,31 +84,33 @@ pub async fn check_after_healing(clients: &Clients, spec: &WorkloadSpec) {
     if spec.backup_interval_ms.is_none() {
         return;
     }
-    'nodes: for node in clients.run_state.members() {
+    let members = clients.run_state.members();
+    'nodes: for (node, form) in members.into_iter().flat_map(|node| [(node, Form::Streamed), (node, Form::PerShard)]) {
         for _ in 0..FINAL_ATTEMPTS {
-            if check_backup(clients, spec, node).await {
+            if check_backup(clients, spec, node, form).await {
                 continue 'nodes;
             }
             sleep(Duration::from_secs(1)).await;
         }
-        let text = format!("{} takes no backup after healing", clients.run_state.node_name(node));
+        let text = format!("{} takes no {form:?} backup after healing", clients.run_state.node_name(node));
         clients.run_state.report_violation(Violation::new("liveness", text));
     }
 }
 
-/// Returns whether the node completed a backup.
-async fn check_backup(clients: &Clients, spec: &WorkloadSpec, node: usize) -> bool {
+/// Returns whether the node completed a backup, or the cluster version does not have this form.
+async fn check_backup(clients: &Clients, spec: &WorkloadSpec, node: usize, form: Form) -> bool {
     let (name, began, began_us) = (clients.run_state.node_name(node), clock::now(), clients.run_state.now_us());
-    let taken = timeout(BACKUP_TIMEOUT, take(clients, node)).await;
-    let messages = match taken.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok(messages) => messages,
+    let taken = timeout(BACKUP_TIMEOUT, take(clients, node, form)).await;
+    let backup = match taken.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+        Ok(backup) => backup,
         Err(error) => {
             trace::line(format_args!("no backup through {name}: {error}"));
-            return false;
+            let refusal = error.downcast_ref::<kindred_client::Error>().and_then(kindred_client::Error::reason);
+            return form == Form::PerShard && refusal == Some(Reason::InvalidRequest);
         }
     };
     clients.run_state.record_step("operator", "backup", clock::now() - began);
-    match restore(clients, spec, &messages) {
+    match restore(clients, spec, backup) {
         Ok((incarnations, shards)) => {
             clients.run_state.push_restored_backup(RestoredBackup { node: name, began_us, incarnations, shards });
         }
@@ -98,34 +122,114 @@ async fn check_backup(clients: &Clients, spec: &WorkloadSpec, node: usize) -> bo
     true
 }
 
-async fn take(clients: &Clients, node: usize) -> Result<Vec<TakeBackupReply>, SimError> {
+async fn take(clients: &Clients, node: usize, form: Form) -> Result<Backup, SimError> {
     let client = clients.connect_once(node)?;
+    if form == Form::PerShard {
+        let OpenBackupReply { header, sources } = client.open_backup().await?;
+        let pages = sources.iter().flat_map(|source| source.shards.iter().map(move |shard| (source, *shard)));
+        let shards = try_join_all(pages.map(|(source, shard)| read_shard(&client, source, shard))).await;
+        let releases = sources.iter().map(|BackupSource { node, session, .. }| {
+            client.hold_backup(HoldBackupRequest { node: node.clone(), session: *session, release: true })
+        });
+        join_all(releases).await;
+        return Ok(Backup::PerShard(header.unwrap_or_default(), shards?.into_iter().collect()));
+    }
     let (mut stream, mut messages) = (client.take_backup().await?, Vec::new());
     while let Some(message) = stream.next().await? {
         messages.push(message);
     }
-    Ok(messages)
+    Ok(Backup::Streamed(messages))
+}
+
+async fn read_shard(
+    client: &Client,
+    source: &BackupSource,
+    shard: u32,
+) -> Result<(ShardId, Vec<BackupChunk>), kindred_client::Error> {
+    let mut chunks = Vec::new();
+    loop {
+        let (node, page) = (source.node.clone(), chunks.len() as u64);
+        let reply = client.read_backup(ReadBackupRequest { node, session: source.session, shard, page }).await?;
+        chunks.push(BackupChunk { shard, records: reply.records });
+        if reply.is_last {
+            return Ok((ShardId(shard), chunks));
+        }
+    }
 }
 
 /// Returns the incarnations that the restore has advanced, and the restored shards.
-fn restore(clients: &Clients, spec: &WorkloadSpec, messages: &[TakeBackupReply]) -> Result<(u64, Shards), SimError> {
-    let messages = || messages.iter().cloned().map(Ok::<_, Infallible>);
-    let (backup, env) = (restore::verify_backup(messages())?, clock::env(spec.seed, RESTORE_RNG_STREAM));
+fn restore(clients: &Clients, spec: &WorkloadSpec, backup: Backup) -> Result<(u64, Shards), SimError> {
+    let env = clock::env(spec.seed, RESTORE_RNG_STREAM);
     let keks = Setup { regions: clients.regions.len(), ..Setup::new(spec.seed, Network::default()) }.keks(0, false);
-    let target = RestoreTarget {
-        name: "restored".into(),
-        region: RegionIndex(0),
-        settings: backup.settings.clone(),
-        vault: Arc::new(KekVault { keks, env: env.clone() }),
-        min_incarnation: 0,
+    let vault = Arc::new(KekVault { keks, env: env.clone() });
+    let target = |name: &str, region, summary: &BackupSummary| {
+        let settings = summary.settings.clone();
+        RestoreTarget { name: name.into(), region, settings, vault: vault.clone(), min_incarnation: 0 }
     };
-    let disk = SimEngine::new();
-    let report = restore::restore(&*disk, &backup, &target, messages(), &env, &mut |_| {})?;
-    let map = disaster_recovery::latest_map(&[&*disk], &ShardMap::initial(&clients.regions, 1))?;
+    let (mut restored, mut undivided) = (Vec::new(), None);
+    let summary = match backup {
+        Backup::Streamed(messages) => {
+            let messages = || messages.iter().cloned().map(Ok::<_, Infallible>);
+            let (summary, disk) = (restore::verify_backup(messages())?, SimEngine::new());
+            let target = target("restored", RegionIndex(0), &summary);
+            let report = restore::restore(&*disk, &summary, &target, messages(), &env, &mut |_| {})?;
+            restored.push((disk, report));
+            summary
+        }
+        Backup::PerShard(header, records) => {
+            let (manifest, parts) = SavedParts::save(header, records)?;
+            let region = |number: u16| RegionIndex(number % clients.regions.len() as u16);
+            let nodes = (0..RESTORED_NODES).map(|number| (format!("restored-{number}"), region(number))).collect();
+            let placement = Placement::new(&manifest, &nodes);
+            for (name, region) in &nodes {
+                let (disk, target) = (SimEngine::new(), target(name, *region, &manifest.summary));
+                let report =
+                    restore::restore_shards(&*disk, &manifest, &target, Some(&placement), &parts, &env, &mut |_| {})?;
+                restored.push((disk, report));
+            }
+            let (disk, target) = (SimEngine::new(), target("restored", RegionIndex(0), &manifest.summary));
+            let report = restore::restore_shards(&*disk, &manifest, &target, None, &parts, &env, &mut |_| {})?;
+            undivided = Some(restored_shards(clients, &[(disk, report)])?);
+            manifest.summary
+        }
+    };
+    let incarnation = restored.first().map_or(0, |(_, report)| report.incarnation);
+    let shards = restored_shards(clients, &restored)?;
+    undivided.map_or(Ok(()), |undivided| check_same_repairs(&shards, &undivided))?;
+    Ok((incarnation - summary.incarnation, shards))
+}
+
+/// Checks that nodes which saw only each other's indexes reconciled the accounts as one node with all shards does.
+fn check_same_repairs(divided: &Shards, undivided: &Shards) -> Result<(), SimError> {
+    for ((shard, divided), undivided) in divided.iter().zip(undivided.values()) {
+        let (divided, undivided) = (&divided.memory.records, &undivided.memory.records);
+        for key in divided.keys().chain(undivided.keys()) {
+            let is_reconciled = matches!(
+                key,
+                Key::Account(_) | Key::Directory(_) | Key::Deleted(_) | Key::StagedPayload(_) | Key::Moved(_)
+            );
+            if is_reconciled && divided.get(key) != undivided.get(key) {
+                return Err(format!("{key:?} in shard {shard} differs from a restore onto one node").into());
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Checks that the disks agree on the shard map, and that exactly one has each shard.
+fn restored_shards(clients: &Clients, restored: &[(Arc<SimEngine>, RecoveryReport)]) -> Result<Shards, SimError> {
+    let disks: Vec<_> = restored.iter().map(|(disk, _)| &**disk as &dyn Engine).collect();
+    let map = disaster_recovery::latest_map(&disks, &ShardMap::initial(&clients.regions, 1))?;
     let (mut shards, mut accounts) = (Shards::new(), 0);
     for (shard, _) in map.shards() {
-        let (_, records) = applied::records(&*disk, shard).ok_or_else(|| format!("shard {shard} is missing"))?;
-        let real = applied::decode(&records, &map, shard);
+        let copies: Vec<_> = restored.iter().filter_map(|(disk, _)| applied::records(&**disk, shard)).collect();
+        let [(_, records)] = &copies[..] else {
+            return Err(format!("shard {shard} has {} copies", copies.len()).into());
+        };
+        let real = applied::decode(records, &map, shard);
+        if ShardMap::of(&real.memory)?.as_ref() != Some(&map) {
+            return Err(format!("shard {shard} has another shard map").into());
+        }
         for key in real.memory.records.keys() {
             accounts += u64::from(matches!(key, Key::Account(_)));
             if key.slot().is_some_and(|slot| !map.slots(shard).contains(slot)) {
@@ -134,8 +238,38 @@ fn restore(clients: &Clients, spec: &WorkloadSpec, messages: &[TakeBackupReply])
         }
         shards.insert(shard, real);
     }
-    if report.accounts != accounts {
-        return Err(format!("the restore reports {} accounts but has {accounts}", report.accounts).into());
+    let reported: u64 = restored.iter().map(|(_, report)| report.accounts).sum();
+    if reported != accounts {
+        return Err(format!("the restore reports {reported} accounts but has {accounts}").into());
     }
-    Ok((report.incarnation - backup.incarnation, shards))
+    Ok(shards)
+}
+
+/// The files of a per-shard backup, without their encryption.
+struct SavedParts {
+    records: ShardChunks,
+    indexes: ShardChunks,
+}
+
+impl SavedParts {
+    fn save(header: BackupHeader, records: ShardChunks) -> Result<(Manifest, Self), SimError> {
+        let (mut indexes, mut summaries) = (ShardChunks::new(), Vec::new());
+        for (shard, chunks) in &records {
+            let mut verifier = ShardVerifier::new(*shard);
+            let index = chunks.iter().map(|chunk| verifier.check_and_index(chunk)).collect::<Result<_, _>>()?;
+            indexes.insert(*shard, index);
+            summaries.push(verifier.finish());
+        }
+        Ok((Manifest::new(header, summaries)?, Self { records, indexes }))
+    }
+}
+
+impl Parts for SavedParts {
+    fn records(&self, shard: ShardId) -> Chunks<'_> {
+        Box::new(self.records.get(&shard).into_iter().flatten().cloned().map(Ok))
+    }
+
+    fn index(&self, shard: ShardId) -> Chunks<'_> {
+        Box::new(self.indexes.get(&shard).into_iter().flatten().cloned().map(Ok))
+    }
 }
