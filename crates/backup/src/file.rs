@@ -7,7 +7,7 @@ use age::stream::StreamWriter;
 use age::{DecryptError, Decryptor, Encryptor};
 use bytes::Bytes;
 
-use crate::framing::{FrameReader, FrameWriter};
+use crate::framing::{Checksum, FrameReader, FrameWriter, PER_SHARD, SINGLE_FILE};
 use crate::key::Identity;
 use crate::{AGE_HEADER_BYTES_MAX, BackupKey, Error, Name};
 
@@ -15,10 +15,14 @@ pub struct Writer<W: Write>(FrameWriter<StreamWriter<W>>);
 
 impl<W: Write> Writer<W> {
     pub fn create(output: W, key: &BackupKey, name: &Name) -> Result<Self, Error> {
+        Self::create_as(output, key, SINGLE_FILE, &name.to_string())
+    }
+
+    pub(crate) fn create_as(output: W, key: &BackupKey, version: u32, name: &str) -> Result<Self, Error> {
         let recipient = key.current().0.to_public();
         let encryptor = Encryptor::with_recipients(once(&recipient as &dyn age::Recipient));
         let encryptor = encryptor.map_err(|error| Error::Failed(format!("cannot encrypt: {error}")))?;
-        FrameWriter::create(encryptor.wrap_output(output)?, key.current().authentication_key(), name).map(Self)
+        FrameWriter::create(encryptor.wrap_output(output)?, key.current().authentication_key(), version, name).map(Self)
     }
 
     pub fn write(&mut self, message: &[u8]) -> Result<(), Error> {
@@ -27,7 +31,12 @@ impl<W: Write> Writer<W> {
 
     /// Without this call, the output reads as a truncated backup.
     pub fn finish(self) -> Result<W, Error> {
-        Ok(self.0.finish()?.finish()?)
+        Ok(self.finish_with_checksum()?.0)
+    }
+
+    pub(crate) fn finish_with_checksum(self) -> Result<(W, Checksum), Error> {
+        let (encrypted, checksum) = self.0.finish()?;
+        Ok((encrypted.finish()?, checksum))
     }
 }
 
@@ -36,7 +45,11 @@ pub struct Reader<'a>(FrameReader<Box<dyn Read + 'a>>);
 
 impl<'a> Reader<'a> {
     /// Fails unless `input` was saved as `name` by a holder of `key`.
-    pub fn open(mut input: impl Read + 'a, key: &BackupKey, name: &Name) -> Result<Self, Error> {
+    pub fn open(input: impl Read + 'a, key: &BackupKey, name: &Name) -> Result<Self, Error> {
+        Self::open_as(input, key, &name.to_string())
+    }
+
+    pub(crate) fn open_as(mut input: impl Read + 'a, key: &BackupKey, name: &str) -> Result<Self, Error> {
         // age reads a header of any length, so it first has to find the header's end within the limit.
         let mut start = Vec::new();
         input.by_ref().take(AGE_HEADER_BYTES_MAX as u64).read_to_end(&mut start)?;
@@ -45,10 +58,19 @@ impl<'a> Reader<'a> {
         let plaintext = decryptor.and_then(|decryptor| decryptor.decrypt(once(&identity.0 as &dyn age::Identity)));
         let plaintext: Box<dyn Read + 'a> = Box::new(plaintext.map_err(header_error)?);
         let (saved_as, frames) = FrameReader::open(plaintext, Some(identity.authentication_key()))?;
-        if saved_as != *name {
+        if saved_as != name {
             return Err(Error::Damaged(format!("it was renamed from {saved_as}")));
         }
         Ok(Self(frames))
+    }
+
+    pub(crate) fn is_per_shard(&self) -> bool {
+        self.0.version == PER_SHARD
+    }
+
+    /// Valid once all messages have been read.
+    pub(crate) fn checksum(&self) -> &[u8] {
+        &self.0.previous
     }
 }
 

@@ -16,13 +16,19 @@ use flate2::write::DeflateEncoder;
 use flate2::{Compression, bufread::DeflateDecoder};
 use ring::hmac;
 
-use crate::{Error, MESSAGE_BYTES_MAX, Name};
+use crate::{Error, MESSAGE_BYTES_MAX, Name, PartName};
 
 const MAGIC: &[u8; 15] = b"kindred-backup\n";
-const VERSION: u32 = 1;
+/// The version of a backup that is one file.
+pub(crate) const SINGLE_FILE: u32 = 1;
+/// The version of a manifest and its parts. Release 0.2.0 reports it as too new, and never deletes such a file.
+pub(crate) const PER_SHARD: u32 = 2;
 const TAG_BYTES: usize = 32;
 /// DEFLATE makes random data slightly larger.
 const PAYLOAD_BYTES_MAX: usize = MESSAGE_BYTES_MAX + MESSAGE_BYTES_MAX / 8;
+
+/// The last tag of a file, which depends on all its content.
+pub(crate) type Checksum = [u8; TAG_BYTES];
 
 const NAME: u8 = 1;
 const MESSAGE: u8 = 2;
@@ -30,11 +36,12 @@ const END: u8 = 3;
 
 /// Parses a decrypted backup **without checking its tags**, so that a fuzzer can reach every branch.
 pub fn parse_unauthenticated(plaintext: &[u8]) -> Result<(Name, impl Iterator<Item = Result<Bytes, Error>>), Error> {
-    FrameReader::open(plaintext, None)
+    let (name, frames) = FrameReader::open(plaintext, None)?;
+    Ok((name.parse().map_err(|_| Error::damaged("it does not start with a backup's name"))?, frames))
 }
 
-fn preamble() -> Vec<u8> {
-    [MAGIC.as_slice(), &VERSION.to_be_bytes()].concat()
+fn preamble(version: u32) -> Vec<u8> {
+    [MAGIC.as_slice(), &version.to_be_bytes()].concat()
 }
 
 pub(crate) struct FrameWriter<W> {
@@ -44,10 +51,10 @@ pub(crate) struct FrameWriter<W> {
 }
 
 impl<W: Write> FrameWriter<W> {
-    pub(crate) fn create(mut output: W, key: hmac::Key, name: &Name) -> Result<Self, Error> {
-        output.write_all(&preamble())?;
-        let mut writer = Self { output, key, previous: preamble() };
-        writer.frame(NAME, name.to_string().as_bytes())?;
+    pub(crate) fn create(mut output: W, key: hmac::Key, version: u32, name: &str) -> Result<Self, Error> {
+        output.write_all(&preamble(version))?;
+        let mut writer = Self { output, key, previous: preamble(version) };
+        writer.frame(NAME, name.as_bytes())?;
         Ok(writer)
     }
 
@@ -61,9 +68,9 @@ impl<W: Write> FrameWriter<W> {
         self.frame(MESSAGE, &encoder.finish()?)
     }
 
-    pub(crate) fn finish(mut self) -> Result<W, Error> {
+    pub(crate) fn finish(mut self) -> Result<(W, Checksum), Error> {
         self.frame(END, &[])?;
-        Ok(self.output)
+        Ok((self.output, read_array(&mut self.previous.as_slice())?))
     }
 
     fn frame(&mut self, kind: u8, payload: &[u8]) -> Result<(), Error> {
@@ -83,24 +90,27 @@ impl<W: Write> FrameWriter<W> {
 pub(crate) struct FrameReader<R> {
     input: R,
     key: Option<hmac::Key>,
-    previous: Vec<u8>,
+    pub(crate) version: u32,
+    /// The latest tag.
+    pub(crate) previous: Vec<u8>,
     is_done: bool,
 }
 
 impl<R: Read> FrameReader<R> {
-    /// Returns the name under which the backup was saved, and its messages.
-    pub(crate) fn open(mut input: R, key: Option<hmac::Key>) -> Result<(Name, Self), Error> {
+    /// Returns the name under which the file was saved, and its messages.
+    pub(crate) fn open(mut input: R, key: Option<hmac::Key>) -> Result<(String, Self), Error> {
         if read_array::<15>(&mut input)? != *MAGIC {
             return Err(Error::damaged("its content is not a Kindred backup"));
         }
         let version = u32::from_be_bytes(read_array(&mut input)?);
-        if version != VERSION {
+        if ![SINGLE_FILE, PER_SHARD].contains(&version) {
             return Err(Error::UnknownVersion(version));
         }
-        let mut reader = Self { input, key, previous: preamble(), is_done: false };
+        let mut reader = Self { input, key, version, previous: preamble(version), is_done: false };
         let (kind, payload) = reader.frame()?;
-        let name = std::str::from_utf8(&payload).ok().filter(|_| kind == NAME).and_then(|name| name.parse().ok());
-        Ok((name.ok_or_else(|| Error::damaged("it does not start with its name"))?, reader))
+        let name = std::str::from_utf8(&payload).ok().filter(|_| kind == NAME);
+        let name = name.filter(|name| name.parse::<Name>().is_ok() || PartName::parse(name).is_some());
+        Ok((name.ok_or_else(|| Error::damaged("it does not start with its name"))?.to_owned(), reader))
     }
 
     fn frame(&mut self) -> Result<(u8, Bytes), Error> {

@@ -2,6 +2,7 @@
 //! (docs/reference/file-formats.md).
 //!
 //! A backup is a sequence of messages that this crate does not interpret. It knows neither the cluster nor the store.
+//! A per-shard backup has two such files for each shard, and a [`Manifest`] under the backup's name.
 //! Every call blocks, so use it outside async code. Start reading at [`Location`].
 //!
 //! ```text
@@ -13,13 +14,15 @@ mod file;
 pub mod framing;
 mod key;
 mod location;
+mod manifest;
 mod name;
 
 pub use error::Error;
 pub use file::{Reader, Writer};
 pub use key::BackupKey;
-pub use location::{Backup, Listing, LocalCopy, Location, Pruned, Restore, S3Settings, Upload};
-pub use name::Name;
+pub use location::{Backup, Listing, LocalCopy, Location, PartReader, PartWriter, Pruned, Restore, S3Settings, Upload};
+pub use manifest::{Manifest, Part};
+pub use name::{Name, PartKind, PartName, RestorePlan};
 
 /// Largest message in a backup, before compression.
 pub const MESSAGE_BYTES_MAX: usize = 16 << 20;

@@ -1,4 +1,4 @@
-//! The names of backups and of restore markers. A listing alone says what a location holds.
+//! The names of backups, their parts and restore markers. A listing alone says what a location holds.
 
 use std::fmt;
 use std::str::FromStr;
@@ -55,6 +55,50 @@ fn parse_cluster(text: &str) -> Option<ClusterId> {
     ClusterId::from_slice(&unhex(text)?)
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartKind {
+    /// All records of a shard.
+    Records,
+    /// What the nodes that restore other shards need to know about it.
+    Index,
+}
+
+/// `BACKUP.shard-N` or `BACKUP.index-N`: one file of a per-shard backup.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PartName {
+    pub backup: Name,
+    pub shard: u32,
+    pub kind: PartKind,
+}
+
+impl PartName {
+    pub fn parse(text: &str) -> Option<Self> {
+        let (rest, shard) = text.rsplit_once('-')?;
+        let (backup, kind) = rest.rsplit_once('.')?;
+        let kind = if kind == "index" { PartKind::Index } else { PartKind::Records };
+        Some(Self { backup: backup.parse().ok()?, shard: shard.parse().ok()?, kind })
+            .filter(|it| it.to_string() == text)
+    }
+}
+
+impl fmt::Display for PartName {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let kind = if self.kind == PartKind::Index { "index" } else { "shard" };
+        write!(f, "{}.{kind}-{}", self.backup, self.shard)
+    }
+}
+
+/// A restore onto several nodes. Plans sort by incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct RestorePlan {
+    pub incarnation: u64,
+    pub backup: Name,
+    /// Identifies the nodes, and which shards each restores.
+    pub id: u64,
+    /// The number of nodes.
+    pub nodes: usize,
+}
+
 /// A record that a restore leaves beside the backups. All its information is in its name.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Marker {
@@ -62,6 +106,9 @@ pub(crate) enum Marker {
     Reserved { cluster: ClusterId, incarnation: u64 },
     /// `BACKUP.restored-N`: the backup was restored completely, into this incarnation.
     Restored { backup: Name, incarnation: u64 },
+    /// `BACKUP.plan_ID_NODES-N`: a restore onto several nodes has begun. With `_NODE` after `NODES`: the node with this
+    /// number has finished.
+    Planned { plan: RestorePlan, node: Option<usize> },
 }
 
 impl Marker {
@@ -71,7 +118,14 @@ impl Marker {
         match rest.rsplit_once('.')? {
             (cluster, "incarnation") => Some(Self::Reserved { cluster: parse_cluster(cluster)?, incarnation }),
             (backup, "restored") => Some(Self::Restored { backup: backup.parse().ok()?, incarnation }),
-            _ => None,
+            (backup, fields) => {
+                let mut fields = fields.strip_prefix("plan_")?.split('_');
+                let (id, nodes) = (u64::from_str_radix(fields.next()?, 16).ok()?, fields.next()?.parse().ok()?);
+                let plan = RestorePlan { incarnation, backup: backup.parse().ok()?, id, nodes };
+                let node = fields.next().map(str::parse::<usize>).transpose().ok()?;
+                let marker = Self::Planned { plan, node };
+                (node < Some(nodes) && nodes > 0 && marker.to_string() == text).then_some(marker)
+            }
         }
     }
 }
@@ -81,6 +135,10 @@ impl fmt::Display for Marker {
         match self {
             Self::Reserved { cluster, incarnation } => write!(f, "{cluster}.incarnation-{incarnation}"),
             Self::Restored { backup, incarnation } => write!(f, "{backup}.restored-{incarnation}"),
+            Self::Planned { plan: RestorePlan { incarnation, backup, id, nodes }, node } => {
+                let node = node.map(|node| format!("_{node}")).unwrap_or_default();
+                write!(f, "{backup}.plan_{id:016x}_{nodes}{node}-{incarnation}")
+            }
         }
     }
 }

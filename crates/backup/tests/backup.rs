@@ -7,8 +7,8 @@ use std::path::Path;
 use age::secrecy::ExposeSecret as _;
 use kindred_backup::framing::parse_unauthenticated;
 use kindred_backup::{
-    Backup, BackupKey, Error, IDENTITIES_MAX, Location, MESSAGE_BYTES_MAX, Name, PART_BYTES, Reader, Restore,
-    S3Settings, Writer,
+    Backup, BackupKey, Error, IDENTITIES_MAX, Location, MESSAGE_BYTES_MAX, Manifest, Name, PART_BYTES, Part, PartKind,
+    PartName, Reader, Restore, RestorePlan, S3Settings, Writer,
 };
 use kindred_core::id::ClusterId;
 use kindred_test_support::allocation::within;
@@ -119,7 +119,7 @@ fn the_public_key_is_not_enough_to_make_or_change_a_backup() {
     assert_fails(read(&plaintext[..end_of(second)], name(1)), "ends early");
     assert_fails(read(&[&plaintext[..], &[0]].concat(), name(1)), "continues after its end");
     assert_fails(read(&plaintext, name(2)), &format!("renamed from {}", name(1)));
-    assert_fails(read(b"kindred-backup\n\0\0\0\x02", name(1)), "format version 2");
+    assert_fails(read(b"kindred-backup\n\0\0\0\x03", name(1)), "format version 3");
 }
 
 #[test]
@@ -234,6 +234,110 @@ fn backups_and_markers_show_the_incarnations_in_use() {
     assert_fails(location.reserve(CLUSTER, 19), "another restore");
     assert_eq!((latest(CLUSTER), latest(ClusterId([8; 16]))), (19, 0));
     assert!(location.list().unwrap().restores.is_empty(), "a reservation is not a completed restore");
+}
+
+fn write_part(location: &Location, key: &BackupKey, name: PartName, message: &[u8]) -> Part {
+    let mut writer = location.write_part(name, key).unwrap();
+    writer.write(message).unwrap();
+    writer.finish().unwrap()
+}
+
+/// Writes the parts of two shards, but not their manifest.
+fn write_parts(location: &Location, key: &BackupKey, backup: Name) -> Manifest {
+    let names = [1, 100].map(|shard| [PartKind::Records, PartKind::Index].map(|kind| PartName { backup, shard, kind }));
+    let parts = names.as_flattened().iter().map(|name| write_part(location, key, *name, &noise(50))).collect();
+    Manifest { name: backup, parts, messages: vec!["header".into()] }
+}
+
+#[test]
+fn a_part_is_accepted_only_if_it_is_the_one_in_the_manifest() {
+    let (root, key) = (tempfile::tempdir().unwrap(), new_key());
+    let location = open(root.path());
+    let manifest = write_parts(&location, &key, name(1));
+    assert!(times(&location).is_empty() && location.list().unwrap().unfinished().contains(&name(1)));
+    let backup = location.write_manifest(&manifest, &key).unwrap();
+    assert_eq!(location.manifest(&backup, &key).unwrap().as_ref(), Some(&manifest));
+    assert_eq!(location.manifest(&save(&location, &key, name(2), &[]), &key).unwrap(), None);
+
+    let part = *manifest.part(100, PartKind::Records).unwrap();
+    let read = || {
+        location.list()?.check_parts(&manifest)?;
+        location.read_part(&part, &key)?.collect::<Result<Vec<_>, _>>()
+    };
+    assert_eq!(read().unwrap(), [noise(50)]);
+    let path = root.path().join(part.name.to_string());
+    let original = std::fs::read(&path).unwrap();
+    // age pads its header randomly, so a substitute is read with its own size.
+    let read_substitute = |bytes| location.read_part(&Part { bytes, ..part }, &key)?.collect::<Result<Vec<_>, _>>();
+    let index = root.path().join(PartName { kind: PartKind::Index, ..part.name }.to_string());
+    assert_fails(read_substitute(std::fs::copy(index, &path).unwrap()), "renamed from");
+    assert_fails(read_substitute(write_part(&location, &key, part.name, b"other").bytes), "checksum differs");
+    assert_fails(read_substitute(write_part(&location, &new_key(), part.name, &noise(50)).bytes), "another backup");
+    let mut altered = original.clone();
+    *altered.last_mut().unwrap() ^= 1;
+    std::fs::write(&path, altered).unwrap();
+    assert_fails(read(), &format!("{}: a part of it does not decrypt", part.name));
+    std::fs::write(&path, &original[1..]).unwrap();
+    assert_fails(read(), "bytes instead of");
+    std::fs::remove_file(&path).unwrap();
+    assert_fails(read(), &format!("{}: it is missing", part.name));
+}
+
+#[test]
+fn pruning_counts_only_complete_backups_and_removes_unfinished_ones() {
+    let (root, key) = (tempfile::tempdir().unwrap(), new_key());
+    let location = open(root.path());
+    let manifests = [1, 2, 3, 4, 5, 6].map(|time| write_parts(&location, &key, name(time)));
+    for time in [1, 2, 3, 5] {
+        location.write_manifest(&manifests[time - 1], &key).unwrap();
+    }
+    location.delete_part(&manifests[2].parts[0].name).unwrap();
+    let staged = [3, 5].map(|at| root.path().join(format!("{}#1", manifests[at].parts[0].name)));
+    staged.iter().for_each(|path| std::fs::write(path, "").unwrap());
+
+    let pruned = location.prune(&name(5), 2, &key).unwrap();
+    assert_eq!([pruned.deleted, pruned.ignored, pruned.unfinished], [[name(1)], [name(3)], [name(4)]]);
+    let listing = location.list().unwrap();
+    assert_eq!([1, 2, 3, 4, 5, 6].map(|time| listing.parts_of(name(time)).count()), [0, 4, 3, 0, 4, 4]);
+    assert_eq!(staged.map(|path| path.exists()), [false, true], "a later save may still be running");
+}
+
+#[test]
+fn tables_and_part_names_have_one_encoding() {
+    let part = |shard, kind| Part { name: PartName { backup: name(1), shard, kind }, bytes: 9, checksum: [3; 32] };
+    let parts = vec![part(1, PartKind::Records), part(1, PartKind::Index), part(10_000, PartKind::Records)];
+    let table = |parts| Manifest { name: name(1), parts, messages: Vec::new() }.encode_table();
+    assert_eq!(Manifest::parse_table(name(1), &table(parts.clone())).unwrap(), parts);
+    assert_fails(Manifest::parse_table(name(1), &table(vec![parts[0]; 2])), "table of parts is invalid");
+    let (mut accepted, mut refused) = (0, 0);
+    fuzz::run(3, vec![table(parts.clone())], 3_000, |bytes| match Manifest::parse_table(name(1), bytes) {
+        Ok(parsed) => {
+            assert!(parsed.is_sorted_by(|a, b| a.name < b.name) && table(parsed) == bytes);
+            accepted += 1;
+        }
+        Err(_) => refused += 1,
+    });
+    assert!(accepted > 0 && refused > 0, "{accepted} {refused}");
+
+    let texts = [parts[0].name.to_string(), parts[1].name.to_string()];
+    assert_eq!(PartName::parse(&texts[1]), Some(parts[1].name));
+    fuzz::run_text(4, &[&texts[0], &texts[1]], 3_000, |text| {
+        assert!(PartName::parse(text).is_none_or(|name| name.to_string() == text));
+    });
+}
+
+#[test]
+fn a_plan_uses_its_incarnation_at_once_and_is_a_restore_after_its_last_node() {
+    let root = tempfile::tempdir().unwrap();
+    let (location, plan) = (open(root.path()), RestorePlan { incarnation: 16, backup: name(1), id: 0xab, nodes: 2 });
+    for node in [None, Some(1), Some(1), Some(2)] {
+        location.record_plan(plan, node).unwrap();
+        let listing = location.list().unwrap();
+        assert!(listing.latest_incarnation(CLUSTER) == 16 && !listing.is_only_reserved(CLUSTER, 16));
+        assert!(listing.restores.is_empty() && listing.plans[&plan].len() == usize::from(node.is_some()));
+    }
+    location.record_plan(plan, Some(0)).unwrap();
+    assert_eq!(location.list().unwrap().restores, [Restore { backup: name(1), incarnation: 16 }]);
 }
 
 /// Opening sends no request, and every endpoint here is on loopback.

@@ -1,17 +1,21 @@
-//! What a location holds: backups, and the markers that restores leave beside them.
+//! What a location holds: backups, their parts, and the markers that restores leave beside them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 
 use kindred_core::id::ClusterId;
 use object_store::{ObjectStore, ObjectStoreExt as _, PutMode, PutPayload};
 
 use super::{Action, Location, error_after_checksum};
 use crate::name::Marker;
-use crate::{BackupKey, Error, Name};
+use crate::{BackupKey, Error, Name, PartName, RestorePlan};
 
 const MARKER_TEXT: &str = "Written by `kindred ctl backup restore`. Keep this file: it prevents the reuse of ids.\n";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backup {
     pub name: Name,
+    /// The size of the file with this name. Of a per-shard backup, that is only the manifest.
     pub bytes: u64,
 }
 
@@ -29,10 +33,30 @@ pub struct Listing {
     pub backups: Vec<Backup>,
     /// Ordered by incarnation.
     pub restores: Vec<Restore>,
+    /// The size of each part, also of those without a manifest.
+    pub parts: BTreeMap<PartName, u64>,
+    /// The restores onto several nodes, each with the numbers of the nodes that have finished.
+    pub plans: BTreeMap<RestorePlan, BTreeSet<usize>>,
     reserved: Vec<(ClusterId, u64)>,
 }
 
 impl Listing {
+    pub fn parts_of(&self, backup: Name) -> impl Iterator<Item = (&PartName, &u64)> {
+        self.parts.iter().filter(move |(part, _)| part.backup == backup)
+    }
+
+    /// The size of all files of the backup.
+    pub fn total_bytes(&self, backup: &Backup) -> u64 {
+        backup.bytes + self.parts_of(backup.name).map(|(_, bytes)| bytes).sum::<u64>()
+    }
+
+    /// The names that have parts but no manifest, because their save is running or was interrupted.
+    pub fn unfinished(&self) -> BTreeSet<Name> {
+        let mut names: BTreeSet<_> = self.parts.keys().map(|part| part.backup).collect();
+        names.retain(|name| self.backups.iter().all(|backup| backup.name != *name));
+        names
+    }
+
     /// The highest incarnation of `cluster` that was backed up here, or that a restore from here may have used.
     pub fn latest_incarnation(&self, cluster: ClusterId) -> u64 {
         let all = self.used().chain(self.reserved.iter().copied());
@@ -46,7 +70,8 @@ impl Listing {
 
     fn used(&self) -> impl Iterator<Item = (ClusterId, u64)> {
         let saved = self.backups.iter().map(|backup| (backup.name.cluster, backup.name.incarnation));
-        saved.chain(self.restores.iter().map(|restore| (restore.backup.cluster, restore.incarnation)))
+        let planned = self.plans.keys().map(|plan| (plan.backup.cluster, plan.incarnation));
+        saved.chain(planned).chain(self.restores.iter().map(|restore| (restore.backup.cluster, restore.incarnation)))
     }
 }
 
@@ -57,6 +82,8 @@ pub struct Pruned {
     pub ignored: Vec<Name>,
     /// Older backups that the bucket has locked, archived or expired, each with the explanation.
     pub skipped: Vec<(Name, String)>,
+    /// Older backups without a manifest, whose parts were deleted.
+    pub unfinished: Vec<Name>,
 }
 
 impl Location {
@@ -72,15 +99,29 @@ impl Location {
                 (_, Some(Marker::Restored { backup, incarnation })) => {
                     listing.restores.push(Restore { backup, incarnation });
                 }
-                (Err(_), None) => {}
+                (_, Some(Marker::Planned { plan, node })) => listing.plans.entry(plan).or_default().extend(node),
+                (Err(_), None) => listing.parts.extend(PartName::parse(file).map(|part| (part, object.size))),
             }
         }
+        let finished = listing.plans.iter().filter(|(plan, finished)| finished.len() == plan.nodes);
+        listing
+            .restores
+            .extend(finished.map(|(plan, _)| Restore { backup: plan.backup, incarnation: plan.incarnation }));
         listing.backups.sort_by_key(|backup| backup.name);
         listing.restores.sort_by_key(|restore| (restore.incarnation, restore.backup));
         Ok(listing)
     }
 
+    /// Of a per-shard backup, this deletes only the manifest.
     pub fn delete(&self, name: &Name) -> Result<(), Error> {
+        self.delete_file(name)
+    }
+
+    pub fn delete_part(&self, name: &PartName) -> Result<(), Error> {
+        self.delete_file(name)
+    }
+
+    fn delete_file(&self, name: &dyn Display) -> Result<(), Error> {
         self.call(Action::Delete, async {
             match self.store.delete(&self.path(name)).await {
                 Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -92,26 +133,37 @@ impl Location {
     /// Deletes the backups of `newest`'s cluster that are older than it, so that `keep` remain, counting `newest`.
     ///
     /// A file that `key` does not authenticate is neither counted nor deleted. Otherwise anyone who can add files could
-    /// have the real backups deleted.
+    /// have the real backups deleted. The same holds for a manifest that lacks a part. Older parts without a manifest
+    /// are deleted.
     ///
     /// A failure for one file does not stop the others, because retention ends first for the oldest, which come last.
     pub fn prune(&self, newest: &Name, keep: usize, key: &BackupKey) -> Result<Pruned, Error> {
-        let is_older = |backup: &&Backup| backup.name.cluster == newest.cluster && backup.name < *newest;
-        let (mut kept, mut pruned, mut failure) = (1, Pruned::default(), None);
-        for backup in self.list()?.backups.iter().rev().filter(is_older) {
-            let result = self.read(backup, key).map(drop);
-            if result.is_ok() && kept < keep {
-                kept += 1;
-                continue;
-            }
-            match result.and_then(|()| self.delete(&backup.name)) {
-                Ok(()) => pruned.deleted.push(backup.name),
-                Err(error) if error.is_bad_file() => pruned.ignored.push(backup.name),
-                Err(Error::Inaccessible(explanation)) => pruned.skipped.push((backup.name, explanation)),
+        let is_older = |name: &Name| name.cluster == newest.cluster && name < newest;
+        let (listing, mut kept, mut pruned, mut failure) = (self.list()?, 1, Pruned::default(), None);
+        let check = |backup| self.manifest(backup, key)?.map_or(Ok(()), |manifest| listing.check_parts(&manifest));
+        let delete_parts = |name| listing.parts_of(name).try_for_each(|(part, _)| self.delete_part(part));
+        let backups = listing.backups.iter().rev().map(|backup| (backup.name, Some(backup)));
+        let unfinished = listing.unfinished().into_iter().map(|name| (name, None));
+        for (name, backup) in backups.chain(unfinished).filter(|(name, _)| is_older(name)) {
+            let result = match backup.map(&check) {
+                Some(Ok(())) if kept < keep => {
+                    kept += 1;
+                    continue;
+                }
+                // The manifest goes first, so that an interruption leaves no backup that lacks parts.
+                Some(checked) => checked.and_then(|()| self.delete(&name)),
+                None => Ok(()),
+            };
+            match result.and_then(|()| delete_parts(name)) {
+                Ok(()) if backup.is_some() => pruned.deleted.push(name),
+                Ok(()) => pruned.unfinished.push(name),
+                Err(error) if error.is_bad_file() => pruned.ignored.push(name),
+                Err(Error::Inaccessible(explanation)) => pruned.skipped.push((name, explanation)),
                 Err(error @ Error::Unavailable(_)) => return Err(error),
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
+        self.remove_staged_parts(|part| is_older(&part.backup));
         failure.map_or(Ok(pruned), Err)
     }
 
@@ -139,6 +191,11 @@ impl Location {
     /// Durably records that a restore is complete.
     pub fn record(&self, Restore { backup, incarnation }: Restore) -> Result<(), Error> {
         self.write_marker(Marker::Restored { backup, incarnation })
+    }
+
+    /// Durably records that a restore onto several nodes has begun, or with `node`, that this one has finished.
+    pub fn record_plan(&self, plan: RestorePlan, node: Option<usize>) -> Result<(), Error> {
+        self.write_marker(Marker::Planned { plan, node })
     }
 
     fn write_marker(&self, marker: Marker) -> Result<(), Error> {

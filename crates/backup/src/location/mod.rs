@@ -2,6 +2,7 @@
 
 mod diagnosis;
 mod listing;
+mod parts;
 mod s3;
 mod transfer;
 
@@ -15,6 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 
 use self::diagnosis::{Action, directory_advice};
 pub use self::listing::{Backup, Listing, Pruned, Restore};
+pub use self::parts::{PartReader, PartWriter};
 pub use self::s3::S3Settings;
 pub use self::transfer::{LocalCopy, Upload};
 use crate::Error;

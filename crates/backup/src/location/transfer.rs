@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Read, Seek as _, Write};
 
 use bytes::Bytes;
+use object_store::path::Path;
 use object_store::{MultipartUpload, ObjectStore, ObjectStoreExt as _};
 
 use super::{Action, Backup, Location, error_after_checksum};
@@ -17,6 +18,7 @@ const FIRST_READ_BYTES: u64 = 128 << 10;
 pub struct Upload<'a> {
     location: &'a Location,
     name: Name,
+    path: Path,
     multipart: Box<dyn MultipartUpload>,
     part: Vec<u8>,
     bytes: u64,
@@ -25,13 +27,18 @@ pub struct Upload<'a> {
 
 impl Location {
     pub fn upload(&self, name: Name) -> Result<Upload<'_>, Error> {
-        let multipart = self.call(Action::Write, self.store.put_multipart(&self.path(&name)))?;
-        Ok(Upload { location: self, name, multipart, part: Vec::new(), bytes: 0, is_published: false })
+        self.upload_to(name, self.path(&name))
+    }
+
+    /// Starts one file of the backup `name`.
+    pub(super) fn upload_to(&self, name: Name, path: Path) -> Result<Upload<'_>, Error> {
+        let multipart = self.call(Action::Write, self.store.put_multipart(&path))?;
+        Ok(Upload { location: self, name, path, multipart, part: Vec::new(), bytes: 0, is_published: false })
     }
 
     /// Reads a backup straight from the location.
     pub fn read(&self, backup: &Backup, key: &BackupKey) -> Result<Reader<'_>, Error> {
-        Reader::open(Download::new(self, *backup), key, &backup.name)
+        Reader::open(Download::new(self, self.path(&backup.name), backup.bytes), key, &backup.name)
     }
 
     /// Copies a backup to a file without a name in `directory`, where no other process can change it.
@@ -44,7 +51,7 @@ impl Location {
     ) -> Result<LocalCopy, Error> {
         let failed = |error| Error::Failed(format!("cannot copy the backup to {}: {error}", directory.display()));
         let mut file = tempfile::tempfile_in(directory).map_err(failed)?;
-        let mut download = Download::new(self, *backup);
+        let mut download = Download::new(self, self.path(&backup.name), backup.bytes);
         while download.offset < backup.bytes {
             file.write_all(&download.next_part()?).map_err(failed)?;
             on_progress(download.offset);
@@ -67,7 +74,9 @@ impl Upload<'_> {
     fn send_part(&mut self) -> Result<(), Error> {
         let bytes_max = S3_PARTS_MAX * PART_BYTES as u64;
         if self.location.is_remote && self.bytes > bytes_max {
-            return Err(Error::Failed(format!("a backup in S3 has at most {bytes_max} bytes; save it to a directory")));
+            return Err(Error::Failed(format!(
+                "a file in S3 has at most {bytes_max} bytes; save with --per-shard, or to a directory"
+            )));
         }
         let (location, part) = (self.location, Bytes::from(std::mem::take(&mut self.part)));
         let is_first = self.bytes == part.len() as u64;
@@ -85,7 +94,7 @@ impl Upload<'_> {
         let location = self.location;
         // First, because some stores keep only one upload for each key.
         let _ = location.call(Action::Write, self.multipart.abort());
-        self.multipart = location.call(Action::Write, store.put_multipart(&location.path(&self.name)))?;
+        self.multipart = location.call(Action::Write, store.put_multipart(&self.path))?;
         location.call(Action::Write, self.multipart.put_part(first_part.into()))
     }
 }
@@ -117,23 +126,23 @@ impl Drop for Upload<'_> {
     }
 }
 
-struct Download<'a> {
+pub(super) struct Download<'a> {
     location: &'a Location,
-    backup: Backup,
+    path: Path,
+    bytes: u64,
     offset: u64,
     unread: Bytes,
 }
 
 impl<'a> Download<'a> {
-    fn new(location: &'a Location, backup: Backup) -> Self {
-        Self { location, backup, offset: 0, unread: Bytes::new() }
+    pub(super) fn new(location: &'a Location, path: Path, bytes: u64) -> Self {
+        Self { location, path, bytes, offset: 0, unread: Bytes::new() }
     }
 
     fn next_part(&mut self) -> Result<Bytes, Error> {
         let length = if self.offset == 0 { FIRST_READ_BYTES } else { PART_BYTES as u64 };
-        let range = self.offset..self.backup.bytes.min(self.offset + length);
-        let (location, path) = (self.location, self.location.path(&self.backup.name));
-        let part = location.call(Action::Read, location.store.get_range(&path, range.clone()))?;
+        let range = self.offset..self.bytes.min(self.offset + length);
+        let part = self.location.call(Action::Read, self.location.store.get_range(&self.path, range.clone()))?;
         if part.len() as u64 != range.end - range.start {
             return Err(Error::damaged("its size changed while it was read"));
         }
@@ -144,7 +153,7 @@ impl<'a> Download<'a> {
 
 impl Read for Download<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.unread.is_empty() && self.offset < self.backup.bytes {
+        if self.unread.is_empty() && self.offset < self.bytes {
             // Frees the previous part first.
             self.unread = Bytes::new();
             self.unread = self.next_part().map_err(io::Error::other)?;

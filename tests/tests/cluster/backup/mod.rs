@@ -1,6 +1,7 @@
 //! `kindred ctl backup` with real nodes, a directory and a real S3 server.
 
 mod partial_placement;
+mod per_shard;
 mod refusals;
 mod restore;
 mod s3;

@@ -196,7 +196,7 @@ fn wipe(cluster: &mut CustomCluster, nodes: std::ops::Range<usize>) {
 
 #[tokio::test]
 async fn node_without_shards_takes_a_backup_that_restores_every_account() {
-    run_long_test(4, async {
+    run_long_test(5, async {
         let mut cluster = start().await;
         gather_on(&cluster, [0, 1, 2]).await;
         let (first, last) = (client(&cluster, 0), client(&cluster, 5));
@@ -244,8 +244,33 @@ async fn node_without_shards_takes_a_backup_that_restores_every_account() {
         })
         .await;
         users.link(&mut phone, &last, &first).await.unwrap();
+
+        restore_onto_all_nodes(&mut cluster, &users).await;
+        users.link(&mut phone, &last, &first).await.unwrap();
     })
     .await;
+}
+
+/// Saves per shard through one node, which relays the others' pages, and divides the backup among all nodes.
+async fn restore_onto_all_nodes(cluster: &mut CustomCluster, users: &TestUsers) {
+    let before = export(&client(cluster, 5)).await;
+    let source = "backups --backup-key backup.key --output json";
+    let save = format!("ctl backup save {source} --per-shard --plaintext --address {}", cluster.nodes[5].gateway);
+    let saved = json_output(&cluster.run(&save));
+    assert!(saved["relayed_shards"].as_u64() > Some(0), "{saved}");
+    wipe(cluster, 0..6);
+    let flags = format!("--nodes {} --accept-loss {}", NODES.join(","), users.cluster());
+    let restore = |node| cluster.run(&format!("ctl backup restore {source} {flags} --config {node}/kindred.toml"));
+    let counts = NODES.map(|node| json_output(&restore(node))["accounts"].as_u64().unwrap());
+    assert_eq!((counts.iter().sum::<u64>(), counts.iter().filter(|it| **it > 0).count()), (before.len() as u64, 4));
+    cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
+    cluster.wait_ready().await;
+    wait_topology(cluster, "every shard to have three voters", |topology| {
+        let voters = topology.shards.iter().map(|shard| shard.members.iter().filter(|member| member.votes).count());
+        voters.eq([3; 1 + SHARDS.len()])
+    })
+    .await;
+    assert_same_accounts(&export(&client(cluster, 0)).await, &before);
 }
 
 const RECOVER: &str = "recover --config eu-0/kindred.toml";

@@ -39,7 +39,7 @@ async fn save_destroy_and_restore(backups: &Backups) {
     wait_verdict(&gateway, &ended_token, |verdict| matches!(verdict, Verdict::Valid(_))).await;
 
     let first = backups.save(&cluster, &[]).await;
-    let (saved, before_save) = save_under_load(backups, &cluster, &client, &users).await;
+    let (saved, before_save) = save_under_load(backups, &cluster, &client, &users, &["--keep", "1"]).await;
     assert_eq!((backups.names(), &saved["deleted"]), (vec![text(&saved["name"])], &json!([first["name"]])));
 
     // Only the gateway will remember this sign-out, and only the device this link.
@@ -82,11 +82,12 @@ async fn save_destroy_and_restore(backups: &Backups) {
 }
 
 /// Saves while accounts are registered and linked. Also returns those that were acknowledged before the save began.
-async fn save_under_load(
+pub(super) async fn save_under_load(
     backups: &Backups,
     cluster: &Cluster,
     client: &Client,
     users: &TestUsers,
+    args: &[&str],
 ) -> (Value, Vec<TestAccount>) {
     let (accounts, is_saved) = (RefCell::new(Vec::new()), Cell::new(false));
     let load = async {
@@ -100,7 +101,7 @@ async fn save_under_load(
     let save = async {
         wait_for("some load", async || if accounts.borrow().len() >= 6 { Ok(()) } else { Err(String::new()) }).await;
         let before = accounts.take();
-        let saved = backups.save(cluster, &["--keep", "1"]).await;
+        let saved = backups.save(cluster, args).await;
         is_saved.set(true);
         (saved, before)
     };

@@ -1,8 +1,12 @@
 //! `kindred ctl backup`: saves, lists, verifies and restores backups (docs/how-to/back-up-and-restore.md).
 
 mod messages;
+mod parallel;
+mod parts;
+mod plan;
 mod restore;
 mod save;
+mod save_parts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -15,6 +19,8 @@ use kindred_core::id::ClusterId;
 use kindred_replica::restore::BackupSummary;
 use kindred_wire::pasted;
 use serde_json::{Value, json};
+
+use self::parts::StoredParts;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -29,22 +35,26 @@ pub enum Command {
     /// In JSON, `cluster` is the id for --accept-loss and `wall_ms` the time of the backup. `deleted` has the backups
     /// that --keep deleted, `ignored` the files that it could not authenticate, and `skipped` those that the bucket has
     /// locked, archived or expired. `read_back` is false if the credentials may not read. A signal removes the
-    /// unfinished backup, and the exit code is 1.
+    /// unfinished backup, and the exit code is 1. With --per-shard, `sources` has the shards that each node supplied,
+    /// `relayed_shards` counts those whose node is not in --address, and `unfinished` has the interrupted backups that
+    /// --keep removed.
     Save(save::Args),
     /// List the backups in a location, oldest first. Needs no cluster and no key, and checks nothing.
     ///
     /// In JSON, `restored_as` has the incarnations that restores of a backup started, and `restores` all completed
-    /// restores, including those of deleted backups.
+    /// restores, including those of deleted backups. `unfinished` has the per-shard backups that are still being saved
+    /// or were interrupted.
     List(LocationArgs),
     /// Read a whole backup and check every record. Needs no cluster.
     Verify(SourceArgs),
-    /// Restore a backup onto an empty, stopped node. That node becomes the whole cluster.
+    /// Restore a backup onto an empty, stopped node. That node becomes the whole cluster, unless --nodes divides it.
     ///
     /// Without --accept-loss, this only verifies the backup and reports what would be lost.
     ///
     /// In JSON, `restored` is false for a preview, and `skipped` says why nothing was restored: `other_node`,
     /// `has_data` or `already_restored`. `missing` counts ids without an account; `found_again` and `deleted_again` are
-    /// as in `kindred recover`.
+    /// as in `kindred recover`. With --nodes, the counts cover this node's shards, and `placement` has the shards of
+    /// each node.
     Restore(restore::Args),
 }
 
@@ -129,15 +139,16 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
     let listing = args.open()?.list().map_err(exit_error)?;
     let mut rows = table(&["name", "taken", "cluster", ">bytes", "restored as incarnation"]);
     let mut backups = Vec::new();
-    for Backup { name, bytes } in &listing.backups {
+    for backup @ Backup { name, .. } in &listing.backups {
+        let bytes = listing.total_bytes(backup);
         let restores = listing.restores.iter().filter(|restore| restore.backup == *name);
         let restored: Vec<_> = restores.map(|restore| restore.incarnation).collect();
         let (cluster, numbers) = (name.cluster.to_string(), restored.iter().map(u64::to_string).collect::<Vec<_>>());
         backups.push(json!({
             "name": name.to_string(), "cluster": cluster, "incarnation": name.incarnation, "wall_ms": name.time_ms,
-            "bytes": bytes, "restored_as": restored,
+            "bytes": bytes, "restored_as": restored, "per_shard": listing.parts_of(*name).next().is_some(),
         }));
-        rows.add_row([name.to_string(), timestamp(name.time_ms), cluster, thousands(*bytes), numbers.join(", ")]);
+        rows.add_row([name.to_string(), timestamp(name.time_ms), cluster, thousands(bytes), numbers.join(", ")]);
     }
     let mut text = if backups.is_empty() { format!("{} has no backups.", args.location) } else { lines(&rows) };
     let mut restores = Vec::new();
@@ -154,13 +165,24 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
         let advice = "Choose one for `verify` and `restore` with --cluster.";
         text = format!("{}\nThese are backups of {clusters} clusters. {advice}", text.trim_end());
     }
-    output.print(&json!({ "location": args.location, "backups": backups, "restores": restores }), text.trim_end())
+    let unfinished: Vec<_> = listing.unfinished().iter().map(Name::to_string).collect();
+    for name in &unfinished {
+        text = format!("{}\nStill being saved, or interrupted: {name}", text.trim_end());
+    }
+    let value =
+        json!({ "location": args.location, "backups": backups, "restores": restores, "unfinished": unfinished });
+    output.print(&value, text.trim_end())
 }
 
 fn verify(args: &SourceArgs, output: Output) -> anyhow::Result<()> {
     let (key, location) = (args.key.load()?, args.location.open()?);
-    let backup = args.select(&location.list().map_err(exit_error)?, None)?;
-    let summary = messages::verify(&backup, location.read(&backup, &key))?;
+    let listing = location.list().map_err(exit_error)?;
+    let backup = args.select(&listing, None)?;
+    let summary = match StoredParts::open(&location, &listing, &backup, &key)? {
+        Some(parts) => parts.verify(None).map(|()| parts.manifest.summary)?,
+        None => messages::verify(&backup, location.read(&backup, &key))?,
+    };
+    let backup = Backup { bytes: listing.total_bytes(&backup), ..backup };
     let description = Description { location: &location, backup, summary: &summary };
     match output {
         Output::Json => output::json(&description.json())?,
@@ -219,12 +241,12 @@ impl SourceArgs {
 fn warn_of_other_clusters(listing: &Listing, chosen: ClusterId) {
     let others = listing.backups.iter().filter(|backup| backup.name.cluster != chosen);
     let newest: BTreeMap<_, _> = others.map(|backup| (backup.name.cluster, backup)).collect();
-    for (cluster, Backup { name, bytes }) in newest {
+    for (cluster, backup) in newest {
         eprintln!(
             "kindred: warning: this backup is of cluster {chosen}, but the location also has backups of another \
              cluster, last taken {} with {} bytes. To verify or restore that one, pass --cluster {cluster}",
-            timestamp(name.time_ms),
-            thousands(*bytes)
+            timestamp(backup.name.time_ms),
+            thousands(listing.total_bytes(backup))
         );
     }
 }
@@ -243,6 +265,7 @@ fn exit_error(error: Error) -> anyhow::Error {
 /// What `save`, `verify` and `restore` print about a backup.
 struct Description<'a> {
     location: &'a Location,
+    /// With the size of all its files.
     backup: Backup,
     summary: &'a BackupSummary,
 }

@@ -7,8 +7,11 @@
 //! The reservation and the record are markers beside the backups. The note is a file in the data directory, with which
 //! a repeated command finishes the last two steps.
 //!
-//! **Invariant:** both passes read one private copy, so what is restored is what was verified.
+//! A per-shard backup is not copied. Its parts are checked against the manifest while they are written.
+//!
+//! **Invariant:** what is activated is what was verified.
 
+use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,13 +24,15 @@ use kindred_cli::region_keys::KekFile;
 use kindred_core::id::{ClusterId, RegionIndex};
 use kindred_core::limits::INCARNATIONS_MAX;
 use kindred_node::vault::KekVault;
-use kindred_replica::disaster_recovery::RecoveryReport;
-use kindred_replica::restore::{self, BackupSummary, RestoreTarget};
+use kindred_replica::disaster_recovery::{self, RecoveryReport};
+use kindred_replica::restore::{self, BackupSummary, Placement, RestoreTarget};
 use kindred_rocks::RocksEngine;
 use kindred_wire::pasted;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::messages::{self, Progress};
+use super::parts::StoredParts;
+use super::plan::{self, Member, Next};
 use super::{Description, SourceArgs, exit_error, sync_parent};
 use crate::disaster_recovery::disaster_recovery_error;
 use crate::serve;
@@ -55,6 +60,11 @@ pub struct Args {
     /// Do nothing unless node.name is NAME.
     #[arg(long, value_name = "NAME")]
     only_node: Option<String>,
+    /// Divide a per-shard backup among these nodes, comma-separated. Run the same command on each of them.
+    ///
+    /// In a cluster with several regions, write each as NAME=REGION. Other nodes join with empty data directories.
+    #[arg(long, value_name = "NODES", value_delimiter = ',', conflicts_with_all = ["only_node", "no_marker"])]
+    nodes: Vec<String>,
     /// The highest incarnation that the cluster has reached, if the location may not show it: after `kindred recover`,
     /// or a restore with --no-marker or from another location.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=INCARNATIONS_MAX))]
@@ -68,6 +78,12 @@ pub(super) fn run(args: &Args, output: Output) -> anyhow::Result<()> {
     let config = Config::load(&args.config, Overrides::default()).map_err(Exit::usage)?;
     if let Some(only) = args.only_node.as_ref().filter(|only| **only != config.node.name) {
         return skip(output, "other_node", &format!("this is {}, and only {only} is restored", config.node.name));
+    }
+    let nodes = plan::parse_nodes(&args.nodes, &config.cluster.regions);
+    let nodes = nodes.map_err(|problem| Exit::usage(format!("--nodes: {problem}")))?;
+    if !nodes.is_empty() && !nodes.contains_key(&config.node.name) {
+        let explanation = format!("{} is not in --nodes, so it joins with an empty data directory", config.node.name);
+        return if args.if_empty { skip(output, "other_node", &explanation) } else { Err(Exit::usage(explanation)) };
     }
     let accepted = args.accept_loss.as_deref().map(parse_cluster).transpose()?;
     if has_data(&config.node.data_dir, args.if_empty)? {
@@ -90,19 +106,66 @@ pub(super) fn run(args: &Args, output: Output) -> anyhow::Result<()> {
             "--accept-loss {accepted} does not match the backup's cluster {cluster}{note}"
         )));
     }
+    let parts = StoredParts::open(&location, &listing, &backup, &key)?;
+    let share = share(&config, &nodes, parts.as_ref(), &backup)?;
+    let (member, after) = (share.as_ref().map(|(_, member)| *member), args.after_incarnation.unwrap_or_default());
+    let joined = match plan::next(&listing, backup.name, member, after)? {
+        Next::NewIncarnation => None,
+        Next::Join(incarnation) => Some(incarnation),
+        Next::AlreadyRestored(incarnation) => return refuse_second_restore(args, &config, incarnation, output),
+    };
     // An attempt that never activated this data directory did not use its incarnation. Taking a new one each time would
     // let a restarting container exhaust them.
-    let reserved = read_note(&config.node.data_dir).filter(|note| note.backup.cluster == cluster);
-    let reserved = reserved.map(|note| note.incarnation).filter(|number| listing.is_only_reserved(cluster, *number));
-    let before_reserved = reserved.map(|number| number.saturating_sub(restore::INCARNATIONS_SKIPPED + 1));
-    let latest = before_reserved.unwrap_or_else(|| listing.latest_incarnation(cluster));
-    let target = target(&config, latest.max(args.after_incarnation.unwrap_or_default())).map_err(Exit::usage)?;
-    let job = Job { args, data_dir: &config.node.data_dir, location, key, backup, target, reserved };
+    let reserved = read_note(&config.node.data_dir).filter(|note| note.restore.backup.cluster == cluster);
+    let reserved = reserved.map(|note| note.restore.incarnation);
+    // The other nodes of a plan cannot know of this node's reservation.
+    let reserved = reserved.filter(|number| member.is_none() && listing.is_only_reserved(cluster, *number));
+    let before = |number: u64| number.saturating_sub(restore::INCARNATIONS_SKIPPED + 1);
+    let latest = reserved.map_or_else(|| listing.latest_incarnation(cluster), before).max(after);
+    let target = target(&config, joined.map_or(latest, before)).map_err(Exit::usage)?;
+    let (data_dir, bytes) = (&config.node.data_dir, listing.total_bytes(&backup));
+    let job = Job { args, data_dir, location: &location, key: &key, backup, bytes, parts, share, target, reserved };
     if accepted.is_none() {
         return job.preview(output);
     }
     config.check_data_dir().map_err(Exit::usage)?;
     job.restore(output)
+}
+
+/// The placement for `--nodes`, and this node's place in it. `None` if one node restores everything.
+fn share(
+    config: &Config,
+    nodes: &BTreeMap<String, RegionIndex>,
+    parts: Option<&StoredParts<'_>>,
+    backup: &Backup,
+) -> anyhow::Result<Option<(Placement, Member)>> {
+    let (name, region) = (&config.node.name, &config.node.region);
+    let Some((number, (_, listed))) = nodes.iter().enumerate().find(|(_, (node, _))| *node == name) else {
+        return Ok(None);
+    };
+    if config.cluster.regions.get(usize::from(listed.0)) != Some(region) {
+        return Err(Exit::usage(format!("--nodes: {name} has node.region {region}, so list it as {name}={region}")));
+    }
+    let Some(parts) = parts else {
+        return Err(Exit::refused(format!(
+            "{} is one file, which only one node can restore; omit --nodes, or choose a backup that was saved with \
+             --per-shard",
+            backup.name
+        )));
+    };
+    let placement = Placement::new(&parts.manifest, nodes);
+    let member = Member { id: placement.id, nodes: nodes.len(), number };
+    Ok(Some((placement, member)))
+}
+
+fn refuse_second_restore(args: &Args, config: &Config, incarnation: u64, output: Output) -> anyhow::Result<()> {
+    let explanation = format!(
+        "{} was already restored, as incarnation {incarnation}, and a second copy of its shards would diverge from the \
+         first. If other nodes have copied them, it can join with an empty data directory. Otherwise empty the data \
+         directories of all nodes, and restore each with --after-incarnation {incarnation}",
+        config.node.name
+    );
+    if args.if_empty { skip(output, "already_restored", &explanation) } else { Err(Exit::refused(explanation)) }
 }
 
 impl Args {
@@ -149,9 +212,13 @@ fn has_data(data_dir: &Path, if_empty: bool) -> anyhow::Result<bool> {
 
 fn keep_data(args: &Args, data_dir: &Path, output: Output) -> anyhow::Result<()> {
     let directory = data_dir.display();
-    if let Some(restore) = read_note(data_dir).filter(|_| args.accept_loss.is_some()) {
-        finish(args, &args.source.location.open()?, data_dir, restore)?;
-        return skip(output, "has_data", &format!("{directory} holds the completed restore of {}", restore.backup));
+    if let Some(note) = read_note(data_dir).filter(|_| args.accept_loss.is_some()) {
+        finish(args, &args.source.location.open()?, data_dir, note)?;
+        return skip(
+            output,
+            "has_data",
+            &format!("{directory} holds the completed restore of {}", note.restore.backup),
+        );
     }
     if args.if_empty {
         return skip(output, "has_data", &format!("{directory} has data"));
@@ -177,33 +244,70 @@ fn target(config: &Config, latest_incarnation: u64) -> anyhow::Result<RestoreTar
 struct Job<'a> {
     args: &'a Args,
     data_dir: &'a Path,
-    location: Location,
-    key: BackupKey,
+    location: &'a Location,
+    key: &'a BackupKey,
     backup: Backup,
+    /// The size of all its files.
+    bytes: u64,
+    /// `None` if the backup is one file.
+    parts: Option<StoredParts<'a>>,
+    share: Option<(Placement, Member)>,
     target: RestoreTarget,
     /// The incarnation that an interrupted attempt has reserved.
     reserved: Option<u64>,
 }
 
 impl Job<'_> {
-    fn preview(&self, output: Output) -> anyhow::Result<()> {
-        let summary = messages::verify(&self.backup, self.location.read(&self.backup, &self.key))?;
-        let incarnation = restore::plan_restore(&summary, &self.target).map_err(disaster_recovery_error)?;
-        let description = Description { location: &self.location, backup: self.backup, summary: &summary };
-        if output == Output::Json {
-            let mut value = description.json();
-            (value["restored"], value["new_incarnation"]) = (json!(false), json!(incarnation));
-            return output::json(&value);
+    fn placement(&self) -> Option<&Placement> {
+        self.share.as_ref().map(|(placement, _)| placement)
+    }
+
+    fn description<'s>(&'s self, summary: &'s BackupSummary) -> Description<'s> {
+        Description { location: self.location, backup: Backup { bytes: self.bytes, ..self.backup }, summary }
+    }
+
+    fn json(&self, summary: &BackupSummary, is_restored: bool, incarnation: u64) -> Value {
+        let mut value = self.description(summary).json();
+        (value["restored"], value["new_incarnation"]) = (json!(is_restored), json!(incarnation));
+        for (node, shards) in self.placement().into_iter().flat_map(|placement| &placement.shards) {
+            value["placement"][node] = shards.iter().map(|shard| shard.0).collect();
         }
+        value
+    }
+
+    /// The description, and the shards of each node.
+    fn text(&self, summary: &BackupSummary) -> String {
+        let mut text = self.description(summary).text();
+        for (node, shards) in self.placement().into_iter().flat_map(|placement| &placement.shards) {
+            let shards: Vec<_> = shards.iter().map(ToString::to_string).collect();
+            let shards = if shards.is_empty() { "none".into() } else { shards.join(", ") };
+            text = format!("{}\nShards of {node}: {shards}\n", text.trim_end());
+        }
+        text
+    }
+
+    fn preview(&self, output: Output) -> anyhow::Result<()> {
+        let own = self.placement().and_then(|placement| placement.shards.get(&self.target.name));
+        let summary = match &self.parts {
+            Some(parts) => parts.verify(own).map(|()| parts.manifest.summary.clone())?,
+            None => messages::verify(&self.backup, self.location.read(&self.backup, self.key))?,
+        };
+        let incarnation = restore::plan_restore(&summary, &self.target).map_err(disaster_recovery_error)?;
+        if output == Output::Json {
+            return output::json(&self.json(&summary, false, incarnation));
+        }
+        let (checked, result, place) = match own {
+            Some(_) => ("This node's share of the backup", "these nodes the".to_owned(), " on each of them"),
+            None => ("The backup", format!("{} the whole", self.target.name), ""),
+        };
         println!(
-            "{}\nThe backup is complete and fits this node. A restore permanently loses the registrations, links and \
+            "{}\n{checked} is complete and fits this node. A restore permanently loses the registrations, links and \
              other changes since {}. Gateways that kept running replay the sign-outs that they know. No device is \
              signed out.\nDo not continue while a node of the old cluster runs or can be restarted.\n\n\
-             Nothing was changed. To make {} the whole cluster, in incarnation {incarnation}, repeat the command \
+             Nothing was changed. To make {result} cluster, in incarnation {incarnation}, repeat the command{place} \
              with:\n--name {} --accept-loss {}",
-            description.text(),
+            self.text(&summary),
             timestamp(summary.wall_ms),
-            self.target.name,
             self.backup.name,
             summary.cluster
         );
@@ -211,16 +315,24 @@ impl Job<'_> {
     }
 
     fn restore(&self, output: Output) -> anyhow::Result<()> {
-        let mut copy = self.copy()?;
-        let summary = messages::verify(&self.backup, copy.read(&self.key))?;
-        let incarnation = restore::plan_restore(&summary, &self.target).map_err(disaster_recovery_error)?;
-        if !self.args.no_marker && self.reserved != Some(incarnation) {
-            self.location.reserve(summary.cluster, incarnation).map_err(reservation_error)?;
+        let (target, env) = (&self.target, kindred_client::env::real());
+        if let Some(parts) = &self.parts {
+            let manifest = &parts.manifest;
+            return self.write(&manifest.summary, output, |engine, progress| {
+                let on_progress = &mut |at: disaster_recovery::Progress| progress.set(at.records);
+                parts.consume(|files| {
+                    restore::restore_shards(engine, manifest, target, self.placement(), files, &env, on_progress)
+                })
+            });
         }
-        let restore = Restore { backup: self.backup.name, incarnation };
-        let report = self.write(&mut copy, &summary, restore)?;
-        finish(self.args, &self.location, self.data_dir, restore)?;
-        self.print_result(&summary, &report, output)
+        let mut copy = self.copy()?;
+        let summary = messages::verify(&self.backup, copy.read(self.key))?;
+        self.write(&summary, output, |engine, progress| {
+            let source = messages::decode(copy.read(self.key).map_err(exit_error)?);
+            messages::consume(source, |messages| {
+                restore::restore(engine, &summary, target, messages, &env, &mut |at| progress.set(at.records))
+            })
+        })
     }
 
     /// Uses the data directory's volume, because a container may have no other that is large enough.
@@ -231,33 +343,60 @@ impl Job<'_> {
         self.location.copy(&self.backup, directory, &mut |bytes| progress.set(bytes)).map_err(exit_error)
     }
 
-    fn write(&self, copy: &mut LocalCopy, summary: &BackupSummary, restore: Restore) -> anyhow::Result<RecoveryReport> {
+    /// Runs `activate` between the markers, and prints the result.
+    fn write(
+        &self,
+        summary: &BackupSummary,
+        output: Output,
+        activate: impl FnOnce(&RocksEngine, &mut Progress) -> anyhow::Result<RecoveryReport>,
+    ) -> anyhow::Result<()> {
+        let incarnation = restore::plan_restore(summary, &self.target).map_err(disaster_recovery_error)?;
+        let member = self.share.as_ref().map(|(_, member)| *member);
+        let note = Note { restore: Restore { backup: self.backup.name, incarnation }, member };
+        self.reserve(note)?;
         let directory = self.data_dir.display();
         let created = std::fs::create_dir_all(self.data_dir).and_then(|()| sync_parent(self.data_dir));
-        created.and_then(|()| write_note(self.data_dir, restore)).with_context(|| format!("write to {directory}"))?;
+        created.and_then(|()| write_note(self.data_dir, note)).with_context(|| format!("write to {directory}"))?;
         let engine = RocksEngine::open(self.data_dir);
         let engine = engine.with_context(|| format!("cannot open {directory} (is the node stopped?)"))?;
-        let (env, mut progress) = (kindred_client::env::real(), Progress::new("records written"));
-        let source = messages::decode(copy.read(&self.key).map_err(exit_error)?);
-        let report = messages::consume(source, |messages| {
-            restore::restore(&*engine, summary, &self.target, messages, &env, &mut |at| progress.set(at.records))
-        });
-        report.context("the restore did not finish; it can be repeated")
+        let report = activate(&engine, &mut Progress::new("records written"));
+        let report = report.context("the restore did not finish; it can be repeated")?;
+        drop(engine);
+        finish(self.args, self.location, self.data_dir, note)?;
+        self.print_result(summary, &report, output)
+    }
+
+    fn reserve(&self, Note { restore: Restore { backup, incarnation }, member }: Note) -> anyhow::Result<()> {
+        let Some(member) = member else {
+            if !self.args.no_marker && self.reserved != Some(incarnation) {
+                self.location.reserve(backup.cluster, incarnation).map_err(reservation_error)?;
+            }
+            return Ok(());
+        };
+        let recorded = self.location.record_plan(member.plan(backup, incarnation), None);
+        recorded.map_err(exit_error).context("nothing was restored, because --nodes needs to write to the location")?;
+        // Of two nodes that begin different plans at once, at least one sees the other's here.
+        match plan::next(&self.location.list().map_err(exit_error)?, backup, Some(member), 0)? {
+            Next::Join(joined) if joined == incarnation => Ok(()),
+            _ => Err(Exit::refused("another restore of this cluster has just run; check it, and repeat the command")),
+        }
     }
 
     fn print_result(&self, summary: &BackupSummary, report: &RecoveryReport, output: Output) -> anyhow::Result<()> {
-        let description = Description { location: &self.location, backup: self.backup, summary };
         let RecoveryReport { incarnation, accounts, entries_restored, deleted_again, missing, .. } = report;
         if output == Output::Json {
-            let mut value = description.json();
-            (value["restored"], value["new_incarnation"]) = (json!(true), json!(incarnation));
+            let mut value = self.json(summary, true, *incarnation);
             (value["accounts"], value["missing"]) = (json!(accounts), json!(missing));
             (value["found_again"], value["deleted_again"]) = (json!(entries_restored), json!(deleted_again));
             return output::json(&value);
         }
+        let (role, next_step) = match self.share {
+            Some(_) => ("part of the", "Start the nodes of --nodes once all of them are restored"),
+            None => ("the whole", "Start this node"),
+        };
         println!(
-            "{}\n{} is now the whole cluster, in incarnation {incarnation}, with {} accounts.",
-            description.text(),
+            "{}\n{} is now {role} cluster, in incarnation {incarnation}, with {} accounts.",
+            self.text(summary),
             self.target.name,
             thousands(*accounts)
         );
@@ -266,7 +405,7 @@ impl Job<'_> {
             println!("No marker was written, so a later restore needs --after-incarnation {incarnation}.");
         }
         println!(
-            "Start this node. Then start the other nodes with empty data directories; they will join and become voters."
+            "{next_step}. Then start the other nodes with empty data directories; they will join and become voters."
         );
         Ok(())
     }
@@ -283,24 +422,42 @@ fn reservation_error(error: Error) -> anyhow::Error {
     exit_error(error).context(context)
 }
 
-fn finish(args: &Args, location: &Location, data_dir: &Path, restore: Restore) -> anyhow::Result<()> {
-    if !args.no_marker {
-        let context = "the data directory is restored, but that is not recorded yet; repeat the command";
-        location.record(restore).map_err(exit_error).context(context)?;
-    }
+fn finish(args: &Args, location: &Location, data_dir: &Path, Note { restore, member }: Note) -> anyhow::Result<()> {
+    let recorded = match member {
+        Some(member) => location.record_plan(member.plan(restore.backup, restore.incarnation), Some(member.number)),
+        None if args.no_marker => Ok(()),
+        None => location.record(restore),
+    };
+    let context = "the data directory is restored, but that is not recorded yet; repeat the command";
+    recorded.map_err(exit_error).context(context)?;
     let note = data_dir.join(NOTE_FILE);
     std::fs::remove_file(&note).with_context(|| format!("remove {}", note.display()))
 }
 
-fn write_note(data_dir: &Path, Restore { backup, incarnation }: Restore) -> std::io::Result<()> {
+/// The content of [`NOTE_FILE`].
+#[derive(Clone, Copy)]
+struct Note {
+    restore: Restore,
+    member: Option<Member>,
+}
+
+fn write_note(data_dir: &Path, Note { restore: Restore { backup, incarnation }, member }: Note) -> std::io::Result<()> {
     let path = data_dir.join(NOTE_FILE);
+    let member = member.map(|Member { id, nodes, number }| format!(" {id} {nodes} {number}")).unwrap_or_default();
     let mut file = std::fs::File::create(&path)?;
-    writeln!(file, "{backup} {incarnation}")?;
+    file.write_all(format!("{backup} {incarnation}{member}\n").as_bytes())?;
     file.sync_all().and_then(|()| sync_parent(&path))
 }
 
-fn read_note(data_dir: &Path) -> Option<Restore> {
+fn read_note(data_dir: &Path) -> Option<Note> {
     let text = std::fs::read_to_string(data_dir.join(NOTE_FILE)).ok()?;
-    let (backup, incarnation) = text.trim_end().split_once(' ')?;
-    Some(Restore { backup: backup.parse().ok()?, incarnation: incarnation.parse().ok()? })
+    let (backup, incarnation, member) = match text.split_whitespace().collect::<Vec<_>>()[..] {
+        [backup, incarnation] => (backup, incarnation, None),
+        [backup, incarnation, id, nodes, number] => {
+            let member = Member { id: id.parse().ok()?, nodes: nodes.parse().ok()?, number: number.parse().ok()? };
+            (backup, incarnation, Some(member))
+        }
+        _ => return None,
+    };
+    Some(Note { restore: Restore { backup: backup.parse().ok()?, incarnation: incarnation.parse().ok()? }, member })
 }

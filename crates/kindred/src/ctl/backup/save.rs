@@ -3,8 +3,10 @@
 //! **Invariant:** a file gets its name only after all its records were checked. The cluster counts the backup only
 //! after it was stored, and older backups are deleted only after it was read back.
 
+use std::collections::BTreeMap;
 use std::iter::{from_fn, once};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use anyhow::Context as _;
@@ -17,15 +19,17 @@ use kindred_client::Client;
 use kindred_core::id::ClusterId;
 use kindred_replica::restore::{BackupSummary, verify_backup};
 use kindred_wire::caller::Role;
-use kindred_wire::pb::admin::v1::TakeBackupReply;
+use kindred_wire::net::Net;
 use kindred_wire::pb::admin::v1::take_backup_reply::Part;
+use kindred_wire::pb::admin::v1::{BackupHeader, TakeBackupReply};
 use prost::Message as _;
 use serde_json::json;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, timeout_at};
 
 use super::messages::{Progress, consume};
-use super::{Description, KeyArgs, LocationArgs, blocking, exit_error, warn_of_other_clusters};
+use super::parallel::{THREADS_MAX, default_threads};
+use super::{Description, KeyArgs, LocationArgs, blocking, exit_error, save_parts, warn_of_other_clusters};
 
 /// Longest wait for the node's next message.
 const STALL_TIMEOUT: Duration = Duration::from_secs(300);
@@ -39,24 +43,46 @@ pub struct Args {
     /// Afterwards, delete this cluster's older backups so that N remain, including the new one. Default: delete none.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     keep: Option<u32>,
+    /// Save files for each shard and a manifest, instead of one file. Needs cluster version 3.
+    ///
+    /// Such a backup has no time limit, and can be restored onto several nodes. List every node in --address, because
+    /// the listed ones relay the shards of the others.
+    #[arg(long)]
+    per_shard: bool,
+    /// How many shards to save at once. Default: the number of cores, from 2 to 16.
+    #[arg(long, value_name = "N", requires = "per_shard")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(THREADS_MAX)))]
+    parallel: Option<u32>,
+}
+
+/// A backup that is stored.
+pub(super) struct Saved {
+    /// With the size of all its files.
+    pub(super) backup: Backup,
+    pub(super) summary: BackupSummary,
+    pub(super) is_read_back: bool,
+    /// The shards that each node supplied. Empty if the backup is one file.
+    pub(super) sources: BTreeMap<String, Vec<u32>>,
+    pub(super) relayed_shards: usize,
 }
 
 pub(super) async fn run(nodes: &ClusterArgs, args: Args, output: Output) -> anyhow::Result<()> {
     // So that an interrupted upload is removed.
     signals::install(Hangup::Stops)?;
     let deadline = nodes.timeout().map(|timeout| Instant::now() + timeout);
-    let node = Node { client: nodes.client_as(Role::Operator)?, runtime: Handle::current(), deadline };
+    let (net, addresses) = (nodes.net(Role::Operator)?, nodes.addresses().to_vec());
+    let node = Node { client: nodes.client_over(net.clone())?, net, addresses, runtime: Handle::current(), deadline };
     blocking(move || save(&node, &args, output)).await
 }
 
 fn save(node: &Node, args: &Args, output: Output) -> anyhow::Result<()> {
     let (started, key) = (Instant::now(), args.key.load()?);
     let (location, existing) = open(&args.location)?;
-    let (backup, summary) = upload(node, &location, &key)?;
-    let is_read_back = read_back(node, &location, &backup, &key).map_err(|error| {
-        let outcome = if location.delete(&backup.name).is_ok() { "was deleted" } else { "could not be deleted" };
-        error.context(format!("{} was not read back, and {outcome}", backup.name))
-    })?;
+    let threads = args.parallel.map_or_else(default_threads, |threads| threads as usize);
+    let Saved { backup, summary, is_read_back, sources, relayed_shards } = match args.per_shard {
+        true => save_parts::upload(node, &location, &key, threads)?,
+        false => save_file(node, &location, &key)?,
+    };
     confirm(node);
     warn_of_existing(&existing, backup.name);
     let pruned = match args.keep {
@@ -64,7 +90,7 @@ fn save(node: &Node, args: &Args, output: Output) -> anyhow::Result<()> {
         Some(keep) if is_read_back => location.prune(&backup.name, keep as usize, &key).map_err(exit_error),
         Some(_) => Err(Exit::refused("it needs to read backups; allow that, or use a lifecycle rule instead")),
     };
-    let Pruned { deleted, ignored, skipped } =
+    let Pruned { deleted, ignored, skipped, unfinished } =
         pruned.with_context(|| format!("{} was saved, but --keep failed", backup.name))?;
     for name in &ignored {
         eprintln!("kindred: warning: --keep ignored {name}, which is damaged or was not saved with this key");
@@ -78,6 +104,10 @@ fn save(node: &Node, args: &Args, output: Output) -> anyhow::Result<()> {
         value["deleted"] = deleted.iter().map(Name::to_string).collect();
         value["ignored"] = ignored.iter().map(Name::to_string).collect();
         value["skipped"] = skipped.iter().map(|(name, _)| name.to_string()).collect();
+        value["unfinished"] = unfinished.iter().map(Name::to_string).collect();
+        if args.per_shard {
+            (value["sources"], value["relayed_shards"]) = (json!(sources), json!(relayed_shards));
+        }
         value["read_back"] = json!(is_read_back);
         value["seconds"] = json!(started.elapsed().as_secs_f64());
         return output::json(&value);
@@ -85,7 +115,20 @@ fn save(node: &Node, args: &Args, output: Output) -> anyhow::Result<()> {
     let outcome = if is_read_back { "Saved and verified" } else { "Saved" };
     println!("{}\n{outcome} in {}.", description.text(), output::duration(started.elapsed().as_millis() as u64));
     deleted.iter().for_each(|name| println!("Deleted {name}"));
+    unfinished.iter().for_each(|name| println!("Deleted the unfinished {name}"));
+    if relayed_shards > 0 {
+        println!("Other nodes relayed {relayed_shards} shards. To avoid that, list every node in --address.");
+    }
     Ok(())
+}
+
+fn save_file(node: &Node, location: &Location, key: &BackupKey) -> anyhow::Result<Saved> {
+    let (backup, summary) = upload(node, location, key)?;
+    let is_read_back = read_back(node, location, &backup, key).map_err(|error| {
+        let outcome = if location.delete(&backup.name).is_ok() { "was deleted" } else { "could not be deleted" };
+        error.context(format!("{} was not read back, and {outcome}", backup.name))
+    })?;
+    Ok(Saved { backup, summary, is_read_back, sources: BTreeMap::new(), relayed_shards: 0 })
 }
 
 /// Also lists the location, which finds a wrong bucket or wrong credentials before the cluster does any work.
@@ -129,14 +172,13 @@ fn warn_of_existing(existing: &Listing, new: Name) {
 
 fn upload(node: &Node, location: &Location, key: &BackupKey) -> anyhow::Result<(Backup, BackupSummary)> {
     let mut stream = match node.wait(node.client.take_unconfirmed_backup())? {
-        Err(error) if error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented) => {
-            return Err(Exit::refused("take a backup: this node's release has no backups; upgrade every node first"));
-        }
+        Err(error) if is_missing_method(&error) => return Err(no_backups("backups")),
         stream => stream.rpc_context("take a backup")?,
     };
     let mut next = || node.wait(stream.next())?.rpc_context("take a backup");
     let header = next()?.unwrap_or_default();
-    let name = name_of(&header).context("take a backup: the node sent no valid header")?;
+    let name = if let Some(Part::Header(header)) = &header.part { name_of(header) } else { None };
+    let name = name.context("take a backup: the node sent no valid header")?;
     let mut writer = location.upload(name).and_then(|upload| Writer::create(upload, key, &name)).map_err(exit_error)?;
     let mut progress = Progress::new("records saved");
     let written = once(Ok(header)).chain(from_fn(|| next().transpose())).map(|message| {
@@ -149,8 +191,19 @@ fn upload(node: &Node, location: &Location, key: &BackupKey) -> anyhow::Result<(
     Ok((writer.finish().and_then(|upload| upload.publish()).map_err(exit_error)?, summary))
 }
 
-fn name_of(message: &TakeBackupReply) -> Option<Name> {
-    let Some(Part::Header(header)) = &message.part else { return None };
+pub(super) fn is_missing_method(error: &kindred_client::Error) -> bool {
+    error.status().is_some_and(|status| status.code() == tonic::Code::Unimplemented)
+}
+
+pub(super) fn no_backups(kind: &str) -> anyhow::Error {
+    Exit::refused(format!("take a backup: this node's release has no {kind}; upgrade every node first"))
+}
+
+pub(super) fn warn_of_no_read_back(cause: &str) {
+    eprintln!("kindred: warning: the backup was not read back, so run `verify` with read access: {cause}");
+}
+
+pub(super) fn name_of(header: &BackupHeader) -> Option<Name> {
     let cluster = ClusterId::from_slice(&header.cluster)?;
     Some(Name { time_ms: header.wall_ms, cluster, incarnation: header.incarnation })
 }
@@ -167,7 +220,7 @@ fn read_back(node: &Node, location: &Location, backup: &Backup, key: &BackupKey)
     }
     let reader = match location.read(backup, key) {
         Err(Error::Denied(cause)) => {
-            eprintln!("kindred: warning: the backup was not read back, so run `verify` with read access: {cause}");
+            warn_of_no_read_back(&cause);
             return Ok(false);
         }
         reader => reader.map_err(exit_error)?,
@@ -182,15 +235,17 @@ fn read_back(node: &Node, location: &Location, backup: &Backup, key: &BackupKey)
 }
 
 /// The cluster, as seen from a blocking thread.
-struct Node {
-    client: Client,
-    runtime: Handle,
+pub(super) struct Node {
+    pub(super) client: Client,
+    pub(super) net: Arc<dyn Net>,
+    pub(super) addresses: Vec<String>,
+    pub(super) runtime: Handle,
     /// The end of `--timeout`.
     deadline: Option<Instant>,
 }
 
 impl Node {
-    fn wait<T>(&self, call: impl Future<Output = T>) -> anyhow::Result<T> {
+    pub(super) fn wait<T>(&self, call: impl Future<Output = T>) -> anyhow::Result<T> {
         let stalled = Instant::now() + STALL_TIMEOUT;
         let deadline = self.deadline.map_or(stalled, |deadline| deadline.min(stalled));
         let result = self.runtime.block_on(async { unless_interrupted(timeout_at(deadline, call)).await });
@@ -201,7 +256,7 @@ impl Node {
     }
 
     /// Fails after a signal or `--timeout`, so that the upload is removed.
-    fn check_running(&self) -> anyhow::Result<()> {
+    pub(super) fn check_running(&self) -> anyhow::Result<()> {
         if signals::interrupted().now_or_never().is_some() {
             return Err(Exit::failed("interrupted; no backup was saved"));
         }

@@ -1,0 +1,122 @@
+//! A backup is saved per shard under load, and restored onto three nodes.
+
+use std::path::{Path, PathBuf};
+use std::process::Output;
+
+use kindred_tests::{Cluster, run_long_test};
+use serde_json::{Value, json};
+
+use super::restore::save_under_load;
+use super::{Backups, assert_refused, destroy, text};
+use crate::support::{json_output, restart_all, start_with_users, wait_for};
+
+#[tokio::test]
+async fn per_shard_backup_under_writes_is_restored_onto_three_nodes() {
+    run_long_test(3, async {
+        let (mut cluster, client, users) = start_with_users().await;
+        let backups = Backups::in_directory(cluster.root());
+        // A node learns of its peers' replicas with a short delay.
+        wait_for("every node to supply a shard", async || {
+            let saved = backups.save(&cluster, &["--per-shard", "--keep", "1"]).await;
+            assert_eq!(saved["relayed_shards"], 0);
+            if saved["sources"].as_object().unwrap().len() == 3 { Ok(()) } else { Err(saved.to_string()) }
+        })
+        .await;
+        let interrupted = backups.names().remove(0);
+        std::fs::remove_file(file(&backups, &interrupted)).unwrap();
+        assert_refused(&backups.command("verify").output().unwrap(), 3, "has no backups");
+        let single_file = text(&backups.save(&cluster, &[]).await["name"]);
+
+        let (saved, accounts) =
+            save_under_load(&backups, &cluster, &client, &users, &["--per-shard", "--keep", "2"]).await;
+        let name = text(&saved["name"]);
+        assert_eq!((&saved["unfinished"], &saved["deleted"]), (&json!([interrupted]), &json!([])));
+        assert!(!file(&backups, &format!("{interrupted}.shard-1")).exists());
+        let verified = json_output(&backups.command("verify").output().unwrap());
+        assert!(["name", "records", "accounts", "bytes"].iter().all(|key| verified[key] == saved[key]), "{verified}");
+        destroy(&mut cluster);
+
+        let nodes: Vec<_> = cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.region)).collect();
+        let restore = Restore { backups: &backups, cluster: &cluster, id: users.cluster().to_string(), nodes };
+        assert_refused(&restore.run(0, &["--name", &single_file]), 3, "is one file");
+        let preview = backups.restore(&cluster.nodes[0].config(), &["--nodes", &restore.nodes.join(",")]);
+        let placement = json_output(&preview)["placement"].clone();
+        let part_of = |node: usize| {
+            let shard = placement[&cluster.nodes[node].name].as_array().unwrap().last().unwrap().clone();
+            file(&backups, &format!("{name}.shard-{shard}"))
+        };
+        let first = restore_despite_bad_parts(&restore, &part_of(0), &part_of(1));
+        assert_other_plans_are_refused(&restore, &single_file);
+        let restored = [first, json_output(&restore.run(1, &[])), json_output(&restore.run(2, &["--if-empty"]))];
+        assert!(restored.iter().all(|it| it["new_incarnation"] == 16 && it["placement"] == placement), "{restored:?}");
+        let counts = restored.map(|it| it["accounts"].as_u64().unwrap());
+        assert!(counts.iter().all(|count| *count > 0), "a node has no accounts: {counts:?}");
+        assert_eq!(saved["accounts"], counts.iter().sum::<u64>());
+        let listing = json_output(&backups.command("list").output().unwrap());
+        assert_eq!(listing["backups"][1]["restored_as"], json!([16]));
+
+        restart_all(&mut cluster).await;
+        cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+        for mut account in accounts {
+            account.assert_valid(&cluster, &[2]).await;
+            account.link(&users, &cluster, &[0], &[1]).await;
+        }
+    })
+    .await;
+}
+
+fn file(backups: &Backups, name: &str) -> PathBuf {
+    Path::new(&backups.location).join(name)
+}
+
+struct Restore<'a> {
+    backups: &'a Backups,
+    cluster: &'a Cluster,
+    id: String,
+    nodes: Vec<String>,
+}
+
+impl Restore<'_> {
+    fn run(&self, node: usize, args: &[&str]) -> Output {
+        self.run_with(node, &[&["--nodes", &self.nodes.join(",")], args].concat())
+    }
+
+    fn run_with(&self, node: usize, args: &[&str]) -> Output {
+        self.backups.restore(&self.cluster.nodes[node].config(), &[&["--accept-loss", &self.id], args].concat())
+    }
+}
+
+/// Restores the first node, whose part is `own`. It must not read `other`, which is that of another node.
+fn restore_despite_bad_parts(restore: &Restore<'_>, own: &Path, other: &Path) -> Value {
+    let [own_bytes, other_bytes] = [own, other].map(|path| std::fs::read(path).unwrap());
+    let name = own.file_name().unwrap().to_str().unwrap();
+    std::fs::remove_file(own).unwrap();
+    assert_refused(&restore.run(1, &[]), 3, &format!("{name}: it is missing"));
+    std::fs::write(own, &other_bytes).unwrap();
+    assert_refused(&restore.run(0, &[]), 3, name);
+    let mut damaged = own_bytes.clone();
+    *damaged.last_mut().unwrap() ^= 1;
+    std::fs::write(own, damaged).unwrap();
+    for output in [restore.backups.command("verify").output().unwrap(), restore.run(0, &[])] {
+        assert_refused(&output, 3, &format!("{name}: a part of it does not decrypt"));
+    }
+
+    std::fs::write(own, own_bytes).unwrap();
+    std::fs::write(other, vec![0; other_bytes.len()]).unwrap();
+    let restored = json_output(&restore.run(0, &[]));
+    std::fs::write(other, other_bytes).unwrap();
+    restored
+}
+
+/// Only the first node has been restored.
+fn assert_other_plans_are_refused(restore: &Restore<'_>, other_backup: &str) {
+    assert_refused(&restore.run_with(1, &["--nodes", &restore.nodes[1..].join(",")]), 3, "other --nodes");
+    assert_refused(&restore.run_with(1, &["--name", other_backup]), 3, "another backup is unfinished: 1 of its 3");
+    assert_refused(&restore.run_with(1, &["--nodes", &restore.nodes[0]]), 2, "is not in --nodes");
+
+    let [data, aside] = ["data", "aside"].map(|name| restore.cluster.nodes[0].dir.join(name));
+    std::fs::rename(&data, &aside).unwrap();
+    assert_refused(&restore.run(0, &[]), 3, "a second copy of its shards");
+    assert_eq!(json_output(&restore.run(0, &["--if-empty"]))["skipped"], "already_restored");
+    std::fs::rename(aside, data).unwrap();
+}
