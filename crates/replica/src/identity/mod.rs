@@ -269,6 +269,12 @@ impl Identity {
         Hello { format: FORMAT, cluster, node_id: self.node_id, name: self.name.clone(), incarnations }
     }
 
+    /// Whether another restore or recovery of our cluster gave the peer an incarnation with our number.
+    pub(crate) fn is_rival(&self, hello: &Hello) -> bool {
+        let (own, other) = (self.incarnations().own, hello.incarnations.own);
+        hello.cluster == self.cluster() && own.number == other.number && own.tag != other.tag
+    }
+
     /// Whether the peer has our format and, unless either node is empty, our cluster and incarnation.
     pub fn is_compatible(&self, hello: &Hello) -> bool {
         let same_cluster = match (self.cluster(), hello.cluster) {
