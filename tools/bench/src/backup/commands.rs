@@ -41,9 +41,9 @@ impl<'a> Commands<'a> {
     }
 
     /// Also returns the command's output.
-    pub(super) async fn save(&self) -> anyhow::Result<(Step, Value)> {
+    pub(super) async fn save(&self, flags: &[&str]) -> anyhow::Result<(Step, Value)> {
         let mut save = self.on_location("save")?;
-        save.args(["--address", &self.harness.cluster.gateways().join(",")]);
+        save.args(flags).args(["--address", &self.harness.cluster.gateways().join(",")]);
         match &self.harness.cluster.tls {
             Some(directory) => save.arg("--tls").arg(directory),
             None => save.arg("--plaintext"),
@@ -55,10 +55,10 @@ impl<'a> Commands<'a> {
         Ok(self.run("verify", &mut self.on_location("verify")?).await?.0)
     }
 
-    /// Restores as the first node, but into another data directory.
-    pub(super) async fn restore(&self, cluster: &str, data_dir: &Path) -> anyhow::Result<(Step, Value)> {
+    /// Restores as this node, but into another data directory.
+    pub(super) async fn restore(&self, node: usize, flags: &[&str], data_dir: &Path) -> anyhow::Result<(Step, Value)> {
         let mut restore = self.on_location("restore")?;
-        restore.args(["--accept-loss", cluster, "--config"]).arg(self.harness.cluster.nodes[0].config());
+        restore.args(flags).arg("--config").arg(self.harness.cluster.nodes[node].config());
         self.run("restore", restore.env("KINDRED_NODE__DATA_DIR", data_dir)).await
     }
 

@@ -3,12 +3,14 @@
 //! ```text
 //!   load half ─► measure ─► load the rest ─► measure ─► delete all data directories but the restored one ─► compare
 //! ```
+//!
+//! The second measurement and the comparison are repeated with a per-shard backup.
 
 mod accounts;
 mod commands;
 mod report;
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context as _, ensure};
@@ -53,7 +55,18 @@ struct Sample {
     restore: Step,
 }
 
+/// The same accounts, saved per shard and restored onto all nodes.
+struct PerShard {
+    backup_bytes: u64,
+    save: Step,
+    /// The slowest node. They run one after another, because in a real restore they share no machine.
+    restore: Step,
+    rejoin_seconds: f64,
+    comparison: accounts::Comparison,
+}
+
 struct Results {
+    per_shard: PerShard,
     half: Sample,
     full: Sample,
     load_seconds: f64,
@@ -75,15 +88,18 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
     let full = measure(&harness, &scratch.path().join("full"), total).await?;
     let expected = accounts::expected_after_restore(&harness, full.restored_incarnation).await?;
     ensure!(expected.len() == total, "the cluster has {} accounts, but {total} were loaded", expected.len());
-    let rejoin_seconds = replace_cluster(&mut harness, &scratch.path().join("full/data")).await?;
-    let comparison = accounts::compare(&harness, expected).await?;
+    let (mut per_shard, divided) = measure_per_shard(&harness, &scratch.path().join("per-shard")).await?;
+    let rejoin_seconds = replace_cluster(&mut harness, &[scratch.path().join("full/data")]).await?;
+    let comparison = accounts::compare(&harness, expected.clone()).await?;
+    per_shard.rejoin_seconds = replace_cluster(&mut harness, &divided).await?;
+    per_shard.comparison = accounts::compare(&harness, expected).await?;
     harness.cluster.kill_all();
-    let results = Results { half: half_sample, full, load_seconds, rejoin_seconds, comparison };
+    let results = Results { per_shard, half: half_sample, full, load_seconds, rejoin_seconds, comparison };
     match args.output {
         Output::Json => output::json(&report::to_json(&results))?,
         Output::Table => report::print(&results),
     }
-    match results.comparison.wrong() {
+    match results.comparison.wrong() + results.per_shard.comparison.wrong() {
         0 => Ok(()),
         wrong => Err(Exit::failed(format!("{wrong} accounts differ after the restore"))),
     }
@@ -107,10 +123,10 @@ async fn measure(harness: &Harness<'_>, directory: &Path, accounts: usize) -> an
     let node_disk_bytes = disks.collect::<anyhow::Result<Vec<_>>>()?.into_iter().max().unwrap_or_default();
     let node_memory_bytes = harness.pids().into_iter().filter_map(resident_bytes).max().context("no node runs")?;
     let commands = Commands::create(harness, directory).await?;
-    let (save, saved) = commands.save().await?;
+    let (save, saved) = commands.save(&[]).await?;
     let verify = commands.verify().await?;
     let cluster = saved["cluster"].as_str().context("save printed no cluster id")?;
-    let (restore, restored) = commands.restore(cluster, &directory.join("data")).await?;
+    let (restore, restored) = commands.restore(0, &["--accept-loss", cluster], &directory.join("data")).await?;
     Ok(Sample {
         accounts: accounts as u64,
         node_disk_bytes,
@@ -124,14 +140,38 @@ async fn measure(harness: &Harness<'_>, directory: &Path, accounts: usize) -> an
     })
 }
 
-/// Destroys the cluster and starts it again from `restored` alone. Returns the seconds until it is fully replicated.
-async fn replace_cluster(harness: &mut Harness<'_>, restored: &Path) -> anyhow::Result<f64> {
-    print_status("deleting the cluster and starting it from the restored data directory");
+/// Also returns the restored data directory of each node.
+async fn measure_per_shard(harness: &Harness<'_>, directory: &Path) -> anyhow::Result<(PerShard, Vec<PathBuf>)> {
+    print_status("saving per shard, and restoring onto every node");
+    let commands = Commands::create(harness, directory).await?;
+    let (save, saved) = commands.save(&["--per-shard"]).await?;
+    let cluster = saved["cluster"].as_str().context("save printed no cluster id")?;
+    let nodes: Vec<_> = harness.cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.region)).collect();
+    let data_dirs: Vec<_> = harness.cluster.nodes.iter().map(|node| directory.join(&node.name)).collect();
+    let mut restore = Step::default();
+    for (node, data_dir) in data_dirs.iter().enumerate() {
+        let (step, _) =
+            commands.restore(node, &["--accept-loss", cluster, "--nodes", &nodes.join(",")], data_dir).await?;
+        if step.seconds > restore.seconds {
+            restore = step;
+        }
+    }
+    let backup_bytes = saved["bytes"].as_u64().context("save printed no size")?;
+    let comparison = accounts::Comparison::default();
+    Ok((PerShard { backup_bytes, save, restore, rejoin_seconds: 0.0, comparison }, data_dirs))
+}
+
+/// Destroys the cluster, and starts it again with the `restored` data directories on its first nodes. Returns the
+/// seconds until it is fully replicated.
+async fn replace_cluster(harness: &mut Harness<'_>, restored: &[PathBuf]) -> anyhow::Result<f64> {
+    print_status("deleting the cluster and starting it from the restored data");
     harness.cluster.kill_all();
     for node in &harness.cluster.nodes {
         std::fs::remove_dir_all(node.dir.join("data"))?;
     }
-    std::fs::rename(restored, harness.cluster.nodes[0].dir.join("data"))?;
+    for (data_dir, node) in restored.iter().zip(&harness.cluster.nodes) {
+        std::fs::rename(data_dir, node.dir.join("data"))?;
+    }
     let started = Instant::now();
     for node in &mut harness.cluster.nodes {
         node.spawn()?;

@@ -3,7 +3,7 @@
 use kindred_cli::output::{duration, fields, lines, table, thousands};
 use serde_json::{Value, json};
 
-use super::{Results, Sample};
+use super::{PerShard, Results, Sample};
 use crate::harness::bulk_import::SESSIONS_PER_ACCOUNT;
 
 /// The sizing table has no row for more than this many times the measured accounts.
@@ -66,6 +66,30 @@ fn time(seconds: f64) -> String {
     duration((seconds * 1_000.0) as u64)
 }
 
+/// The seconds of each step with one file, and per shard.
+fn step_times(Results { full, per_shard, rejoin_seconds, .. }: &Results) -> [(&'static str, f64, f64); 3] {
+    [
+        ("save", full.save.seconds, per_shard.save.seconds),
+        ("restore", full.restore.seconds, per_shard.restore.seconds),
+        ("rejoin", *rejoin_seconds, per_shard.rejoin_seconds),
+    ]
+}
+
+fn print_per_shard(results: &Results) {
+    let mut rows = table(&["step", ">one file", ">per shard", ">speed-up"]);
+    for (step, single, divided) in step_times(results) {
+        rows.add_row([step.to_owned(), time(single), time(divided), format!("{:.2}", single / divided)]);
+    }
+    let PerShard { backup_bytes, comparison, .. } = &results.per_shard;
+    println!(
+        "{}\nThe per-shard backup has {}, and restored {} accounts unchanged. Its restore time is that of the slowest \
+         node, with the machine to itself.\n",
+        lines(&rows),
+        size(*backup_bytes as f64),
+        thousands(comparison.equal)
+    );
+}
+
 pub(super) fn print(results: &Results) {
     let mut steps = table(&[">accounts", "step", ">time", ">peak memory", ">written"]);
     let mut nodes = table(&[">accounts", ">disk per node", ">memory per node", ">memory during save"]);
@@ -90,6 +114,7 @@ pub(super) fn print(results: &Results) {
         ("accounts compared", compared),
     ]);
     println!("{}\n{}\n{summary}", lines(&steps), lines(&nodes));
+    print_per_shard(results);
     println!("Sizing for {SESSIONS_PER_ACCOUNT} sessions per account, on the line through the two measurements:\n");
     println!("| Accounts | {} |", COLUMNS.map(|column| column.heading).join(" | "));
     println!("|{}", "--:|".repeat(COLUMNS.len() + 1));
@@ -117,9 +142,16 @@ pub(super) fn to_json(results: &Results) -> Value {
         row
     });
     let (samples, per_account) = ([&results.half, &results.full].map(sample), object(&|column| column.slope(results)));
+    let PerShard { backup_bytes, save, restore, rejoin_seconds, comparison } = &results.per_shard;
+    let speedup: Value =
+        step_times(results).into_iter().map(|(step, single, divided)| (step, single / divided)).collect();
+    let per_shard = json!({
+        "backup_bytes": backup_bytes, "save": save, "restore": restore, "rejoin_seconds": rejoin_seconds,
+        "compared": comparison, "speedup": speedup,
+    });
     json!({
         "sessions_per_account": SESSIONS_PER_ACCOUNT, "samples": samples, "load_seconds": results.load_seconds,
         "rejoin_seconds": results.rejoin_seconds, "compared": results.comparison, "per_account": per_account,
-        "sizing": sizing.collect::<Vec<_>>(),
+        "sizing": sizing.collect::<Vec<_>>(), "per_shard": per_shard,
     })
 }
