@@ -201,12 +201,27 @@ def test_an_image_tag_that_a_file_gives_as_a_number_is_kept() -> None:
         ({"backup": {"schedule": "hourly"}}, "/backup/schedule"),
         ({**RESTORE, "keys": {}}, "original key file"),
         ({**RESTORE, "restore": {"enabled": True}}, "restore.acceptLoss"),
+        ({**RESTORE, "restore": {**RESTORE["restore"], "nodes": ["kindred-9"]}}, "not a pod of this cluster"),
         ({"otel": {"env": {"ENDPOINT": "a"}}}, "ENDPOINT"),
     ],
 )
 def test_bad_values_are_refused_with_their_cause(values: Object, cause: str) -> None:
     with pytest.raises(CommandError, match=re.escape(cause)):
         render(values)
+
+
+def test_per_shard_backups_are_opt_in() -> None:
+    def arguments(values: Object, pod: str) -> list[str]:
+        return list(pod_spec(render(values), pod)["initContainers"][0]["args"])
+
+    backup = {**RESTORE["backup"], "enabled": True}
+    assert "--per-shard" not in arguments({**RESTORE, "backup": backup}, "kindred-backup")
+    save = arguments({**RESTORE, "backup": {**backup, "perShard": True}}, "kindred-backup")
+    assert save[-4:] == ["--per-shard", *(f"--address=kindred-{pod}.kindred-nodes:7400" for pod in range(3))]
+    assert "--only-node=kindred-0" in arguments(RESTORE, "kindred")
+    restore = arguments({**RESTORE, "restore": {**RESTORE["restore"], "nodes": ["kindred-0", "kindred-1"]}}, "kindred")
+    assert "--nodes=kindred-0,kindred-1" in restore
+    assert "--only-node=kindred-0" not in restore
 
 
 def test_every_value_has_a_comment() -> None:

@@ -247,6 +247,8 @@ backup:
   schedule: "17 * * * *"
   # How many backups remain.
   keep: 48
+  # Save each shard from its own node, in parallel, instead of one file. It needs cluster version 3.
+  perShard: false
   # s3://BUCKET/PREFIX, or a directory under /backups together with existingClaim.
   location: ""
   # The volume claim to mount at /backups. A restore mounts it in every node's pod, so it must allow that.
@@ -276,6 +278,9 @@ restore:
   enabled: false
   # The backup to restore. The default is the newest.
   name: ""
+  # The pods among which a per-shard backup is divided: NAME, or with several regions NAME=REGION. Set the same list
+  # in every release. By default, the first pod restores everything.
+  nodes: []
   # The cluster id that `kindred ctl backup verify` prints. It confirms that later writes are lost.
   acceptLoss: ""
   # To restore a cluster a second time: the incarnation of its last restore, from `kindred ctl backup list`.

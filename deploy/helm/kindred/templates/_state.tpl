@@ -43,7 +43,7 @@ that repairs a failed installation takes over its unfinished job.
 
 {{/* Only an installation restores, or an upgrade that corrects a restore from which no pod has become ready. */}}
 {{- define "kindred.restores" -}}
-{{- if and .Values.restore.enabled (include "kindred.isFirstRegion" .) -}}
+{{- if and .Values.restore.enabled (or .Values.restore.nodes (include "kindred.isFirstRegion" .)) -}}
   {{- $live := include "kindred.liveNodes" . | fromJson -}}
   {{- $isRestoring := dig "spec" "template" "spec" "initContainers" list $live -}}
   {{- if or .Release.IsInstall (and $isRestoring (not (dig "status" "readyReplicas" 0 $live))) }}true{{ end -}}

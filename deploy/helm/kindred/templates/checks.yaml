@@ -15,6 +15,15 @@
   {{- end }}
 {{- end }}
 
+{{- /* No pod would restore the shards of a mistyped node. */}}
+{{- if .Values.restore.enabled }}
+  {{- range .Values.restore.nodes }}
+    {{- if not (hasKey (include "kindred.peers" $ | fromJson) (splitList "=" . | first)) }}
+      {{- fail (printf "restore.nodes has %s, which is not a pod of this cluster" .) }}
+    {{- end }}
+  {{- end }}
+{{- end }}
+
 {{- /* A restore would fence the nodes that still have their data, at once or when the first pod loses its volume. */}}
 {{- if and .Release.IsInstall .Values.restore.enabled (include "kindred.lastClaim" .) }}
   {{- fail "restore.enabled is set, but the nodes' volume claims exist: install without it to use their data, which loses less, or delete them all to restore" }}

@@ -34,6 +34,14 @@ spec:
                 - --backup-key=/etc/kindred/backup/key
                 {{- if eq $command "save" }}
                 - --keep={{ int $.Values.backup.keep }}
+                {{- if $.Values.backup.perShard }}
+                - --per-shard
+                {{- /* Each shard is then read from the pod that holds its snapshot. */}}
+                {{- $name := include "kindred.name" $ }}
+                {{- range until (int $.Values.replicas) }}
+                - --address={{ $name }}-{{ . }}.{{ $name }}-nodes:7400
+                {{- end }}
+                {{- end }}
                 {{- end }}
               env:
                 {{- include "kindred.clientEnv" $ | nindent 16 }}

@@ -66,7 +66,11 @@ spec:
             - --backup-key=/etc/kindred/backup/key
             - --config=/etc/kindred/config/kindred.toml
             - --if-empty
+            {{- if .Values.restore.nodes }}
+            - {{ join "," .Values.restore.nodes | printf "--nodes=%s" | quote }}
+            {{- else }}
             - --only-node={{ $name }}-0
+            {{- end }}
             {{- with .Values.restore.name }}
             - {{ printf "--name=%s" . | quote }}
             {{- end }}
