@@ -101,6 +101,7 @@ fn request(field: &str) -> Option<String> {
         "sessions.session" => format!("exactly {id} bytes, and no session twice"),
         "gateway" => format!("1 to {LABEL_BYTES_MAX} bytes in AcquireConnection; empty or {id} bytes in Follow"),
         "follow" => "Follow as the first message of the stream".into(),
+        "id" => "a number above that of every earlier watch on the stream".into(),
         "applied" => "Applied in every message after the first".into(),
         "after" => "a cursor from an earlier reply, or at most one position for each followed shard".into(),
         "position" => "the position from a reply that ended a session".into(),

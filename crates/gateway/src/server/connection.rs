@@ -1,13 +1,14 @@
 //! One client connection: the TLS handshake, HTTP/1.1 or HTTP/2, and the timeouts that end it.
 
 use std::convert::Infallible;
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
 use http::{Request, Version};
 use hyper::body::Incoming;
+use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kindred_wire::net::Stream;
@@ -49,9 +50,20 @@ pub(super) struct Server {
     state: Arc<State>,
     routes: axum::Router,
     http: Builder<TokioExecutor>,
+    /// For the connections that have negotiated HTTP/2 in the TLS handshake.
+    http2: http2::Builder<TokioExecutor>,
     handshakes: Arc<Handshakes>,
     draining: CancellationToken,
     drain_time: OnceLock<Duration>,
+}
+
+/// What decides the end of one connection.
+struct Supervision {
+    draining: CancellationToken,
+    /// Tells the connection's streams that it is closing.
+    closing: CancellationToken,
+    activity: Arc<Activity>,
+    peer: Peer,
 }
 
 impl Server {
@@ -60,6 +72,7 @@ impl Server {
             state,
             routes,
             http: builder(),
+            http2: http2_builder(),
             handshakes: Handshakes::new(Handle::current().metrics().num_workers()),
             draining: CancellationToken::new(),
             drain_time: OnceLock::new(),
@@ -79,7 +92,7 @@ impl Server {
         // Each poll of a token takes its lock, so the connections do not share one.
         let (draining, read) = (self.draining.child_token(), self.state.config.limits.read_timeout);
         let secured = Box::pin(draining.run_until_cancelled(timeout(read, self.secure(tcp)))).await;
-        let Some(Ok(Some(stream))) = secured else { return };
+        let Some(Ok(Some((stream, is_http2)))) = secured else { return };
         // A proxy opens connections in advance, and fails a request that crosses the closing of an idle connection.
         let (first_request, idle) = if peer.is_trusted { (AGE_MAX, AGE_MAX) } else { (read, IDLE_TIMEOUT) };
         let activity = Activity::new(Timeouts { first_request, idle, headers: read, write: WRITE_TIMEOUT });
@@ -95,11 +108,27 @@ impl Server {
                 Ok::<_, Infallible>(keep_until_sent(response, in_progress))
             })
         });
-        let mut connection = pin!(self.http.serve_connection(io, service));
+        let supervision = Supervision { draining, closing, activity, peer };
+        if is_http2 {
+            let connection = pin!(self.http2.serve_connection(io, service));
+            self.supervise(connection, |connection| connection.graceful_shutdown(), &supervision).await;
+        } else {
+            let connection = pin!(self.http.serve_connection(io, service));
+            self.supervise(connection, |connection| connection.graceful_shutdown(), &supervision).await;
+        }
+    }
+
+    /// Runs `connection` until it ends, or must be ended with `shut_down`.
+    async fn supervise<C: Future>(
+        &self,
+        mut connection: Pin<&mut C>,
+        shut_down: impl FnOnce(Pin<&mut C>),
+        Supervision { draining, closing, activity, peer }: &Supervision,
+    ) {
         let expires_at = Instant::now() + (AGE_MAX - jitter(&self.state.env, AGE_JITTER));
         let ending = tokio::select! {
             biased;
-            () = self.wait_for_drain(&draining) => Ending::Expired,
+            () = self.wait_for_drain(draining) => Ending::Expired,
             ending = activity.supervise(connection.as_mut(), expires_at) => ending,
         };
         match ending {
@@ -107,7 +136,7 @@ impl Server {
             Ending::Stalled => tracing::debug!(peer = %peer.address, "closed the connection of a slow client"),
             Ending::Expired => {
                 closing.cancel();
-                connection.as_mut().graceful_shutdown();
+                shut_down(connection.as_mut());
                 let _ = timeout(GRACE, connection).await;
             }
         }
@@ -118,16 +147,19 @@ impl Server {
         sleep(jitter(&self.state.env, self.drain_time.get().copied().unwrap_or_default())).await;
     }
 
-    async fn secure(&self, tcp: TcpStream) -> Option<Stream> {
+    /// Also returns whether the handshake has chosen HTTP/2.
+    async fn secure(&self, tcp: TcpStream) -> Option<(Stream, bool)> {
         tcp.set_nodelay(true).ok()?;
         // Without this option, which some sandboxes lack, the kernel retransmits for a quarter of an hour.
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&tcp).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
-        let Some(tls) = &self.state.tls else { return Some(Stream::new(tcp)) };
+        let Some(tls) = &self.state.tls else { return Some((Stream::new(tcp), false)) };
         let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await.ok()?;
         // This step signs, and in TLS 1.3 agrees on the key. It waits for no input, so no client can hold a turn.
         let accepting = self.handshakes.run(|| hello.into_stream(tls.config())).await;
-        accepting.await.ok().map(Stream::new)
+        let stream = accepting.await.ok()?;
+        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
+        Some((Stream::new(stream), is_http2))
     }
 }
 
@@ -138,6 +170,20 @@ fn builder() -> Builder<TokioExecutor> {
     builder
         .http2()
         .timer(TokioTimer::new())
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .keep_alive_interval(KEEPALIVE_INTERVAL)
+        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    builder
+}
+
+/// Like the HTTP/2 half of [`builder`], which cannot turn off HPACK's dynamic table. That table would hold tokens and
+/// DPoP proofs, and through them their buffers, for as long as the connection is idle.
+fn http2_builder() -> http2::Builder<TokioExecutor> {
+    let mut builder = http2::Builder::new(TokioExecutor::new());
+    builder
+        .timer(TokioTimer::new())
+        .header_table_size(0)
         .max_header_list_size(HEADER_BYTES_MAX)
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
         .keep_alive_interval(KEEPALIVE_INTERVAL)

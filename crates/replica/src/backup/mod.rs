@@ -51,7 +51,7 @@ const SESSIONS_MAX: usize = 4;
 const SESSION_IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Memory, on each node, for the accounts that migrate while a backup's shards are being frozen.
 const RELEASED_BYTES_MAX: usize = 32 << 20;
-/// A streamed backup pins the engine's files for at most this long. It is below the maximum age of a gateway connection.
+/// A streamed backup pins the engine's files for at most this long, which is below the age limit of a connection.
 const DURATION_MAX: Duration = Duration::from_secs(20 * 60);
 /// How long the caller may leave a message unread, or a per-shard backup's snapshots unused.
 const STALL_TIMEOUT: Duration = Duration::from_secs(2 * 60);
