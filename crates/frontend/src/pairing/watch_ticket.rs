@@ -137,8 +137,12 @@ impl TicketWatcher {
         let shard = self.router.ticket_shard(&ticket)?;
         mutant!(crate::mutants::trust_local_absence(&self.router, shard, &ticket).await?);
         let random = ticket.as_bytes().last().copied().unwrap_or_default();
-        let subscription = Subscription::new(&self.monitors, shard, Aggregate::Ticket(ticket), POLL_INTERVAL, random);
-        let nearby = self.start_nearby(shard, &ticket, seen_version).await;
+        let aggregate = Aggregate::Ticket(ticket);
+        let mut subscription = Subscription::new(&self.monitors, shard, aggregate, POLL_INTERVAL, random);
+        let nearby = match seen_version {
+            Some(seen) => subscription.read_when_caught_up(|| self.start_nearby(shard, &ticket, seen)).await,
+            None => None,
+        };
         let read = match nearby.filter(|read| subscription.covers(read.applied_index)) {
             Some(read) => read,
             None => Box::pin(self.outages.read_ticket_unless_outage(&ticket)).await?,
@@ -178,8 +182,7 @@ impl TicketWatcher {
     }
 
     /// Starts from the nearest replica, if it has caught up with the caller. Only a linearizable read refuses a call.
-    async fn start_nearby(&self, shard: ShardId, id: &TicketId, seen: Option<u64>) -> Option<TicketRead> {
-        let seen_version = seen?;
+    async fn start_nearby(&self, shard: ShardId, id: &TicketId, seen_version: u64) -> Option<TicketRead> {
         let read = self.tickets.read_applied(shard, id).await?;
         let answer = &read.answer;
         let is_usable = match answer.ticket.state {

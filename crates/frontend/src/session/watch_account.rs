@@ -119,8 +119,7 @@ impl AccountWatcher {
         let (version, record_version) = (request.from_set_version, request.from_record_version);
         mutant!(let version = crate::mutants::resume_watch_from_latest(version, current));
         let requests = LinkRequests::new(self.router.clone(), account.clone(), shard);
-        let (aggregate, [random]) = (Aggregate::Account(account.clone()), self.env.random());
-        let subscription = Subscription::new(&self.monitors, shard, aggregate, POLL_INTERVAL, random);
+        let subscription = self.subscribe(shard, &account);
         let watch = Box::new(AccountWatch {
             watcher: self,
             account,
@@ -155,9 +154,17 @@ impl AccountWatcher {
         known_version: u64,
     ) -> Option<ReadResult> {
         let shard = self.accounts.likely_shard(account, &request.home_region).filter(|_| known_version > 0)?;
-        let read = self.router.query_recent(shard, Query::Account(account.clone())).await?;
         let version_min = known_version.max(request.from_set_version);
-        matches!(&read.answer, Answer::Account(Some(found)) if found.set_version >= version_min).then_some(read)
+        let read = || async {
+            let read = self.router.query_recent(shard, Query::Account(account.clone())).await?;
+            matches!(&read.answer, Answer::Account(Some(found)) if found.set_version >= version_min).then_some(read)
+        };
+        self.subscribe(shard, account).read_when_caught_up(read).await
+    }
+
+    fn subscribe(&self, shard: ShardId, account: &AccountId) -> Subscription {
+        let [random] = self.env.random();
+        Subscription::new(&self.monitors, shard, Aggregate::Account(account.clone()), POLL_INTERVAL, random)
     }
 }
 

@@ -18,6 +18,8 @@ use super::freshness::{Freshness, ShardMonitors};
 
 /// Longer than any wait of a watch.
 const NOTIFICATION_TIMEOUT_MS: u64 = 120_000;
+/// How long a follower may need to learn of a commit that a caller already knows.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(40);
 
 /// Why a wait ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -93,6 +95,20 @@ impl Subscription {
             () = stays_unconfirmed(&mut self.freshness, self.poll_delay) => Wake::Poll,
             () = sleep_until(deadline) => Wake::Deadline,
         }
+    }
+
+    /// Runs `read` at the nearest replica, and if that finds nothing, once more after a change that arrives soon. A
+    /// watch often starts just after a write, and waiting for it costs less than a linearizable read.
+    pub(crate) async fn read_when_caught_up<T, F: Future<Output = Option<T>>>(
+        &mut self,
+        read: impl Fn() -> F,
+    ) -> Option<T> {
+        if let Some(found) = read().await {
+            return Some(found);
+        }
+        let wake = self.wait(Instant::now() + CATCH_UP_TIMEOUT).await;
+        self.renew(self.shard);
+        if wake == Wake::Changed { read().await } else { None }
     }
 
     /// Waits for at most `limit` while the shard answers no linearizable read. Returns whether it had to wait.

@@ -11,7 +11,7 @@ use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::multiplex_event::Step;
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
-use kindred_wire::pb::pairing::v1::{WatchTicketReply, WatchTicketRequest};
+use kindred_wire::pb::pairing::v1::{OpenTicketReply, WatchTicketReply, WatchTicketRequest};
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
 use kindred_wire::reason::Reason;
@@ -52,6 +52,12 @@ impl Multiplexed {
         });
         let start = pb::StartAccountWatch { request, known_set_version: version, token_key: token_key.into() };
         self.send(id, Action::Account(start));
+    }
+
+    fn watch_ticket(&self, id: u64, opened: OpenTicketReply) {
+        let access = Some(Access::WatchSecret(opened.watch_secret));
+        let request = Some(WatchTicketRequest { ticket: opened.ticket, access });
+        self.send(id, Action::Ticket(pb::StartTicketWatch { request, seen_version: Some(1) }));
     }
 
     /// The events of the next `seconds`, ordered by watch.
@@ -128,9 +134,7 @@ async fn an_unscanned_ticket_is_read_at_the_leader_only_for_a_new_reference() {
     let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     cluster.groups.take_leader_calls();
-    let request =
-        Some(WatchTicketRequest { ticket: opened.ticket, access: Some(Access::WatchSecret(opened.watch_secret)) });
-    stream.send(1, Action::Ticket(pb::StartTicketWatch { request, seen_version: Some(1) }));
+    stream.watch_ticket(1, opened);
     let mut offers = stream.events_within(45).await.split_off(1);
     assert_eq!(leader_reads(&cluster).0, [""; 0]);
     cluster.advance(60_000);
@@ -156,6 +160,23 @@ async fn watches_on_a_replica_that_stops_get_every_change_from_the_leader() {
     stream.watch_account(WATCHES + 1, &phone.account, 2, "");
     assert_eq!(stream.steps_within(1).await, [format!("{} started", WATCHES + 1)]);
     assert!(leader_reads(&cluster).0.contains(&"read Account".to_owned()));
+}
+
+#[tokio::test(start_paused = true)]
+async fn watches_that_start_just_after_a_write_wait_for_the_follower() {
+    let (cluster, mut phone) = Cluster::with_account("north").await;
+    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    cluster.groups.all().into_iter().for_each(|shard| cluster.groups.freeze_local_reads(shard));
+    cluster.link("north", &mut phone).await;
+    let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+    cluster.groups.take_leader_calls();
+    stream.watch_account(1, &phone.account, 2, "");
+    stream.watch_ticket(2, opened);
+    tokio::time::sleep(Duration::from_millis(25)).await;
+    cluster.groups.catch_up_local_reads();
+    let events = stream.events_within(1).await;
+    assert_eq!(events.iter().filter(|event| matches!(event.step, Some(Step::Started(_)))).count(), 2);
+    assert_eq!(leader_reads(&cluster).0, [""; 0]);
 }
 
 #[tokio::test(start_paused = true)]

@@ -314,6 +314,12 @@ impl Groups {
         group.stale = Some((group.memory.clone(), group.index));
     }
 
+    /// Lets local reads see the latest state again, and notifies watchers.
+    pub fn catch_up_local_reads(&self) {
+        self.groups.lock().values_mut().for_each(|group| group.stale = None);
+        self.changed.send_modify(|n| *n += 1);
+    }
+
     /// Makes local reads see `snapshot`, as at a replica that lags.
     pub fn rewind_local_reads(&self, snapshot: Vec<(ShardId, Memory)>) {
         let mut groups = self.groups.lock();
