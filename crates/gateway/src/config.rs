@@ -111,7 +111,7 @@ impl Limits {
         connections_per_address_max: 8_192,
         requests_max: 8_192,
         streams_max: 262_144,
-        reconnects_max: 32,
+        reconnects_max: 8,
         requests_per_address_max: 256,
         requests_per_minute: 6_000,
         anonymous_writes_per_minute: 1_200,

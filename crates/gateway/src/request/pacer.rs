@@ -11,9 +11,9 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
 /// A call that takes longer is waiting for the network or a leader, and no longer counts as running.
-const LEASE: Duration = Duration::from_millis(40);
+const LEASE: Duration = Duration::from_millis(25);
 /// Calls that may wait for each that may run. A call thus waits for at most this many leases.
-const WAITING_FACTOR: usize = 32;
+const WAITING_FACTOR: usize = 128;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The time over which retries are spread grows by this much with each refusal, and shrinks as time passes.
 const SPREAD_PER_REFUSAL: Duration = Duration::from_millis(1);
@@ -86,7 +86,7 @@ mod tests {
             sleep(LEASE / 2).await;
             running.set(running.get() - 1);
         };
-        let results = join_all((0..100).map(|_| pacer.run(call))).await;
+        let results = join_all((0..3 * WAITING_FACTOR).map(|_| pacer.run(call))).await;
         let served = results.iter().filter(|result| result.is_ok()).count();
         assert_eq!((most.get(), served, started.get()), (2, 2 + 2 * WAITING_FACTOR, served));
     }

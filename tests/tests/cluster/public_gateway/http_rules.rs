@@ -256,7 +256,7 @@ async fn returning_devices_are_paced_and_other_calls_are_not() {
         let gateway = site.gateway("--open-registration --max-reconnects 1 --requests-per-minute 1000000").await;
         let browser = gateway.browser().bearer(&site.token(&phone).await);
         let refused = wait_for("a refusal", async || {
-            let listings = futures::future::join_all((0..100).map(|_| browser.list(&phone)));
+            let listings = futures::future::join_all((0..240).map(|_| browser.list(&phone)));
             let others = futures::future::join_all((0..100).map(|_| get_cluster(&browser)));
             let (listings, others) = tokio::join!(listings, others);
             assert!(others.iter().all(Result::is_ok) && listings.iter().any(Result::is_ok));
