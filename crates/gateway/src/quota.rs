@@ -15,6 +15,8 @@ use parking_lot::Mutex;
 use crate::request::pacer::Pacer;
 use crate::{Limits, metrics};
 
+/// Watches that move to another connection at one time.
+const RESUMPTIONS_MAX: usize = 64;
 /// A session may have the requests per address divided by this as streams.
 const SESSION_STREAMS_DIVISOR: usize = 16;
 /// An address may have the requests per address times this as streams without a session token.
@@ -30,6 +32,8 @@ pub(crate) struct Quotas {
     lanes: [CallQuota; 6],
     /// For the lanes that are [`Lane::is_paced`].
     pub(crate) reconnects: Pacer,
+    /// For the watches that have lost their connection to a node, which they all do at once.
+    pub(crate) resumptions: Pacer,
     pub(crate) anonymous_write_rate: AddressRate,
 }
 
@@ -75,6 +79,7 @@ impl Quotas {
             streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
             lanes: [half, half, calls, watches, calls, watches].map(lane),
             reconnects: Pacer::new(limits.reconnects_max, env),
+            resumptions: Pacer::new(RESUMPTIONS_MAX, env),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),
         }
     }

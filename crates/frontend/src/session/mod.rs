@@ -164,7 +164,7 @@ impl pb::session_server::Session for SessionService {
         &self,
         request: Request<pb::WatchAccountRequest>,
     ) -> Result<Response<Self::WatchAccountStream>, Status> {
-        Ok(Response::new(self.account_watcher.clone().watch(request.into_inner(), 0).await?))
+        Ok(Response::new(self.account_watcher.clone().watch(request.into_inner(), 0, 0).await?))
     }
 }
 

@@ -91,11 +91,12 @@ impl AccountWatcher {
         }
     }
 
-    /// `known_version` is a `set_version` that the caller has read, or 0.
+    /// `known_version` and `since_heartbeat_ms` are as in `StartAccountWatch`, or 0.
     pub(crate) async fn watch(
         self: Arc<Self>,
         request: pb::WatchAccountRequest,
         known_version: u64,
+        since_heartbeat_ms: u64,
     ) -> Result<EventStream, Failure> {
         let account = convert::account_id(&request.account, "account")?;
         let query = Query::Account(account.clone());
@@ -115,7 +116,8 @@ impl AccountWatcher {
             return Err(Failure::new(Reason::SetVersionConflict).with("current", current));
         }
         let shard = result.shard;
-        let heartbeat_due_ms = next_heartbeat_ms(self.env.clock.monotonic_ms());
+        let early_ms = since_heartbeat_ms - since_heartbeat_ms % HEARTBEAT_STEP_MS;
+        let heartbeat_due_ms = next_heartbeat_ms(self.env.clock.monotonic_ms()).saturating_sub(early_ms);
         let (version, record_version) = (request.from_set_version, request.from_record_version);
         mutant!(let version = crate::mutants::resume_watch_from_latest(version, current));
         let requests = LinkRequests::new(self.router.clone(), account.clone(), shard);

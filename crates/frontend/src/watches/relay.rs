@@ -115,8 +115,9 @@ impl Relay {
         };
         let started = async {
             Ok::<_, Failure>(match watch {
-                Watch::Account(pb::StartAccountWatch { request, known_set_version, token_key }) => {
-                    let replies = self.accounts.clone().watch(request.unwrap_or_default(), known_set_version).await?;
+                Watch::Account(pb::StartAccountWatch { request, known_set_version, token_key, since_heartbeat_ms }) => {
+                    let request = request.unwrap_or_default();
+                    let replies = self.accounts.clone().watch(request, known_set_version, since_heartbeat_ms).await?;
                     let key = if token_key.len() <= TOKEN_KEY_BYTES_MAX { token_key } else { String::new() };
                     (Replies::Account(replies, key), Vec::new())
                 }

@@ -50,7 +50,8 @@ impl Multiplexed {
             home_region: "north".into(),
             from_record_version: 0,
         });
-        let start = pb::StartAccountWatch { request, known_set_version: version, token_key: token_key.into() };
+        let token_key = token_key.into();
+        let start = pb::StartAccountWatch { request, known_set_version: version, token_key, since_heartbeat_ms: 0 };
         self.send(id, Action::Account(start));
     }
 

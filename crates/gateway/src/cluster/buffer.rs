@@ -92,7 +92,8 @@ pub(super) fn buffered(mut replies: Replies) -> Events {
                 Ok(reply) if buffer.push(&reply, false) => {}
                 Ok(_) => return,
                 Err(status) if Reason::of(&status).is_some() => return buffer.fail(Interruption::Failed(status)),
-                Err(_) => return buffer.fail(Interruption::ConnectionLost),
+                // Such a watch is not resumed, because its next heartbeat would come too late for its client.
+                Err(_) => return buffer.fail(Interruption::Failed(Interruption::ConnectionLost.into())),
             }
         }
     }));

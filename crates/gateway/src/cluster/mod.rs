@@ -23,7 +23,6 @@ use kindred_wire::resend::resend_if_unsent;
 use kindred_wire::status::{self, Failure, SCOPE, WHY};
 use kindred_wire::trace::{self, Span};
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout};
 use tonic::metadata::MetadataMap;
 use tonic::transport::Channel;
@@ -40,8 +39,6 @@ use crate::rpc::methods::{Kind, Method};
 
 /// A node serves a limited number of streams per connection, so slow calls would otherwise block all others.
 pub(crate) const CALLS_PER_CONNECTION_MAX: usize = 256;
-/// Watches that look for a new connection at one time. The loss of a node interrupts all of its watches at once.
-const RESUMPTIONS_MAX: usize = 64;
 /// Time for one node to reply, or to start a stream.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// No further node is tried this long after the first.
@@ -58,7 +55,6 @@ pub(crate) struct Cluster {
     net: Arc<dyn Net>,
     nodes: Vec<Node>,
     call_timeout: Duration,
-    pub(crate) resumptions: Semaphore,
 }
 
 struct Node {
@@ -91,8 +87,7 @@ impl Cluster {
         };
         let nodes = addresses.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
         let call_timeout = timeout.unwrap_or(Duration::MAX);
-        let resumptions = Semaphore::new(RESUMPTIONS_MAX);
-        if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes, call_timeout, resumptions }) }
+        if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes, call_timeout }) }
     }
 
     /// Calls the first serving node, and others if necessary. Every error has a [`Reason`]. Of the node's metadata,

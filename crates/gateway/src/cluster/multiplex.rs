@@ -28,6 +28,9 @@ use super::buffer::{Buffer, Events, Interruption};
 /// A stream takes no new watch after this long. A node closes a connection after half an hour, so no watch starts just
 /// before that.
 const AGE_MAX: Duration = Duration::from_secs(10 * 60);
+/// The same once its node has found a shard unavailable. An open stream does not notice the GOAWAY with which such a
+/// node sends its clients to another one behind their load balancer.
+const UNAVAILABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// An open stream would delay its node's shutdown, so it is closed after this long without a watch.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long a node that lacks the method is not asked again.
@@ -49,6 +52,7 @@ struct Stream {
 struct Watches {
     /// Closed once the stream has ended. The gateway's limit on streams bounds it while the node reads.
     requests: mpsc::UnboundedSender<pb::MultiplexRequest>,
+    age_max: Duration,
     last_id: u64,
     open: BTreeMap<u64, Watch>,
 }
@@ -106,7 +110,7 @@ impl Multiplexer {
 
     fn register(&self, action: Action, watch: Watch) -> Option<Registration> {
         let mut streams = self.streams.lock();
-        streams.retain(|stream| stream.opened.elapsed() < AGE_MAX && !stream.watches.lock().requests.is_closed());
+        streams.retain(|stream| stream.takes_watches());
         for stream in streams.iter() {
             let mut watches = stream.watches.lock();
             if !watches.requests.is_closed() && watches.open.len() < MULTIPLEXED_WATCHES_MAX {
@@ -115,7 +119,7 @@ impl Multiplexer {
         }
         let connection = channel(self.net.clone(), &self.address).ok()?;
         let (requests, queued) = mpsc::unbounded();
-        let mut watches = Watches { requests, last_id: 0, open: BTreeMap::new() };
+        let mut watches = Watches { requests, age_max: AGE_MAX, last_id: 0, open: BTreeMap::new() };
         let id = watches.start(action, watch);
         let stream = Arc::new(Stream { opened: Instant::now(), watches: Mutex::new(watches) });
         tokio::spawn(stream.clone().run(connection, queued));
@@ -125,6 +129,11 @@ impl Multiplexer {
 }
 
 impl Stream {
+    fn takes_watches(&self) -> bool {
+        let watches = self.watches.lock();
+        self.opened.elapsed() < watches.age_max && !watches.requests.is_closed()
+    }
+
     async fn run(self: Arc<Self>, connection: Channel, requests: mpsc::UnboundedReceiver<pb::MultiplexRequest>) {
         let ended = tokio::select! {
             ended = self.receive(connection, requests) => ended,
@@ -201,10 +210,14 @@ impl Watches {
                 }
             }
             Step::Ended(details) => {
+                let (is_complete, status) = (details.is_empty(), status::from_details(details));
+                if Reason::of(&status) == Some(Reason::ShardUnavailable) {
+                    self.age_max = UNAVAILABLE_AGE_MAX;
+                }
                 match watch.started.take() {
-                    Some(started) => _ = started.send(Start::Refused(status::from_details(details))),
-                    None if details.is_empty() => {}
-                    None => watch.buffer.fail(Interruption::Failed(status::from_details(details))),
+                    Some(started) => _ = started.send(Start::Refused(status)),
+                    None if is_complete => {}
+                    None => watch.buffer.fail(Interruption::Failed(status)),
                 }
                 self.open.remove(&id);
             }
@@ -215,5 +228,27 @@ impl Watches {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.stream.watches.lock().cancel(self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_wire::status::Failure;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_stream_soon_takes_no_watches_once_its_node_cannot_reach_a_shard() {
+        let (requests, _queued) = mpsc::unbounded();
+        let watches = Mutex::new(Watches { requests, age_max: AGE_MAX, last_id: 0, open: BTreeMap::new() });
+        let stream = Stream { opened: Instant::now(), watches };
+        sleep(UNAVAILABLE_AGE_MAX).await;
+        for (reason, takes_watches) in [(Reason::AccountNotFound, true), (Reason::ShardUnavailable, false)] {
+            let watch = Watch { started: None, buffer: Buffer::new().0 };
+            let id = stream.watches.lock().start(Action::Account(pb::StartAccountWatch::default()), watch);
+            let step = Some(Step::Ended(Status::from(Failure::new(reason)).details().to_vec().into()));
+            stream.watches.lock().deliver(pb::MultiplexEvent { id, step, token_trusted: false });
+            assert_eq!(stream.takes_watches(), takes_watches, "{reason:?}");
+        }
     }
 }

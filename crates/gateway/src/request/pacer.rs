@@ -45,14 +45,22 @@ impl Pacer {
     /// Runs the call in its turn. If too many wait, fails with a retry delay and does not start it.
     pub(crate) async fn run<F: Future>(&self, start: impl FnOnce() -> F) -> Result<F::Output, Duration> {
         let waiting = self.waiting.try_acquire().map_err(|_| self.retry_after())?;
+        let start = move || {
+            drop(waiting);
+            start()
+        };
+        Ok(self.run_in_turn(start).await)
+    }
+
+    /// Like [`Self::run`], however many wait.
+    pub(crate) async fn run_in_turn<F: Future>(&self, start: impl FnOnce() -> F) -> F::Output {
         let running = self.running.acquire().await;
-        drop(waiting);
         let mut call = Box::pin(start());
         if let Ok(output) = timeout(LEASE, &mut call).await {
-            return Ok(output);
+            return output;
         }
         drop(running);
-        Ok(call.await)
+        call.await
     }
 
     fn retry_after(&self) -> Duration {

@@ -46,6 +46,7 @@ impl Call {
             set_version: request.from_set_version,
             record_version: 0,
             client_record_version: request.from_record_version,
+            heartbeat_at_ms: self.state.env.clock.monotonic_ms(),
             has_link_request: false,
             is_deleted: false,
         });
@@ -70,6 +71,8 @@ struct AccountWatch {
     /// It starts at 0 whatever the client asked for, because only records show a key rotation.
     record_version: u64,
     client_record_version: u64,
+    /// The monotonic time of the start or the latest heartbeat. Clients reconnect if the next one is late.
+    heartbeat_at_ms: u64,
     has_link_request: bool,
     is_deleted: bool,
 }
@@ -87,6 +90,7 @@ impl AccountWatch {
             request: Some(request),
             known_set_version: self.caller.set_version,
             token_key: unverified_kid(&self.caller.token).unwrap_or_default(),
+            since_heartbeat_ms: self.state.env.clock.monotonic_ms().saturating_sub(self.heartbeat_at_ms),
         });
         self.events = self.state.cluster.watch(self.method, message, metadata, Some(multiplexed)).await?.into_inner();
         Ok(())
@@ -113,10 +117,7 @@ impl AccountWatch {
     /// Continues on another connection, so that the loss of a node does not make its devices reconnect.
     async fn resume(&mut self) -> Result<(), Status> {
         let state = self.state.clone();
-        let resumed = async {
-            let _turn = state.cluster.resumptions.acquire().await;
-            self.open(MetadataMap::new()).await
-        };
+        let resumed = state.quotas.resumptions.run_in_turn(move || self.open(MetadataMap::new()));
         timeout(RESUME_TIMEOUT, resumed).await.unwrap_or_else(|_| Err(Interruption::ConnectionLost.into()))
     }
 
@@ -146,6 +147,7 @@ impl AccountWatch {
                 is_news = records.record_version > self.client_record_version;
             }
             Some(Event::Heartbeat(_)) => {
+                self.heartbeat_at_ms = self.state.env.clock.monotonic_ms();
                 is_accepted = event.is_token_trusted && !claims.is_expired(self.state.env.clock.wall_ms() / 1_000);
             }
             Some(Event::Deleted(_)) => self.is_deleted = true,

@@ -62,7 +62,7 @@ async fn watches_share_one_stream_to_the_node() {
 }
 
 #[tokio::test]
-async fn a_watch_outlasts_the_connections_to_its_node_and_misses_nothing() {
+async fn a_watch_outlasts_the_connections_to_its_node_and_misses_no_change_or_heartbeat() {
     run_test(async {
         let site = Site::start_configured("limits = { connection_age = '1s', connection_grace = '1s' }").await;
         let (gateway, mut phone) = (site.gateway("--open-registration").await, site.register("ann").await);
@@ -74,6 +74,9 @@ async fn a_watch_outlasts_the_connections_to_its_node_and_misses_nothing() {
             site.link(&mut phone).await;
             assert_eq!(next_change(&mut watch).await, version);
         }
+        // No connection lasts as long as the time between two heartbeats.
+        let event = watch.message().await.unwrap().unwrap().event;
+        assert!(matches!(&event, Some(Event::Heartbeat(heartbeat)) if heartbeat.set_version == 3), "{event:?}");
     })
     .await;
 }

@@ -26,7 +26,7 @@ pub fn request(fixture: &Fixture, case: Case) -> Vec<u8> {
         Action::Ticket(pb::StartTicketWatch { request, seen_version: None })
     } else {
         let request = Some(WatchAccountRequest { account, home_region: home_region.into(), ..Default::default() });
-        Action::Account(pb::StartAccountWatch { request, known_set_version: 1, token_key: String::new() })
+        Action::Account(pb::StartAccountWatch { request, known_set_version: 1, ..Default::default() })
     };
     pb::MultiplexRequest { id: 1, action: Some(action), ..Default::default() }.encode_to_vec()
 }
