@@ -287,6 +287,8 @@ fn a_part_is_accepted_only_if_it_is_the_one_in_the_manifest() {
 fn pruning_counts_only_complete_backups_and_removes_unfinished_ones() {
     let (root, key) = (tempfile::tempdir().unwrap(), new_key());
     let location = open(root.path());
+    let name = |days: u64| name(days * 86_400_000);
+    let running = write_parts(&location, &key, Name { time_ms: name(4).time_ms + 1, ..name(4) });
     let manifests = [1, 2, 3, 4, 5, 6].map(|time| write_parts(&location, &key, name(time)));
     for time in [1, 2, 3, 5] {
         location.write_manifest(&manifests[time - 1], &key).unwrap();
@@ -300,6 +302,7 @@ fn pruning_counts_only_complete_backups_and_removes_unfinished_ones() {
     let listing = location.list().unwrap();
     assert_eq!([1, 2, 3, 4, 5, 6].map(|time| listing.parts_of(name(time)).count()), [0, 4, 3, 0, 4, 4]);
     assert_eq!(staged.map(|path| path.exists()), [false, true], "a later save may still be running");
+    listing.check_parts(&running).unwrap();
 }
 
 #[test]
@@ -338,6 +341,7 @@ fn a_plan_uses_its_incarnation_at_once_and_is_a_restore_after_its_last_node() {
     }
     location.record_plan(plan, Some(0)).unwrap();
     assert_eq!(location.list().unwrap().restores, [Restore { backup: name(1), incarnation: 16 }]);
+    assert!(root.path().join(format!("{CLUSTER}.incarnation-16")).exists(), "release 0.2.0 reads only this marker");
 }
 
 /// Opening sends no request, and every endpoint here is on loopback.

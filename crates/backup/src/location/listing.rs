@@ -11,6 +11,8 @@ use crate::name::Marker;
 use crate::{BackupKey, Error, Name, PartName, RestorePlan};
 
 const MARKER_TEXT: &str = "Written by `kindred ctl backup restore`. Keep this file: it prevents the reuse of ids.\n";
+/// A save that has no manifest yet may still be running for this long.
+const UNFINISHED_KEPT_MS: u64 = 24 * 60 * 60 * 1_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Backup {
@@ -133,17 +135,18 @@ impl Location {
     /// Deletes the backups of `newest`'s cluster that are older than it, so that `keep` remain, counting `newest`.
     ///
     /// A file that `key` does not authenticate is neither counted nor deleted. Otherwise anyone who can add files could
-    /// have the real backups deleted. The same holds for a manifest that lacks a part. Older parts without a manifest
-    /// are deleted.
+    /// have the real backups deleted. The same holds for a manifest that lacks a part. Parts without a manifest are
+    /// deleted once they are a day older than `newest`.
     ///
     /// A failure for one file does not stop the others, because retention ends first for the oldest, which come last.
     pub fn prune(&self, newest: &Name, keep: usize, key: &BackupKey) -> Result<Pruned, Error> {
         let is_older = |name: &Name| name.cluster == newest.cluster && name < newest;
+        let is_abandoned = |name: &Name| is_older(name) && name.time_ms + UNFINISHED_KEPT_MS <= newest.time_ms;
         let (listing, mut kept, mut pruned, mut failure) = (self.list()?, 1, Pruned::default(), None);
         let check = |backup| self.manifest(backup, key)?.map_or(Ok(()), |manifest| listing.check_parts(&manifest));
         let delete_parts = |name| listing.parts_of(name).try_for_each(|(part, _)| self.delete_part(part));
         let backups = listing.backups.iter().rev().map(|backup| (backup.name, Some(backup)));
-        let unfinished = listing.unfinished().into_iter().map(|name| (name, None));
+        let unfinished = listing.unfinished().into_iter().filter(is_abandoned).map(|name| (name, None));
         for (name, backup) in backups.chain(unfinished).filter(|(name, _)| is_older(name)) {
             let result = match backup.map(&check) {
                 Some(Ok(())) if kept < keep => {
@@ -163,7 +166,7 @@ impl Location {
                 Err(error) => failure = failure.or(Some(error)),
             }
         }
-        self.remove_staged_parts(|part| is_older(&part.backup));
+        self.remove_staged_parts(|part| is_abandoned(&part.backup));
         failure.map_or(Ok(pruned), Err)
     }
 
@@ -195,6 +198,11 @@ impl Location {
 
     /// Durably records that a restore onto several nodes has begun, or with `node`, that this one has finished.
     pub fn record_plan(&self, plan: RestorePlan, node: Option<usize>) -> Result<(), Error> {
+        // Release 0.2.0 does not know plans, and would reuse the incarnation. This follows the plan's first marker, so
+        // that no other node takes it for another restore's.
+        if node.is_some() {
+            self.write_marker(Marker::Reserved { cluster: plan.backup.cluster, incarnation: plan.incarnation })?;
+        }
         self.write_marker(Marker::Planned { plan, node })
     }
 

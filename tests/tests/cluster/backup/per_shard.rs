@@ -25,13 +25,16 @@ async fn per_shard_backup_under_writes_is_restored_onto_three_nodes() {
         let interrupted = backups.names().remove(0);
         std::fs::remove_file(file(&backups, &interrupted)).unwrap();
         assert_refused(&backups.command("verify").output().unwrap(), 3, "has no backups");
+        let abandoned = format!("2020-01-01{}", &interrupted[10..]);
+        std::fs::write(file(&backups, &format!("{abandoned}.shard-1")), "part").unwrap();
         let single_file = text(&backups.save(&cluster, &[]).await["name"]);
 
         let (saved, accounts) =
             save_under_load(&backups, &cluster, &client, &users, &["--per-shard", "--keep", "2"]).await;
         let name = text(&saved["name"]);
-        assert_eq!((&saved["unfinished"], &saved["deleted"]), (&json!([interrupted]), &json!([])));
-        assert!(!file(&backups, &format!("{interrupted}.shard-1")).exists());
+        assert_eq!((&saved["unfinished"], &saved["deleted"]), (&json!([abandoned]), &json!([])));
+        let remain = [&abandoned, &interrupted].map(|name| file(&backups, &format!("{name}.shard-1")).exists());
+        assert_eq!(remain, [false, true], "a recent save may still be running");
         let verified = json_output(&backups.command("verify").output().unwrap());
         assert!(["name", "records", "accounts", "bytes"].iter().all(|key| verified[key] == saved[key]), "{verified}");
         destroy(&mut cluster);
