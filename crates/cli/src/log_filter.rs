@@ -89,7 +89,8 @@ impl LogFilter {
     }
 
     pub fn env_filter(&self) -> EnvFilter {
-        if self.directives.contains("openraft") {
+        let mut targets = self.directives.split(',').filter_map(|directive| directive.split(['=', '[']).next());
+        if targets.any(|target| target.starts_with("openraft") && HEARTBEATS_OFF.starts_with(target)) {
             EnvFilter::new(&self.directives)
         } else {
             EnvFilter::new(format!("{},{HEARTBEATS_OFF}", self.directives))
@@ -123,6 +124,16 @@ mod tests {
     use rand::{RngExt as _, SeedableRng as _};
 
     use super::*;
+
+    #[test]
+    fn skipped_heartbeats_are_logged_only_on_request() {
+        for (text, is_off) in
+            [("info", true), ("info,openraft::replication=debug", true), ("info,openraft=warn", false)]
+        {
+            let filter = LogFilter::parse(text).unwrap().env_filter().to_string();
+            assert_eq!(filter.contains(HEARTBEATS_OFF), is_off, "{text}: {filter}");
+        }
+    }
 
     #[test]
     fn filter_that_would_silence_the_log_is_rejected() {
