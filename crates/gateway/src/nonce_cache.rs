@@ -64,7 +64,7 @@ impl NonceCache {
         entries.retain(|entry| asked_ms < entry.expires_ms);
         if reply.slot_count > 0 && entries.len() < ENTRIES_MAX {
             // A slice of the reply would keep its whole buffer.
-            let reply = GetNonceReply { nonce: raw(&reply.nonce), ..*reply };
+            let reply = GetNonceReply { nonce: raw(&reply.nonce), cluster: raw(&reply.cluster), ..*reply };
             entries.push(Entry { region: position.region.clone(), reply, expires_ms: asked_ms + REUSE_MS });
         }
     }
@@ -78,9 +78,13 @@ mod tests {
         Position { region: Region::Name(region.to_owned()), slot: Slot(slot) }
     }
 
+    fn reply_for(first_slot: u32, slot_count: u32) -> GetNonceReply {
+        GetNonceReply { nonce: raw(b"n"), first_slot, slot_count, cluster: raw(b"c") }
+    }
+
     #[test]
     fn a_reply_serves_its_slots_in_its_region_until_it_expires() {
-        let (cache, reply) = (NonceCache::default(), GetNonceReply { nonce: raw(b"n"), first_slot: 10, slot_count: 5 });
+        let (cache, reply) = (NonceCache::default(), reply_for(10, 5));
         cache.put(&at("eu", 12), &reply, 100);
         let hits = [9, 10, 14, 15].map(|slot| cache.get(&at("eu", slot), 100).is_some());
         assert_eq!(hits, [false, true, true, false]);
@@ -90,7 +94,7 @@ mod tests {
 
     #[test]
     fn only_reusable_replies_are_kept_and_only_so_many() {
-        let (cache, reply) = (NonceCache::default(), GetNonceReply { nonce: raw(b"n"), first_slot: 0, slot_count: 1 });
+        let (cache, reply) = (NonceCache::default(), reply_for(0, 1));
         (0..2 * ENTRIES_MAX).for_each(|_| cache.put(&at("eu", 0), &reply, 0));
         assert_eq!(cache.0.lock().len(), ENTRIES_MAX);
         cache.put(&at("eu", 0), &GetNonceReply { slot_count: 0, ..reply }, REUSE_MS);

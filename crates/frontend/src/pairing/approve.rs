@@ -186,6 +186,6 @@ pub(super) fn linked_message(
         session: convert::raw(receipt.session.as_bytes()),
         receipt: Some(receipt_message(ticket, receipt)),
         envelope: convert::raw(envelope.unwrap_or_default()),
-        token: None,
+        ..Default::default()
     }
 }

@@ -70,7 +70,7 @@ impl pb::pairing_server::Pairing for PairingService {
     ) -> Result<Response<Self::WatchTicketStream>, Status> {
         let seen =
             watch_ticket::seen_version(request.metadata()).map_err(|failure| self.annotator.annotate(failure))?;
-        self.pairing_reply(self.watcher.clone().watch(request.into_inner(), seen).await)
+        self.pairing_reply(self.watcher.clone().watch(request.into_inner(), seen, false).await)
     }
 
     async fn scan_ticket(

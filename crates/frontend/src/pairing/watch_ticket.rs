@@ -26,6 +26,7 @@ use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::status::Failure;
+use prost::Message as _;
 use subtle::ConstantTimeEq as _;
 use tokio::time::Instant;
 use tonic::Status;
@@ -41,7 +42,7 @@ use crate::request::proofs::Proofs;
 use crate::request::reply::{NonceResult, invalid};
 use crate::routing::ShardRouter;
 use crate::subsystems::Subsystems;
-use crate::tokens::issuer::TokenIssuer;
+use crate::tokens::issuer::{FirstToken, TokenIssuer};
 use crate::watches::freshness::ShardMonitors;
 use crate::watches::subscription::{Subscription, Wake};
 
@@ -74,6 +75,7 @@ struct TicketWatch {
     ticket: TicketId,
     policy_version: u64,
     by_device: bool,
+    with_listing: bool,
     sent: SentState,
     sent_contested: bool,
     first_read: Option<TicketRead>,
@@ -132,6 +134,7 @@ impl TicketWatcher {
         self: Arc<Self>,
         request: pb::WatchTicketRequest,
         seen_version: Option<u64>,
+        with_listing: bool,
     ) -> NonceResult<EventStream> {
         let ticket = convert::ticket_id(&request.ticket, "ticket")?;
         let shard = self.router.ticket_shard(&ticket)?;
@@ -165,6 +168,7 @@ impl TicketWatcher {
             ticket,
             policy_version: read.answer.ticket.policy_version(),
             by_device: nonce.is_some(),
+            with_listing,
             sent: if is_past_approval { SentState::Approved } else { SentState::Nothing },
             sent_contested: is_past_approval,
             position: (read.shard, read.applied_index),
@@ -329,16 +333,21 @@ impl TicketWatch {
             TicketState::Linked { account, receipt, envelope } => {
                 self.watcher.failpoints.reach(FAILPOINT_SETTLED, account, applied_index).await;
                 let envelope = self.by_device.then_some(envelope.as_slice());
-                let token = match self.by_device {
+                let first = match self.by_device {
                     // Best effort: LINKED must be delivered, and the device can get a token from `RenewToken`.
                     true => {
-                        let token = Box::pin(self.watcher.issuer.first_token(account, &receipt.session));
-                        tokio::time::timeout(TOKEN_TIMEOUT, token).await.ok().flatten()
+                        let reader = self.with_listing.then_some(&answer.ticket.device_key);
+                        let first = Box::pin(self.watcher.issuer.first_token(account, &receipt.session, reader));
+                        tokio::time::timeout(TOKEN_TIMEOUT, first).await.ok().flatten()
                     }
                     false => None,
                 };
-                let linked = linked_message(&answer.ticket, account, receipt, envelope);
-                (SentState::Terminal, Event::Linked(pb::Linked { token, ..linked }))
+                let mut linked = linked_message(&answer.ticket, account, receipt, envelope);
+                if let Some(FirstToken { token, listing }) = first {
+                    linked.token = Some(token);
+                    linked.listing = listing.map(|listing| listing.encode_to_vec().into()).unwrap_or_default();
+                }
+                (SentState::Terminal, Event::Linked(linked))
             }
             // The device key was linked through an earlier ticket whose result the device missed. Name the account, so
             // that it can find that session.

@@ -3,6 +3,7 @@
 pub(crate) mod activity;
 mod activity_tracker;
 mod link_requests;
+pub(crate) mod listing;
 pub(crate) mod nonces;
 mod reconcile;
 mod renew;
@@ -40,7 +41,6 @@ use self::suspensions::{Suspensions, UnlinkResult, without_request};
 use self::validate::Validator;
 use self::validate_stream::BatchValidator;
 use self::watch_account::AccountWatcher;
-use crate::account::account_recovery::pending_recovery;
 use crate::account::manage::AccountManager;
 use crate::admission::Admission;
 use crate::linking::incident::{Confirmation, Incidents};
@@ -212,17 +212,7 @@ impl SessionService {
     async fn list(&self, request: pb::ListSessionsRequest) -> Result<pb::ListSessionsReply, Failure> {
         let id = convert::account_id(&request.account, "account")?;
         let (home, account, read) = self.accounts.read(&id, &request.home_region).await?;
-        Ok(pb::ListSessionsReply {
-            recovery: pending_recovery(&account, read.shard_time_ms),
-            sessions: account.live_sessions().map(convert::session).collect(),
-            set_version: account.set_version,
-            set_digest: convert::raw(account.set_digest.as_bytes()),
-            auth_epoch: account.auth_epoch,
-            home_region: self.router.region_name(home),
-            companion_limit: account.companion_limit,
-            locked: account.locked_at_ms.is_some(),
-            record_version: account.record_version,
-        })
+        Ok(listing::listing(&account, self.router.region_name(home), read.shard_time_ms))
     }
 
     /// Records a gateway as the holder of a session's connection. The gateway needs only a valid token for the session.

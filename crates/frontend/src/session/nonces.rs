@@ -37,7 +37,8 @@ impl pb::nonces_server::Nonces for NoncesService {
         };
         let slots = slots.filter(|_| !nonce.is_empty()).unwrap_or_default();
         let (first_slot, slot_count) = (slots.start.into(), (slots.end - slots.start).into());
-        Ok(Response::new(pb::GetNonceReply { nonce: nonce.into(), first_slot, slot_count }))
+        let cluster = self.router.shards().cluster().map(|id| convert::raw(id.as_bytes())).unwrap_or_default();
+        Ok(Response::new(pb::GetNonceReply { nonce: nonce.into(), first_slot, slot_count, cluster }))
     }
 }
 

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use kindred_core::env::Env;
-use kindred_core::id::{AccountId, RegionIndex, SessionId, ShardId};
+use kindred_core::id::{AccountId, PublicKey, RegionIndex, SessionId, ShardId};
 use kindred_core::limits::{TOKEN_RENEW_JITTER_MS, TOKEN_RENEW_MS};
 use kindred_core::model::{Account, Session};
 use kindred_core::mutant;
@@ -17,6 +17,7 @@ use kindred_wire::token::{Audience, Claims, unsigned_with_role};
 use super::signing::TokenSigner;
 use crate::routing::ShardRouter;
 use crate::routing::accounts::AccountRouter;
+use crate::session::listing::listing;
 use crate::subsystems::Subsystems;
 
 pub(crate) struct TokenIssuer {
@@ -24,6 +25,12 @@ pub(crate) struct TokenIssuer {
     router: Arc<ShardRouter>,
     accounts: Arc<AccountRouter>,
     signer: Arc<TokenSigner>,
+}
+
+/// What a newly linked device gets with LINKED.
+pub(crate) struct FirstToken {
+    pub(crate) token: pb::Token,
+    pub(crate) listing: Option<pb::ListSessionsReply>,
 }
 
 impl TokenIssuer {
@@ -38,10 +45,22 @@ impl TokenIssuer {
 
     /// Issues a newly linked session's first token. Returns `None` if the session has ended, the account is locked or
     /// signing failed; the device learns which from `RenewToken`.
-    pub(crate) async fn first_token(&self, id: &AccountId, session: &SessionId) -> Option<pb::Token> {
+    ///
+    /// `reader` is the key that the caller has proved, if it wants the account's listing.
+    pub(crate) async fn first_token(
+        &self,
+        id: &AccountId,
+        session: &SessionId,
+        reader: Option<&PublicKey>,
+    ) -> Option<FirstToken> {
         let (home, account, read) = self.accounts.read(id, "").await.ok()?;
         let session = account.live_sessions().find(|s| s.id == *session).filter(|_| account.locked_at_ms.is_none())?;
-        self.issue(home, read.shard, &account, session, Audience::Edge).await.ok()
+        let token = self.issue(home, read.shard, &account, session, Audience::Edge).await.ok()?;
+        // A gateway refuses ListSessions to a key that was rotated out, and to a suspended session. Suspensions are
+        // rare, so while there is any, the device is left to make that call.
+        let may_list = reader == Some(&session.device_key) && self.router.shards().shards_with_suspensions().is_empty();
+        let listing = may_list.then(|| listing(&account, self.router.region_name(home), read.shard_time_ms));
+        Some(FirstToken { token, listing })
     }
 
     /// Issues a token. `shard` must be the shard that the session was read from, because its status list index belongs

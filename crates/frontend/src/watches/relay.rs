@@ -121,8 +121,9 @@ impl Relay {
                     let key = if token_key.len() <= TOKEN_KEY_BYTES_MAX { token_key } else { String::new() };
                     (Replies::Account(replies, key), Vec::new())
                 }
-                Watch::Ticket(pb::StartTicketWatch { request, seen_version }) => {
-                    let watch = self.tickets.clone().watch(request.unwrap_or_default(), seen_version).await;
+                Watch::Ticket(pb::StartTicketWatch { request, seen_version, with_listing }) => {
+                    let watch =
+                        self.tickets.clone().watch(request.unwrap_or_default(), seen_version, with_listing).await;
                     let (replies, nonce) = watch.map_err(|failure| self.tickets.annotate(failure))?;
                     (Replies::Ticket(replies), nonce)
                 }

@@ -58,7 +58,7 @@ impl Multiplexed {
     fn watch_ticket(&self, id: u64, opened: OpenTicketReply) {
         let access = Some(Access::WatchSecret(opened.watch_secret));
         let request = Some(WatchTicketRequest { ticket: opened.ticket, access });
-        self.send(id, Action::Ticket(pb::StartTicketWatch { request, seen_version: Some(1) }));
+        self.send(id, Action::Ticket(pb::StartTicketWatch { request, seen_version: Some(1), with_listing: true }));
     }
 
     /// The events of the next `seconds`, ordered by watch.

@@ -7,6 +7,7 @@ use kindred_wire::pb::edge::v1::multiplex_request::Action;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::{OpenTicketReply, WatchTicketReply};
 
+use super::methods::{self, LIST_SESSIONS};
 use super::{Call, CallResult, decode, map_replies};
 
 /// A larger request gets a stream of its own, because a message that a node cannot take would end a shared one.
@@ -22,7 +23,9 @@ impl Call {
     pub(super) async fn watch_ticket(&self, message: Bytes) -> CallResult {
         let seen_version = self.metadata()?.get(TICKET_VERSION_METADATA).and_then(|it| it.to_str().ok()?.parse().ok());
         let request = (message.len() <= MULTIPLEXED_BYTES_MAX).then(|| decode(&message)).transpose()?;
-        let start = request.map(|request| Action::Ticket(StartTicketWatch { request: Some(request), seen_version }));
+        let with_listing = methods::find(LIST_SESSIONS.path, &self.state.config.methods).is_some();
+        let start = request
+            .map(|request| Action::Ticket(StartTicketWatch { request: Some(request), seen_version, with_listing }));
         let response = self.relay_stream(message, start).await?;
         let Some(link) = self.state.config.link_url.clone() else { return Ok(response) };
         Ok(map_replies(response, move |reply: &mut WatchTicketReply| {

@@ -23,7 +23,7 @@ pub fn request(fixture: &Fixture, case: Case) -> Vec<u8> {
     };
     let action = if case == Case::WrongLength {
         let request = Some(WatchTicketRequest { ticket: raw(&[7; 15]), access: None });
-        Action::Ticket(pb::StartTicketWatch { request, seen_version: None })
+        Action::Ticket(pb::StartTicketWatch { request, seen_version: None, with_listing: true })
     } else {
         let request = Some(WatchAccountRequest { account, home_region: home_region.into(), ..Default::default() });
         Action::Account(pb::StartAccountWatch { request, known_set_version: 1, ..Default::default() })
