@@ -304,6 +304,7 @@ impl Client {
             Credential::Proof { nonce, .. } => nonce.keep(nonce::from_status(&status)),
             Credential::Token(_) => {
                 self.keep_dpop_nonce(status::metadata(&status).get("dpop_nonce").map(String::as_str))
+                    && Reason::of(&status) == Some(Reason::NonceStale)
             }
         };
         retries.repairs += 1;
