@@ -14,7 +14,7 @@ use kindred_core::cluster::version::{Build, ClusterVersion};
 use kindred_core::crypto::signatures::SignedMessage;
 use kindred_core::crypto::ticket_keys::TicketKeys;
 use kindred_core::id::{AccountId, ClusterId, RegionIndex, ShardId};
-use kindred_core::state_machine::command::Submission;
+use kindred_core::state_machine::command::{Command, Submission};
 use kindred_core::state_machine::outcome::{Aggregate, CommitResult};
 use kindred_core::state_machine::query::{Answer, Query};
 
@@ -41,6 +41,12 @@ pub enum ShardError {
     OutcomeUnknown,
     #[error("the shard's disk is full")]
     DiskFull,
+}
+
+/// Whether a leader may hold the command briefly, so that it shares a log entry. Admission control must not take that
+/// wait for overload, which frontends before cluster version 3 would.
+pub fn may_linger(command: &Command, version: ClusterVersion) -> bool {
+    matches!(command, Command::Open { .. } | Command::Scan { .. }) && version >= ClusterVersion::DEFERRED_SETTLEMENT
 }
 
 /// The messages of a backup. An error is the last item.

@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 pub use self::fair_queue::Flow;
-use self::scheduler::Scheduler;
+use self::scheduler::{Commit, Scheduler};
 use crate::Key;
 use crate::config::Config;
 use crate::expiring::Expiring;
@@ -144,11 +144,25 @@ impl Gate {
     /// Runs a write and adapts the limits to its latency. `log_index` finds its position in the shard's log, or 0 if it
     /// was not committed. Refusals and stored replies are much faster than commits, so they are not measured.
     pub async fn measure<T>(&self, shard: u32, write: impl Future<Output = T>, log_index: impl Fn(&T) -> u64) -> T {
-        let (started, known_index) = (Instant::now(), self.scheduler.lock().log_index(shard));
+        self.measure_lingering(shard, false, write, log_index).await
+    }
+
+    /// Like [`Self::measure`], for a write that its leader `may_linger` on. A leader does so only while it has no other
+    /// write, so a write that starts alone is no sign of overload, however long it takes.
+    pub async fn measure_lingering<T>(
+        &self,
+        shard: u32,
+        may_linger: bool,
+        write: impl Future<Output = T>,
+        log_index: impl Fn(&T) -> u64,
+    ) -> T {
+        let (started, (known_index, measured)) = (Instant::now(), self.scheduler.lock().start_measuring(shard));
+        let may_have_lingered = may_linger && measured.is_alone();
         let result = write.await;
         let log_index = log_index(&result);
         if log_index > known_index {
-            self.scheduler.lock().observe_commit(shard, log_index, started.elapsed(), Instant::now());
+            let commit = Commit { log_index, latency: started.elapsed(), may_have_lingered };
+            self.scheduler.lock().observe_commit(shard, commit, Instant::now());
         }
         result
     }

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
@@ -57,6 +58,24 @@ struct Shard {
     is_stalled: bool,
     paused_until: Option<Instant>,
     log_index: u64,
+    measured: MeasuredWrite,
+}
+
+/// Held by each write of a shard that is being measured, and once by the shard.
+#[derive(Clone, Default)]
+pub(super) struct MeasuredWrite(Arc<()>);
+
+impl MeasuredWrite {
+    pub(super) fn is_alone(&self) -> bool {
+        Arc::strong_count(&self.0) == 2
+    }
+}
+
+#[derive(Clone, Copy)]
+pub(super) struct Commit {
+    pub(super) log_index: u64,
+    pub(super) latency: Duration,
+    pub(super) may_have_lingered: bool,
 }
 
 /// The waiting calls of one priority.
@@ -122,14 +141,19 @@ impl Scheduler {
         self.node.observe_scheduler_delay(delay);
     }
 
-    pub(super) fn log_index(&mut self, shard: u32) -> u64 {
-        self.shard(shard).log_index
+    /// Also returns the highest log index that a measured write has had.
+    pub(super) fn start_measuring(&mut self, shard: u32) -> (u64, MeasuredWrite) {
+        let shard = self.shard(shard);
+        (shard.log_index, shard.measured.clone())
     }
 
-    pub(super) fn observe_commit(&mut self, shard: u32, log_index: u64, latency: Duration, now: Instant) {
-        let (latency, is_node_idle) = (latency.as_secs_f64(), self.node.is_idle());
+    pub(super) fn observe_commit(&mut self, shard: u32, commit: Commit, now: Instant) {
+        let (latency, is_node_idle) = (commit.latency.as_secs_f64(), self.node.is_idle());
         let shard = self.shard(shard);
-        (shard.log_index, shard.is_stalled) = (shard.log_index.max(log_index), false);
+        (shard.log_index, shard.is_stalled) = (shard.log_index.max(commit.log_index), false);
+        if commit.may_have_lingered && shard.writes.target().is_some_and(|target| latency > target) {
+            return;
+        }
         shard.writes.observe(latency, is_node_idle, now);
         if let Some(target) = shard.writes.target() {
             self.node.observe(latency, target, now);
@@ -198,6 +222,7 @@ impl Scheduler {
             is_stalled: false,
             paused_until: None,
             log_index: 0,
+            measured: MeasuredWrite::default(),
         })
     }
 

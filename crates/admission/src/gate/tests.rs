@@ -303,3 +303,25 @@ async fn pass_is_used_once_and_expires() {
     sleep(PASS_TTL).await;
     assert!(!gate.take_pass(b"b"));
 }
+
+#[tokio::test(start_paused = true)]
+async fn slow_writes_lower_the_limit_unless_they_may_have_lingered() {
+    for (may_linger, callers, is_lowered) in [(false, 1, true), (true, 1, false), (true, 8, true)] {
+        let model = Model::start(1, 1, 100).await;
+        let mut writers = JoinSet::new();
+        for _ in 0..callers {
+            let model = model.clone();
+            writers.spawn(async move {
+                for _ in 0..20 {
+                    let commit = async {
+                        sleep(Duration::from_millis(50)).await;
+                        model.log_index.fetch_add(1, Relaxed) + 1
+                    };
+                    model.gate.measure_lingering(0, may_linger, commit, |log_index| *log_index).await;
+                }
+            });
+        }
+        writers.join_all().await;
+        assert_eq!(model.gate.status().limit < CONCURRENCY_INITIAL, is_lowered, "{may_linger}, {callers} callers");
+    }
+}

@@ -26,7 +26,7 @@ use kindred_core::state_machine::command::{Command, Submission};
 use kindred_core::state_machine::outcome::CommitResult;
 use kindred_core::state_machine::properties::Urgency;
 use kindred_wire::reason::Reason;
-use kindred_wire::shards::{ShardError, Shards};
+use kindred_wire::shards::{ShardError, Shards, may_linger};
 use kindred_wire::status::{Failure, SCOPE, WHY};
 use tokio::time::Instant;
 
@@ -153,7 +153,8 @@ impl Admission {
             Urgency::Routine | Urgency::Urgent | Urgency::Heartbeat => None,
         };
         let log_index = |result: &Result<CommitResult, ShardError>| result.as_ref().map_or(0, |done| done.log_index);
-        controls.gate.measure(shard.0, self.shards.submit(shard, submission), log_index).await
+        let may_linger = may_linger(&submission.envelope.command, self.shards.cluster_version());
+        controls.gate.measure_lingering(shard.0, may_linger, self.shards.submit(shard, submission), log_index).await
     }
 
     /// Verifies a proof before its budget is charged. A leader on this node reuses the result.

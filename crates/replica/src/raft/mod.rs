@@ -4,6 +4,7 @@
 //! `election`, `candidates`, `network`, `append_stream`, `purge` and `snapshot_throttle`, and in `peer_service`.
 
 mod append_stream;
+pub(crate) mod batching;
 pub(crate) mod candidates;
 pub(crate) mod config;
 pub(crate) mod election;

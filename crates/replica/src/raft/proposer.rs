@@ -1,9 +1,7 @@
-//! The leader's write path. Queued commands are batched into one entry and encoded once. Each shard has one entry in
-//! flight, so batches grow with load.
+//! The leader's write path. Queued commands are [batched](super::batching) into one entry and encoded once.
 //!
-//! An entry has a fixed cost on every replica: frames, task wake-ups and a sync. More entries in flight would cost more
-//! CPU than the idle time that they save. For the same reason, a command that no caller waits for is deferred until
-//! another command needs an entry.
+//! Each shard has one entry in flight, so batches grow with load. More entries in flight would cost more CPU than the
+//! idle time that they save.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +9,6 @@ use std::time::Duration;
 use kindred_core::cluster::features::Feature;
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::env::Env;
-use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
 use kindred_core::mutant;
 use kindred_core::state_machine::command::{Entry, Invocation};
 use kindred_core::state_machine::outcome::CommitResult;
@@ -20,27 +17,24 @@ use kindred_wire::shards::ShardError;
 use metrics::Histogram;
 use openraft::errors::{ClientWriteError, RaftError};
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 use crate::base::types::{Data, Types};
 use crate::error::{NO_LEADER, RequestError};
 use crate::failpoints::{ANSWERED, PROPOSED};
 use crate::identity::Identity;
+use crate::raft::batching::{Batcher, Delay};
 use crate::raft::quorum_ack::leader_age_ms;
 use crate::raft::state_machine::Raft;
-use crate::raft::waves::{GATHER_COMMANDS, Waves};
+use crate::raft::waves::Waves;
 use crate::state::State;
-
-/// How long a deferrable command waits for another. A shard with longer gaps has so few entries that they cost little.
-const DEFERRAL_MAX: Duration = Duration::from_millis(250);
 
 /// A verified command in the proposal queue.
 pub struct Proposal {
     pub invocation: Invocation,
     /// The command is refused if it is still queued at this time.
     pub deadline: Instant,
-    /// Whether the command may wait for the entry of a later one.
-    pub is_deferrable: bool,
+    pub delay: Delay,
     pub reply: oneshot::Sender<Result<CommitResult, RequestError>>,
 }
 
@@ -75,17 +69,11 @@ impl Proposer {
     }
 
     /// Proposes queued commands in batches until the queue is closed.
-    pub(crate) async fn run(mut self, mut queue: mpsc::Receiver<Proposal>, waves: Arc<Waves>) {
-        let (mut waiting, mut was_shared, mut commit_time) = (None, false, Duration::ZERO);
-        loop {
-            let first = if waiting.is_some() { waiting } else { queue.recv().await };
-            let Some(first) = first else { return };
-            let (deferred, first) = defer(first, &mut queue).await;
-            let is_busy = was_shared || !queue.is_empty();
-            let _in_flight = if is_busy { waves.join(|| queue.len(), commit_time).await } else { None };
-            let (batch, left_over) = collect_batch(deferred, first, &mut queue);
-            (waiting, was_shared) = (left_over, batch.iter().filter(|it| !it.is_deferrable).count() > 1);
-            let proposed_at = Instant::now();
+    pub(crate) async fn run(mut self, queue: mpsc::Receiver<Proposal>, waves: Arc<Waves>) {
+        let (mut batcher, mut commit_time) = (Batcher::new(queue), Duration::ZERO);
+        while let Some(start) = batcher.start().await {
+            let _in_flight = if start.is_busy { waves.join(|| batcher.queued(), commit_time).await } else { None };
+            let (batch, proposed_at) = (batcher.finish(start), Instant::now());
             self.propose(batch).await;
             commit_time = proposed_at.elapsed();
         }
@@ -172,38 +160,6 @@ impl Proposer {
     }
 }
 
-/// Holds deferrable commands until another command arrives, they fill a batch or [`DEFERRAL_MAX`] has passed. Returns
-/// the held commands and the last one taken.
-async fn defer(first: Proposal, queue: &mut mpsc::Receiver<Proposal>) -> (Vec<Proposal>, Proposal) {
-    let (due, mut held, mut last) = (Instant::now() + DEFERRAL_MAX, Vec::new(), first);
-    while last.is_deferrable && held.len() + 1 < GATHER_COMMANDS {
-        let Ok(Some(next)) = timeout_at(due, queue.recv()).await else { break };
-        held.push(std::mem::replace(&mut last, next));
-    }
-    (held, last)
-}
-
-/// Adds `first` and the queued proposals to the deferred ones in `batch`, up to the limits of one entry. Also returns
-/// the first one that did not fit.
-fn collect_batch(
-    mut batch: Vec<Proposal>,
-    first: Proposal,
-    queue: &mut mpsc::Receiver<Proposal>,
-) -> (Vec<Proposal>, Option<Proposal>) {
-    let mut bytes: usize = batch.iter().map(|it| it.invocation.command.properties().weight).sum();
-    let mut first = Some(first);
-    batch.reserve((queue.len() + 1).min(ENTRY_COMMANDS_MAX));
-    while batch.len() < ENTRY_COMMANDS_MAX && !batch.last().is_some_and(|last| last.invocation.command.ends_entry()) {
-        let Some(next) = first.take().or_else(|| queue.try_recv().ok()) else { break };
-        bytes += next.invocation.command.properties().weight;
-        if bytes > ENTRY_BYTES_MAX && !batch.is_empty() {
-            return (batch, Some(next));
-        }
-        batch.push(next);
-    }
-    (batch, None)
-}
-
 /// Maps a failed write to the error returned for each of the entry's commands.
 fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>) -> RequestError {
     match error {
@@ -212,58 +168,5 @@ fn from_write_error(error: &RaftError<Types, ClientWriteError<Types>>) -> Reques
             RequestError::NotLeader(forward.leader_node.as_ref().map(|member| member.name.clone()))
         }
         _ => ShardError::OutcomeUnknown.into(),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use kindred_core::id::{AccountId, RequestId};
-    use kindred_core::migration::account::MoveStep;
-    use kindred_core::state_machine::command::{Command, Principal};
-
-    use super::*;
-
-    fn proposal(command: Command) -> Proposal {
-        let request = RequestId([0; RequestId::LEN]);
-        let invocation = Invocation { request, policy_version: 0, principal: Principal::Cluster, command };
-        Proposal { invocation, deadline: Instant::now(), is_deferrable: false, reply: oneshot::channel().0 }
-    }
-
-    /// The size of the first entry, if commands arrive at these times in milliseconds. `true` marks deferrable ones.
-    async fn first_entry_len(arrivals: Vec<(u64, bool)>) -> usize {
-        let ((sender, mut queue), start) = (mpsc::channel(ENTRY_COMMANDS_MAX), Instant::now());
-        let _open = sender.clone();
-        tokio::spawn(async move {
-            for (at_ms, is_deferrable) in arrivals {
-                tokio::time::sleep_until(start + Duration::from_millis(at_ms)).await;
-                let _ = sender.try_send(Proposal { is_deferrable, ..proposal(Command::Tick) });
-            }
-        });
-        let first = queue.recv().await.unwrap();
-        let (deferred, first) = defer(first, &mut queue).await;
-        collect_batch(deferred, first, &mut queue).0.len()
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn deferrable_commands_share_the_next_entry_and_delay_no_other_command() {
-        assert_eq!(first_entry_len(vec![(0, true), (30, true), (60, false), (70, false)]).await, 3);
-        assert_eq!(first_entry_len(vec![(0, false), (10, true)]).await, 1);
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn deferrable_commands_get_an_entry_once_the_oldest_is_due_or_they_fill_a_batch() {
-        assert_eq!(first_entry_len(vec![(0, true), (150, true), (300, true), (310, false)]).await, 2);
-        assert_eq!(first_entry_len((0..40).map(|n| (2 * n, true)).collect()).await, GATHER_COMMANDS);
-    }
-
-    #[test]
-    fn no_command_follows_the_arrival_of_an_account_in_its_entry() {
-        let (sender, mut queue) = mpsc::channel(2);
-        let activate = Command::Move(MoveStep::Activate { account: AccountId::new(b"alice").unwrap(), home_epoch: 1 });
-        for command in [activate, Command::Tick] {
-            assert!(sender.try_send(proposal(command)).is_ok());
-        }
-        let (batch, _) = collect_batch(Vec::new(), proposal(Command::Tick), &mut queue);
-        assert_eq!((batch.len(), queue.len()), (2, 1));
     }
 }

@@ -1,15 +1,27 @@
-//! The commands that no caller waits for, which share the shard's next entry instead of causing one.
+//! The commands that wait to share the shard's next entry instead of causing one.
 
 use kindred_core::cluster::version::ClusterVersion;
 use kindred_core::model::TicketOutcome;
 use kindred_core::state_machine::command::Command;
 use kindred_core::state_machine::outcome::Effect;
 use kindred_core::state_machine::state::{Key, Record, View as _};
+use kindred_wire::shards::may_linger;
 
+use crate::raft::batching::Delay;
 use crate::replica::Replica;
 
+pub(super) fn delay_of(replica: &Replica, command: &Command) -> Delay {
+    if is_deferrable(replica, command) {
+        Delay::Defer
+    } else if may_linger(command, replica.identity.cluster_version()) {
+        Delay::Linger
+    } else {
+        Delay::None
+    }
+}
+
 /// Whether the command acknowledges effects, or records a link that watches learn of from the account's shard.
-pub(super) fn is_deferrable(replica: &Replica, command: &Command) -> bool {
+fn is_deferrable(replica: &Replica, command: &Command) -> bool {
     match command {
         Command::AckEffects { .. } => true,
         Command::Settle { ticket, outcome: TicketOutcome::Linked(_) } if defers_settlements(replica) => {

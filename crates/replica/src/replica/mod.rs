@@ -313,8 +313,8 @@ impl Replica {
             return Err(NO_LEADER.into());
         }
         let (reply, decided) = oneshot::channel();
-        let is_deferrable = deferral::is_deferrable(self, &invocation.command);
-        let proposal = Proposal { invocation, deadline, is_deferrable, reply };
+        let delay = deferral::delay_of(self, &invocation.command);
+        let proposal = Proposal { invocation, deadline, delay, reply };
         if self.proposals.try_send(proposal).is_err() {
             metrics::counter!(crate::metrics::PROPOSALS_SHED).increment(1);
             return Err(ShardError::Overloaded { retry_after_ms: 100 }.into());
