@@ -90,8 +90,8 @@ pub struct Limits {
     pub requests_max: usize,
     /// Open streams. A connected device has one.
     pub streams_max: usize,
-    /// Calls of ListSessions and WatchAccount that start at once. Returning devices make these, so a low value keeps
-    /// them from delaying other calls.
+    /// Account watches that start in one batch. A pause follows each batch and leaves CPU for other calls, but a batch
+    /// starts every 25 ms or sooner. Twice as many listings and watches with a new token may run ahead of the queue.
     pub reconnects_max: usize,
     /// Calls in progress. A session may have a sixteenth as many watches, and an address four times as many others.
     pub requests_per_address_max: usize,
