@@ -1,6 +1,7 @@
 //! Names and descriptions of this crate's metrics.
 
-use metrics::{Unit, describe_counter, describe_gauge, describe_histogram};
+use kindred_wire::caller::Role;
+use metrics::{Histogram, Unit, describe_counter, describe_gauge, describe_histogram};
 
 pub const LINK_SECONDS: &str = "kindred_frontend_link_seconds";
 pub const CALL_SECONDS: &str = "kindred_frontend_call_seconds";
@@ -23,6 +24,7 @@ pub const ADMISSION_WAIT_SECONDS: &str = "kindred_frontend_admission_wait_second
 pub const ADMISSION_LIMIT: &str = "kindred_frontend_admission_limit";
 pub const ADMISSION_QUEUED: &str = "kindred_frontend_admission_queued";
 pub const OPEN_TICKETS: &str = "kindred_frontend_open_tickets";
+pub const WATCHED_SHARDS: &str = "kindred_frontend_watched_shards";
 pub const BACKUP_TIMESTAMP: &str = "kindred_frontend_backup_timestamp_seconds";
 pub const WEBHOOK_DELIVERIES: &str = "kindred_frontend_webhook_deliveries_total";
 pub const WEBHOOK_LAG: &str = "kindred_frontend_webhook_lag_seconds";
@@ -34,7 +36,7 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
         CALL_SECONDS,
         "histogram",
         "method: as in the method table, role: node, gateway, operator",
-        "Time from the arrival of an authorized call to the start of its response",
+        "Time from the arrival of an authorized call or multiplexed watch to the start of its response",
     ),
     (REFUSALS, "counter", "reason: as in kindred.error.v1, or none", "Non-OK responses, by reason"),
     (UNLINKS_HELD, "counter", "", "Unlinks turned into suspensions because the account's home region was unreachable"),
@@ -93,6 +95,12 @@ pub const ALL: &[(&str, &str, &str, &str)] = &[
     (ADMISSION_QUEUED, "gauge", "", "Calls that wait for admission"),
     (OPEN_TICKETS, "gauge", "", "Tickets that counted against open_tickets_max at the latest OpenTicket"),
     (
+        WATCHED_SHARDS,
+        "gauge",
+        "state: confirmed, lagging, unavailable",
+        "Shards that this node watches. Watches poll the leader of a lagging shard, and fail on an unavailable one",
+    ),
+    (
         BACKUP_TIMESTAMP,
         "gauge",
         "",
@@ -125,6 +133,10 @@ pub fn describe() {
             ::metrics::counter!(*name).increment(0);
         }
     }
+}
+
+pub(crate) fn call_seconds(method: &'static str, role: Role) -> Histogram {
+    ::metrics::histogram!(CALL_SECONDS, "method" => method, "role" => role.name())
 }
 
 pub(crate) fn seconds(ms: u64) -> f64 {

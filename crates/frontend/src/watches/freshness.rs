@@ -9,12 +9,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
+use kindred_core::mutant;
 use kindred_core::state_machine::query::Query;
 use kindred_wire::shards::Consistency;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout_at};
 
+use super::monitor_report::{LoggedStates, MonitorReport};
 use crate::routing::ShardRouter;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
@@ -25,7 +27,7 @@ const CATCH_UP_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The result of a shard's latest check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Freshness {
+pub(crate) enum Freshness {
     Confirmed,
     /// Notifications are late, so a watch must read linearizably.
     Lagging,
@@ -37,11 +39,12 @@ pub(super) enum Freshness {
 pub(crate) struct ShardMonitors {
     pub(super) router: Arc<ShardRouter>,
     running: Mutex<BTreeMap<ShardId, watch::Sender<Freshness>>>,
+    logged: LoggedStates,
 }
 
 impl ShardMonitors {
     pub(crate) fn new(router: &Arc<ShardRouter>) -> Self {
-        Self { router: router.clone(), running: Mutex::default() }
+        Self { router: router.clone(), running: Mutex::default(), logged: LoggedStates::new() }
     }
 
     /// The shard's monitor runs until its last receiver is dropped.
@@ -74,23 +77,32 @@ impl ShardMonitors {
     }
 
     async fn keep_checking(&self, shard: ShardId, results: &watch::Sender<Freshness>) {
+        let mut report = MonitorReport::new(shard, &self.logged);
+        let mut publish = |result: Freshness| {
+            mutant!(let result = crate::mutants::stay_confirmed(result));
+            results.send_if_modified(|latest| std::mem::replace(latest, result) != result);
+            report.record(result);
+        };
         loop {
             sleep(CHECK_INTERVAL).await;
-            let result = Box::pin(self.check(shard, results)).await;
-            results.send_if_modified(|latest| std::mem::replace(latest, result) != result);
+            let on_slow_read = || {
+                if *results.borrow() == Freshness::Confirmed {
+                    publish(Freshness::Lagging);
+                }
+            };
+            let result = Box::pin(self.check(shard, on_slow_read)).await;
+            publish(result);
         }
     }
 
-    async fn check(&self, shard: ShardId, results: &watch::Sender<Freshness>) -> Freshness {
+    async fn check(&self, shard: ShardId, on_slow_read: impl FnOnce()) -> Freshness {
         let deadline = Instant::now() + CONFIRM_WITHIN;
         // Of the queries that every release answers for a whole shard, this one has the shortest answer.
         let mut read = pin!(self.router.query(shard, Query::Nonce(shard, Vec::new()), Consistency::Linearizable));
         let read = match timeout_at(deadline, &mut read).await {
             Ok(read) => read,
             Err(_) => {
-                if *results.borrow() == Freshness::Confirmed {
-                    results.send_replace(Freshness::Lagging);
-                }
+                on_slow_read();
                 read.await
             }
         };

@@ -3,7 +3,7 @@
 use kindred_tests::{REGIONS, run_test};
 
 use super::server::wait_sum;
-use crate::support::{client_as, start_with_users};
+use crate::support::{client_as, start_with_users, wait_logged};
 
 #[tokio::test]
 async fn metrics_follow_tickets_backups_and_failing_nodes() {
@@ -38,7 +38,18 @@ async fn metrics_follow_tickets_backups_and_failing_nodes() {
         wait_sum(&all[..2], named("kindred_replica_lag_entries"), |sum| sum > 4.0).await;
         wait_sum(&all[..2], named(tickets), |sum| sum == 1.0).await;
 
+        let watched = |state: &'static str| ("kindred_frontend_watched_shards", state);
+        let (confirmed, unavailable) = (watched("state=\"confirmed\""), watched("state=\"unavailable\""));
+        let mut watch = cluster.client(&[0]).unwrap().watch_account(&phone.account, 0, "");
+        watch.next().await.unwrap();
+        wait_sum(&all[..1], confirmed, |sum| sum == 1.0).await;
+
         cluster.nodes[1].kill();
+        wait_sum(&all[..1], unavailable, |sum| sum == 1.0).await;
+        wait_sum(&all[..1], confirmed, |sum| sum == 0.0).await;
+        wait_logged(&cluster.nodes[0], "this node's watches will fail").await;
+        drop(watch);
+        wait_sum(&all[..1], unavailable, |sum| sum == 0.0).await;
         wait_sum(&all[..1], named(without_quorum), |sum| sum == 4.0).await;
         wait_sum(&all[..1], named("kindred_replica_lag_seconds"), |sum| sum >= 5.0).await;
     })
