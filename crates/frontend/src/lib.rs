@@ -201,7 +201,7 @@ pub fn frontend(
         .with(server!(AccountRecoveryServer, AccountRecoveryService::new(shared, limits.account_recovery_wait)))
         .with(server!(SessionServer, SessionService::new(shared)))
         .with(server!(RevocationsServer, RevocationsService::new(shared)))
-        .with(server!(WatchesServer, WatchesService::new(shared)))
+        .with(server!(WatchesServer, WatchesService::new(shared, limits.call_timeout)))
         .with(server!(PairingServer, PairingService::new(shared, limits.call_timeout)))
         .with(server!(NoncesServer, NoncesService::new(shared)))
         .with(server!(StatusServer, StatusService::new(shared)))

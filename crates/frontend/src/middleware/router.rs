@@ -204,8 +204,7 @@ impl Table {
         };
         if let Some(role) = role {
             let Route { method, latency, .. } = &self.routes[route];
-            let register =
-                || ::metrics::histogram!(metrics::CALL_SECONDS, "method" => method.name(), "role" => role.name());
+            let register = || metrics::call_seconds(method.name(), role);
             let elapsed_ms = self.env.clock.monotonic_ms().saturating_sub(started_ms);
             latency[role as usize].get_or_init(register).record(metrics::seconds(elapsed_ms));
         }

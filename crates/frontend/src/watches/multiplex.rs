@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt as _;
 use futures::future::OptionFuture;
 use futures::stream::BoxStream;
+use kindred_wire::caller::{Caller, Role};
 use kindred_wire::calls::MULTIPLEXED_WATCHES_MAX;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::multiplex_event::Step;
@@ -18,7 +20,7 @@ use tokio::sync::mpsc;
 use tokio::task::AbortHandle;
 use tonic::{Request, Response, Status, Streaming};
 
-use super::relay::{Outlet, Relay, Start, Watch, ended};
+use super::relay::{Outlet, Relay, Start, Watch, count_call, ended};
 use crate::request::reply::invalid;
 use crate::subsystems::Subsystems;
 
@@ -30,8 +32,8 @@ const REPLY_BYTES: usize = 64 * 1024;
 pub(crate) struct WatchesService(Arc<Relay>);
 
 impl WatchesService {
-    pub(crate) fn new(shared: &Subsystems) -> Self {
-        Self(Arc::new(Relay::new(shared)))
+    pub(crate) fn new(shared: &Subsystems, call_timeout: Duration) -> Self {
+        Self(Arc::new(Relay::new(shared, call_timeout)))
     }
 }
 
@@ -46,6 +48,7 @@ impl pb::watches_server::Watches for WatchesService {
         let (sender, events) = mpsc::channel(EVENTS_QUEUED_MAX);
         let stream = Multiplexer {
             relay: self.0.clone(),
+            role: request.extensions().get::<Caller>().map(|caller| caller.role),
             requests: Some(request.into_inner()),
             last_id: 0,
             watches: BTreeMap::new(),
@@ -61,6 +64,7 @@ impl pb::watches_server::Watches for WatchesService {
 
 struct Multiplexer {
     relay: Arc<Relay>,
+    role: Option<Role>,
     /// `None` once the caller has closed its side.
     requests: Option<Streaming<pb::MultiplexRequest>>,
     last_id: u64,
@@ -106,10 +110,11 @@ impl Multiplexer {
         }
         self.last_id = id;
         if self.watches.len() >= MULTIPLEXED_WATCHES_MAX {
+            count_call(watch.method(), self.role, 0);
             let why = format!("a stream carries at most {MULTIPLEXED_WATCHES_MAX} watches; open another stream");
             return Ok(Some(ended(id, Err(Failure::new(Reason::Overloaded).with(WHY, why).into()))));
         }
-        let start = Start { watch, parent: Carrier { traceparent, tracestate } };
+        let start = Start { watch, role: self.role, parent: Carrier { traceparent, tracestate } };
         let task = tokio::spawn(self.relay.run(start, Outlet { id, events: self.sender.clone() }));
         self.watches.insert(id, task.abort_handle());
         Ok(None)

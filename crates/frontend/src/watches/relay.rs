@@ -1,11 +1,17 @@
 //! Runs one watch of a multiplexed stream, and turns its replies into that stream's events.
+//!
+//! The start of a watch has the priority, deadline, span and metrics that a call of its own would have.
 
 use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use futures::{FutureExt as _, StreamExt as _};
 use kindred_admission::LowPriorityQueue;
+use kindred_core::env::Env;
+use kindred_wire::caller::Role;
+use kindred_wire::methods::{Method, row_of};
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::multiplex_event::Step;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
@@ -15,6 +21,7 @@ use kindred_wire::status::Failure;
 use kindred_wire::trace::{Carrier, Span};
 use prost::Message;
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 use tonic::Status;
 
 use crate::metrics;
@@ -24,17 +31,29 @@ use crate::session::watch_account::{self, AccountWatcher};
 use crate::subsystems::Subsystems;
 use crate::tokens::signing::TokenSigner;
 
+const WATCH_ACCOUNT: &Method = row_of("/kindred.session.v1.Session/WatchAccount");
+const WATCH_TICKET: &Method = row_of("/kindred.pairing.v1.Pairing/WatchTicket");
 /// A longer `kid` names no key.
 const TOKEN_KEY_BYTES_MAX: usize = 256;
 
 pub(super) struct Start {
     pub(super) watch: Watch,
+    pub(super) role: Option<Role>,
     pub(super) parent: Carrier,
 }
 
 pub(super) enum Watch {
     Account(pb::StartAccountWatch),
     Ticket(pb::StartTicketWatch),
+}
+
+impl Watch {
+    pub(super) fn method(&self) -> &'static str {
+        match self {
+            Self::Account(_) => WATCH_ACCOUNT.name(),
+            Self::Ticket(_) => WATCH_TICKET.name(),
+        }
+    }
 }
 
 enum Replies {
@@ -60,6 +79,8 @@ impl Outlet {
 }
 
 pub(super) struct Relay {
+    env: Env,
+    call_timeout: Duration,
     router: Arc<ShardRouter>,
     signer: Arc<TokenSigner>,
     low_priority: LowPriorityQueue,
@@ -68,8 +89,10 @@ pub(super) struct Relay {
 }
 
 impl Relay {
-    pub(super) fn new(shared: &Subsystems) -> Self {
+    pub(super) fn new(shared: &Subsystems, call_timeout: Duration) -> Self {
         Self {
+            env: shared.env.clone(),
+            call_timeout,
             router: shared.router.clone(),
             signer: shared.signer.clone(),
             low_priority: shared.admission.low_priority.clone(),
@@ -80,7 +103,8 @@ impl Relay {
 
     /// An idle watch's memory is mostly this future, so whatever it needs only briefly is boxed.
     pub(super) fn run(self: &Arc<Self>, start: Start, outlet: Outlet) -> impl Future<Output = ()> + use<> {
-        let (relay, started) = (self.clone(), self.low_priority.run(self.clone().start(start)).boxed());
+        let started = self.low_priority.run(self.clone().start(start, self.env.clock.monotonic_ms())).boxed();
+        let relay = self.clone();
         async move {
             // After a panic the watch must not stay open in silence.
             let result = AssertUnwindSafe(relay.relay(started, &outlet)).catch_unwind().await;
@@ -107,12 +131,8 @@ impl Relay {
         }
     }
 
-    /// Starts the watch, in the span that a call of its own would have.
-    async fn start(self: Arc<Self>, Start { watch, parent }: Start) -> Started {
-        let method = match watch {
-            Watch::Account(_) => "kindred.session.v1.Session/WatchAccount",
-            Watch::Ticket(_) => "kindred.pairing.v1.Pairing/WatchTicket",
-        };
+    async fn start(self: Arc<Self>, Start { watch, role, parent }: Start, arrived_ms: u64) -> Started {
+        let method = watch.method();
         let started = async {
             Ok::<_, Failure>(match watch {
                 Watch::Account(pb::StartAccountWatch { request, known_set_version, token_key, since_heartbeat_ms }) => {
@@ -130,8 +150,10 @@ impl Relay {
             })
         };
         let span = Span::server(method, &parent);
-        let started = span.scope(started).await.map_err(Status::from);
+        let started = timeout(self.call_timeout, span.scope(started)).await;
+        let started = started.unwrap_or_else(|_| Err(Failure::new(Reason::OutcomeUnknown))).map_err(Status::from);
         span.set_rpc(method, started.as_ref().err());
+        count_call(method, role, self.env.clock.monotonic_ms().saturating_sub(arrived_ms));
         started
     }
 
@@ -146,6 +168,13 @@ fn encoded(reply: impl Message) -> Step {
     Step::Reply(reply.encode_to_vec().into())
 }
 
+/// Counts a watch that has started or was refused.
+pub(super) fn count_call(method: &'static str, role: Option<Role>, elapsed_ms: u64) {
+    if let Some(role) = role {
+        metrics::call_seconds(method, role).record(metrics::seconds(elapsed_ms));
+    }
+}
+
 /// A watch's last event.
 pub(super) fn ended(id: u64, result: Result<(), Status>) -> pb::MultiplexEvent {
     let details = result.err().map(|status| {
@@ -154,4 +183,21 @@ pub(super) fn ended(id: u64, result: Result<(), Status>) -> pb::MultiplexEvent {
         Bytes::copy_from_slice(status.details())
     });
     pb::MultiplexEvent { id, step: Some(Step::Ended(details.unwrap_or_default())), token_trusted: false }
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_wire::methods::Priority;
+
+    use super::*;
+
+    /// The router sees only the stream, so a rule that a watch's own row gains must also be applied here.
+    #[test]
+    fn a_multiplexed_watch_bypasses_no_rule_of_its_method() {
+        let stream = row_of("/kindred.edge.v1.Watches/Multiplex");
+        for watch in [WATCH_ACCOUNT, WATCH_TICKET] {
+            assert_eq!((watch.roles, watch.priority, watch.is_logged), (stream.roles, Priority::Exempt, false));
+            assert!(watch.is_low_priority());
+        }
+    }
 }
