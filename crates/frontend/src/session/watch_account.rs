@@ -3,6 +3,9 @@
 //!
 //! A watch starts from a linearizable read, its own or its caller's. It then follows the nearest replica, but never to
 //! a state older than one that it has read. It reads linearizably only while that replica is not known to keep up.
+//!
+//! **Invariant:** a watch delivers a change or ends within a bounded time, and its heartbeat is recent (I46). The
+//! checkers of that invariant derive their bounds from the limits here, in the shard's monitor and in the router.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -23,7 +26,7 @@ use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::reason::Reason;
 use kindred_wire::shards::{Consistency, ReadResult};
 use kindred_wire::status::Failure;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 
 use super::link_requests::LinkRequests;
@@ -42,10 +45,8 @@ pub(crate) const HEARTBEAT_MS: u64 = 30_000;
 const HEARTBEAT_STEP_MS: u64 = 250;
 /// How often a watch reads while notifications do not suffice.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a watch waits for an unavailable shard before the stream ends and the caller must resume elsewhere.
+/// How long a watch tries to read its account before the stream ends and the caller must resume elsewhere.
 const OUTAGE_MAX: Duration = Duration::from_secs(15);
-/// Consecutive read failures before the stream ends and the caller must resume elsewhere.
-const FAILURES_MAX: u32 = 60;
 
 struct AccountWatch {
     watcher: Arc<AccountWatcher>,
@@ -206,7 +207,10 @@ impl AccountWatch {
         let nearby = if may_follow { self.read_applied().await } else { None };
         let read = match nearby {
             Some(read) => read,
-            None => Box::pin(self.read_linearizably()).await?,
+            None => {
+                let read = Box::pin(timeout(OUTAGE_MAX, self.read_linearizably())).await;
+                read.map_err(|_| Failure::new(Reason::ShardUnavailable))??
+            }
         };
         let (account, changes, shard_time_ms) = match read {
             AccountRead::Account(account, changes, shard_time_ms) => (account, changes, shard_time_ms),
@@ -217,10 +221,6 @@ impl AccountWatch {
         // The watched account was deleted, and its id registered again, between two reads.
         if let Some(set_version) = account.claim.deleted_version().filter(|it| (1..=*it).contains(&self.version)) {
             return Ok(Some(Event::Deleted(pb::AccountDeleted { set_version, log_index: 0 })));
-        }
-        // The account has migrated. Subscribe to its new shard.
-        if self.shard != self.subscription.shard() {
-            return Ok(None);
         }
         if account.set_version < self.version {
             return Err(Failure::new(Reason::SetVersionConflict).with("current", account.set_version));
@@ -241,7 +241,8 @@ impl AccountWatch {
         if let Some(event) = Box::pin(self.requests.next_event()).await {
             return Ok(Some(event));
         }
-        self.is_idle = true;
+        // If the account has migrated, the watch must subscribe to its new shard and read again.
+        self.is_idle = self.shard == self.subscription.shard();
         Ok(is_heartbeat_due.then(|| {
             self.heartbeat_due_ms = next_heartbeat_ms(self.watcher.env.clock.monotonic_ms());
             let set_digest = convert::raw(account.set_digest.as_bytes());
@@ -267,9 +268,11 @@ impl AccountWatch {
     /// Reads the account's changes, retrying transient failures and following migrations. During an outage only the
     /// shard's monitor retries, however many watches there are.
     async fn read_linearizably(&mut self) -> Result<AccountRead, Failure> {
-        let mut failures = 0;
+        mutant!(let (router, id) = (&self.watcher.router, &self.account));
+        mutant!(let own = crate::mutants::poll_own_replica(router, self.shard, id, self.version).await);
+        mutant! { if let Some(account) = own { return Ok(AccountRead::Account(account, Vec::new(), 0)) } }
         loop {
-            if self.subscription.wait_out_outage(OUTAGE_MAX).await?
+            if self.subscription.wait_out_outage().await
                 && self.subscription.is_confirmed()
                 && let Some(read) = self.read_applied().await
             {
@@ -292,10 +295,6 @@ impl AccountWatch {
                 Err(failure) if failure.retry_after_ms.is_none() => return Err(failure),
                 Err(failure) => failure,
             };
-            failures += 1;
-            if failures > FAILURES_MAX {
-                return Err(failure);
-            }
             let backoff_ms = failure.retry_after_ms.unwrap_or_default().clamp(50, 1_000);
             tokio::time::sleep(Duration::from_millis(backoff_ms)).await;
         }

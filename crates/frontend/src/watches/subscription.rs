@@ -8,9 +8,7 @@ use std::time::Duration;
 
 use kindred_core::id::ShardId;
 use kindred_core::state_machine::outcome::Aggregate;
-use kindred_wire::reason::Reason;
 use kindred_wire::shards::BoxFuture;
-use kindred_wire::status::Failure;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
@@ -111,15 +109,10 @@ impl Subscription {
         if wake == Wake::Changed { read().await } else { None }
     }
 
-    /// Waits for at most `limit` while the shard answers no linearizable read. Returns whether it had to wait.
-    pub(crate) async fn wait_out_outage(&mut self, limit: Duration) -> Result<bool, Failure> {
-        if *self.freshness.borrow() != Freshness::Unavailable {
-            return Ok(false);
-        }
-        match timeout(limit, self.freshness.wait_for(|freshness| *freshness != Freshness::Unavailable)).await {
-            Ok(Ok(_)) => Ok(true),
-            _ => Err(Failure::new(Reason::ShardUnavailable)),
-        }
+    /// Waits while the shard answers no linearizable read. Returns whether it had to wait.
+    pub(crate) async fn wait_out_outage(&mut self) -> bool {
+        let is_unavailable = *self.freshness.borrow() == Freshness::Unavailable;
+        is_unavailable && self.freshness.wait_for(|freshness| *freshness != Freshness::Unavailable).await.is_ok()
     }
 }
 

@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use futures::channel::mpsc;
 use futures::future::join_all;
+use kindred_client::Operator;
 use kindred_core::id::AccountId;
 use kindred_core::model::Requester;
+use kindred_frontend::ServiceLimits;
 use kindred_wire::convert::raw;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::multiplex_event::Step;
@@ -21,7 +23,7 @@ use prost::Message as _;
 use tokio::time::timeout;
 use tonic::Streaming;
 
-use crate::support::Cluster;
+use crate::support::{Cluster, OPS, default_limits};
 
 const WATCHES: u64 = 50;
 
@@ -197,6 +199,29 @@ async fn an_election_costs_no_reads_and_an_outage_ends_the_watches_without_a_hea
     assert!(stream.steps_within(2).await.is_empty());
     cluster.advance(30_000);
     assert_eq!(stream.steps_within(25).await, for_each_watch("SHARD_UNAVAILABLE"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_cannot_read_its_account_ends_although_its_shard_is_available() {
+    let (cluster, phone) = Cluster::with_account("north").await;
+    let (client, mut stream) = (cluster.client(&[OPS]), Multiplexed::open(&cluster).await);
+    stream.watch_account(1, &phone.account, 1, "");
+    assert_eq!(stream.steps_within(1).await, ["1 started"]);
+    cluster.groups.allow_migration_steps(0);
+    Operator { client: &client, account: &phone.account, request: cluster.request() }.move_to("east").await.unwrap();
+    // The migration stops where neither region answers.
+    cluster.groups.allow_migration_steps(2);
+    assert_eq!(stream.steps_within(32).await.pop().as_deref(), Some("1 SHARD_UNAVAILABLE"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_start_of_a_multiplexed_watch_has_the_deadline_of_a_call() {
+    let limits = ServiceLimits { call_timeout: Duration::from_millis(10), ..default_limits() };
+    let cluster = Cluster::start_with_limits(limits).await;
+    let mut stream = Multiplexed::open(&cluster).await;
+    // The node waits longer than that for its replica to catch up with this caller.
+    stream.watch_account(1, &AccountId::new(b"nobody").unwrap(), 1, "");
+    assert_eq!(stream.steps_within(1).await, ["1 OUTCOME_UNKNOWN"]);
 }
 
 #[tokio::test(start_paused = true)]
