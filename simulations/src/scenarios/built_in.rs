@@ -21,6 +21,7 @@ built_in! {
     "changes-that-race",
     "closed-connections",
     "cut-off-leaders",
+    "cut-off-watches",
     "cut-while-approved",
     "dead-code",
     "events-after-upgrade",

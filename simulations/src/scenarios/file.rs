@@ -138,6 +138,8 @@ struct RawRun {
     events: bool,
     /// Whether accounts of their own change phones.
     successions: bool,
+    /// Whether each account has a watch that stays on its node.
+    long_watches: bool,
     /// Whether each seed adds random commands, and a sweep must reach every RPC, command and checker.
     exhaustive: bool,
 }
@@ -160,6 +162,7 @@ impl Default for RawRun {
             drills: Vec::new(),
             events: false,
             successions: false,
+            long_watches: false,
             exhaustive: false,
         }
     }
@@ -347,6 +350,7 @@ impl Scenario {
         spec.features = self.feature.iter().map(|it| (it.name.clone(), self.drawn.contains(&it.name))).collect();
         (spec.admission, spec.reuses_deleted_ids) = (setup.admission, setup.reuses_deleted_ids);
         (spec.has_event_consumers, spec.has_successions) = (self.run.events, self.run.successions);
+        spec.has_long_watches = self.run.long_watches;
         let mut names = Names::new(setup.region_names());
         for (raw, number) in self.step.iter().zip(1_usize..) {
             let step = parse_step(raw, &nodes).and_then(|step| names.check(&step).map(|()| step));

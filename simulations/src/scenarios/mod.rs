@@ -40,6 +40,7 @@
 //! drills = ["budgets"]           # further drills, in every seed
 //! events = true                  # a consumer of WatchEvents, and a webhook endpoint with faults of its own
 //! successions = true             # accounts whose primary signs out, approves a new phone or registers again
+//! long_watches = true            # for each account, a watch that stays on its node; half are multiplexed
 //! exhaustive = true              # adds random commands without nodes, and the gates `reach` and `checkers`
 //!
 //! [admission]                    # default: the production limits

@@ -85,6 +85,7 @@ async fn run_observers(clients: &Clients, spec: &WorkloadSpec) {
     tokio::join!(
         clients::revocations::run(clients, spec),
         clients::watches::run(clients, spec),
+        clients::long_watches::run(clients, spec),
         clients::gateways::run(clients, spec)
     );
 }

@@ -64,6 +64,8 @@ pub struct WorkloadSpec {
     pub has_event_consumers: bool,
     /// Whether accounts of their own change phones.
     pub has_successions: bool,
+    /// Whether each account has a watch that stays on its node.
+    pub has_long_watches: bool,
     /// Scripted steps. The fault phase ends when they do.
     pub script: Vec<Step>,
     /// Node names, by index.
@@ -96,6 +98,7 @@ impl WorkloadSpec {
             reuses_deleted_ids: false,
             has_event_consumers: false,
             has_successions: false,
+            has_long_watches: false,
             script: Vec::new(),
             topology_events: Vec::new(),
             nodes,

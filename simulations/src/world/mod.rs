@@ -503,6 +503,11 @@ impl ClientConnector {
         Self { net: Arc::new(ViaGateway { net: self.net.clone(), address }), ..self.clone() }.connect()
     }
 
+    /// A channel to the first address. Like [`Self::connect`], call this on the client's host.
+    pub fn channel(&self) -> Option<kindred_wire::calls::RpcChannel> {
+        kindred_wire::calls::calls(self.net.clone(), self.addresses.first()?).ok()
+    }
+
     /// Whether [`Self::connect_as_gateway`] can pass on a client's address, which needs the `messages` network.
     pub fn relays_addresses(&self) -> bool {
         self.addresses.iter().all(|address| self.net.calls(address).is_some())

@@ -103,6 +103,15 @@ fn links_within_a_region_are_settled_after_their_companions_are_told() {
 }
 
 #[test]
+fn watches_on_a_node_that_is_cut_off_end_in_time_and_without_a_heartbeat() {
+    let summary = assert_passes("cut-off-watches", 1, &["--network", "messages"]);
+    for rule in ["watch_silent", "stale_heartbeat"] {
+        assert!(summary["checkers"][rule]["judged"].as_u64() > Some(0), "{rule}: {summary:#}");
+    }
+    assert!(summary["rpcs"]["kindred.edge.v1.Watches/Multiplex"].as_u64() > Some(0), "{summary:#}");
+}
+
+#[test]
 fn retry_storm_is_refused_and_pairing_recovers() {
     assert_reaches(&assert_passes("retry-storm", 1, &[]), &["storm_recovered"]);
     // In this seed the storm has few addresses, so an owner still gets the tickets to spend its budget on.

@@ -34,7 +34,7 @@ pub use gateway::{FeedFollower, RecordingGateway};
 pub use handoff::HandoffWatcher;
 pub use pairing::{DisplayedTicket, PreparedApproval};
 pub use tokens::Token;
-pub use watch::Watcher;
+pub use watch::{Watcher, watch_event};
 
 /// Converts an error that certainly had no effect. Returns `None` if the call may have taken effect or still may, as
 /// after a broken connection, a timeout or any UNAVAILABLE.

@@ -41,7 +41,7 @@ impl<'a> Watcher<'a> {
             match self.watch.next().await {
                 // Link requests do not concern the session set.
                 Ok(Event::LinkRequested(_) | Event::LinkRequestOver(_)) => {}
-                Ok(event) => break to_history(event),
+                Ok(event) => break watch_event(event),
                 Err(error) => {
                     let outcome = refusal(&error).map_or(Outcome::Unknown, Outcome::Refused);
                     self.recorder.done(pending, outcome);
@@ -66,7 +66,8 @@ impl<'a> Watcher<'a> {
     }
 }
 
-fn to_history(event: Event) -> Option<WatchEvent> {
+/// Converts an event. Returns `None` for one that does not concern the session set.
+pub fn watch_event(event: Event) -> Option<WatchEvent> {
     Some(match event {
         Event::Snapshot(snapshot) => {
             let sessions = snapshot.sessions.iter().map(member).collect();
@@ -97,12 +98,12 @@ mod tests {
         let ended = session::Tombstone { session: Some(record(2, 2)), ..Default::default() };
         let change =
             session::SetChange { version: 4, added: vec![record(3, 3)], ended: vec![ended], ..Default::default() };
-        let Some(WatchEvent::Change { set_version: 4, added, ended }) = to_history(Event::Change(change)) else {
+        let Some(WatchEvent::Change { set_version: 4, added, ended }) = watch_event(Event::Change(change)) else {
             panic!("expected a change to version 4")
         };
         assert_eq!(added, [SetMember { id: "03".into(), seq: Some(3) }]);
         assert_eq!(ended[0].session, "02");
         let beat = session::Heartbeat { set_version: 4, ..Default::default() };
-        assert_eq!(to_history(Event::Heartbeat(beat)), Some(WatchEvent::Same { set_version: 4 }));
+        assert_eq!(watch_event(Event::Heartbeat(beat)), Some(WatchEvent::Same { set_version: 4 }));
     }
 }

@@ -181,6 +181,8 @@ pub const ALL: &[&str] = &[
     "watch-withholds-refusal",
     "watch-trusts-local-absence",
     "watch-guesses-receipt",
+    "monitor-stays-confirmed",
+    "watch-polls-own-replica",
     "outage-blamed-on-source",
     "budget-blocks-renewal",
     "budget-blocks-approval",

@@ -1,9 +1,10 @@
 //! Bugs in `WatchTicket` and `WatchAccount`.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 
 use kindred_core::id::{AccountId, ShardId, TicketId};
-use kindred_core::model::{Receipt, SetChange};
+use kindred_core::model::{Account, Receipt, SetChange};
 use kindred_core::mutants;
 use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
@@ -11,6 +12,7 @@ use kindred_wire::reason::Reason;
 use kindred_wire::status::Failure;
 
 use crate::routing::{ShardRouter, query_nearest};
+use crate::watches::freshness::Freshness;
 
 /// A ticket that the local replica lacks is reported as missing.
 pub(crate) async fn trust_local_absence(router: &ShardRouter, shard: ShardId, id: &TicketId) -> Result<(), Failure> {
@@ -60,4 +62,24 @@ pub(crate) fn reorder_changes(next: Option<SetChange>, pending: &mut VecDeque<Se
     }
     pending.push_front(next?);
     pending.pop_back()
+}
+
+/// A shard's monitor stays confirmed when its read fails or is late.
+pub(crate) fn stay_confirmed(result: Freshness) -> Freshness {
+    if mutants::is("monitor-stays-confirmed") { Freshness::Confirmed } else { result }
+}
+
+/// An account watch that must ask the leader believes the nearest replica instead, if that shows no change.
+pub(crate) async fn poll_own_replica(
+    router: &ShardRouter,
+    shard: ShardId,
+    id: &AccountId,
+    version: u64,
+) -> Option<Arc<Account>> {
+    if !mutants::is("watch-polls-own-replica") {
+        return None;
+    }
+    let read = query_nearest(router.shards(), shard, Query::Account(id.clone())).await?;
+    let Answer::Account(Some(account)) = read.answer else { return None };
+    (account.set_version == version).then_some(account)
 }

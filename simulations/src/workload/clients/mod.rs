@@ -2,6 +2,7 @@
 
 pub mod account;
 pub mod gateways;
+pub mod long_watches;
 pub mod mix;
 pub mod revocations;
 pub mod watches;
@@ -9,11 +10,13 @@ pub mod watches;
 use std::net::Ipv4Addr;
 use std::ops::Deref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use kindred_client::{Client, Error, RetryPolicy};
 use kindred_core::env::Env;
 use kindred_recorder::driver::{Connections, Driver, NodeSelector, Timing};
 use kindred_recorder::refusal;
+use kindred_wire::calls::RpcChannel;
 use parking_lot::Mutex;
 
 use self::account::SimAccount;
@@ -22,6 +25,8 @@ use self::revocations::ReceivedRevocations;
 use super::run_state::{Rollout, RunState};
 use crate::faults::Fault;
 use crate::world::ClientConnector;
+
+const REGISTRATION_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub struct NodeClients {
     /// One connector per node, by node index.
@@ -115,6 +120,11 @@ impl Clients {
         Ok(self.connectors[node].connect()?.with_retry_policy(RetryPolicy { attempts: 1, ..RetryPolicy::default() }))
     }
 
+    /// A new channel to a member, for calls that [`Client`] does not offer.
+    pub fn channel(&self, node: usize) -> Option<RpcChannel> {
+        self.connectors.get(self.run_state.select(node))?.channel()
+    }
+
     pub fn node_count(&self) -> usize {
         self.run_state.members().len()
     }
@@ -125,5 +135,15 @@ impl Clients {
 
     pub fn sim_accounts(&self) -> Vec<Arc<SimAccount>> {
         self.sim_accounts.lock().clone()
+    }
+
+    /// Waits until the account with this index has been registered.
+    pub async fn registered(&self, index: usize) -> Arc<SimAccount> {
+        loop {
+            match self.sim_accounts().into_iter().find(|sim_account| sim_account.index == index) {
+                Some(sim_account) => return sim_account,
+                None => tokio::time::sleep(REGISTRATION_POLL_INTERVAL).await,
+            }
+        }
     }
 }

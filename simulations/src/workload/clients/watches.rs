@@ -28,12 +28,7 @@ async fn run_watch(clients: &Clients, index: usize, mut rng: StdRng) {
     if rng.random_bool(0.3) {
         return;
     }
-    let sim_account = loop {
-        match clients.sim_accounts().iter().find(|sim_account| sim_account.index == index) {
-            Some(sim_account) => break sim_account.clone(),
-            None => sleep(POLL_INTERVAL).await,
-        }
-    };
+    let sim_account = clients.registered(index).await;
     let (actor, mut version) = (format!("{}/watch", sim_account.name), 0);
     sim_account.set_watched_version(version);
     loop {

@@ -11,6 +11,8 @@
 //! | [`session_set::durability`] | acknowledged writes persist (P6) | `durability_lost` |
 //! | [`session_set::linearizability`] | each account is linearizable (I19) | `not_linearizable` |
 //! | [`session_set::watches`] | a watch has no gaps (I5, L2) | `watch_gaps` |
+//! | [`session_set::watch_silence`] | a watch delivers a change or ends in time (I46) | `watch_silent` |
+//! | [`session_set::heartbeats`] | a heartbeat omits no old change (I46) | `stale_heartbeat` |
 //! | [`session_set::staleness`] | a local read is no staler than it reports | `staler_than_reported` |
 //! | [`account::suspensions`] | held unlinks suspend, then end (I23) | `suspended_without_unlink`, `suspension_lost` |
 //! | [`account::quarantine`] | a new companion ends only itself (I20) | `quarantine_broken` |
@@ -106,11 +108,13 @@ checkers! {
     pairing::ticket_availability,
     session_set::duplicates,
     session_set::durability,
+    session_set::heartbeats,
     session_set::linearizability,
     session_set::siblings,
     session_set::staleness,
     session_set::tombstones,
     session_set::versions,
+    session_set::watch_silence,
     session_set::watches,
 }
 

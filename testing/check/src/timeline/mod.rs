@@ -8,6 +8,7 @@ pub(crate) mod healthy_periods;
 pub(crate) mod linking_views;
 pub(crate) mod recovery;
 pub mod watch_views;
+pub mod watch_waits;
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

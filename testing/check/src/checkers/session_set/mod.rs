@@ -2,9 +2,11 @@
 
 pub mod duplicates;
 pub mod durability;
+pub mod heartbeats;
 pub mod linearizability;
 pub mod siblings;
 pub mod staleness;
 pub mod tombstones;
 pub mod versions;
+pub mod watch_silence;
 pub mod watches;

@@ -1,0 +1,116 @@
+//! Account watches that stay on their node until it ends them or the connection breaks, so that they meet partitions
+//! and heartbeats. Every other one uses `Watches/Multiplex`, as a public gateway does.
+//!
+//! They record their waits as [`kindred_check::timeline::watch_waits`] requires, for the checkers of I46.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use futures::stream::{self, BoxStream};
+use futures::{StreamExt as _, TryStreamExt as _};
+use kindred_check::timeline::watch_waits::CLIENT_SUFFIX;
+use kindred_check::{Answer, Operation, WatchEvent};
+use kindred_recorder::watch_event;
+use kindred_wire::calls::RpcChannel;
+use kindred_wire::convert::raw;
+use kindred_wire::pb::edge::v1::multiplex_event::Step;
+use kindred_wire::pb::edge::v1::multiplex_request::Action;
+use kindred_wire::pb::edge::v1::watches_client::WatchesClient;
+use kindred_wire::pb::edge::v1::{MultiplexRequest, StartAccountWatch};
+use kindred_wire::pb::session::v1::session_client::SessionClient;
+use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
+use kindred_wire::reason::Reason;
+use kindred_wire::status::from_details;
+use rand::RngExt as _;
+use rand::rngs::StdRng;
+use tokio::time::{sleep, timeout};
+use tonic::Status;
+
+use super::Clients;
+use super::account::SimAccount;
+use crate::workload::spec::WorkloadSpec;
+
+const RNG_STREAM: u64 = 8_000;
+const START_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// Above the interval of the heartbeats, so that some resumed watches begin with one.
+const SINCE_HEARTBEAT_MS_MAX: u64 = 40_000;
+
+type Replies = BoxStream<'static, Result<WatchAccountReply, Status>>;
+
+/// Runs one watch for each account, if the scenario asks for them.
+pub async fn run(clients: &Clients, spec: &WorkloadSpec) {
+    let accounts = (0..spec.accounts).filter(|_| spec.has_long_watches);
+    join_all(accounts.map(|index| Box::pin(run_watch(clients, index, spec.rng(RNG_STREAM + index as u64))))).await;
+}
+
+async fn run_watch(clients: &Clients, index: usize, mut rng: StdRng) {
+    let sim_account = clients.registered(index).await;
+    // The first watch is outside the account's home region, so that cutting off its node does not stop the writes.
+    let (mut node, mut version, mut is_multiplexed) = (index + 1, 0, index.is_multiple_of(2));
+    loop {
+        let account = raw(sim_account.account.as_bytes());
+        let request = WatchAccountRequest { account, from_set_version: version, ..Default::default() };
+        let since_heartbeat_ms = if version == 0 { 0 } else { rng.random_range(0..SINCE_HEARTBEAT_MS_MAX) };
+        let start = async {
+            let channel = clients.channel(node)?;
+            if is_multiplexed {
+                return start_multiplexed(channel, request, since_heartbeat_ms).await;
+            }
+            Some(SessionClient::new(channel).watch_account(request).await.ok()?.into_inner().boxed())
+        };
+        if let Ok(Some(mut replies)) = timeout(START_TIMEOUT, start).await {
+            while let Some(event) = next_event(&sim_account, version, &mut replies).await {
+                if matches!(event, WatchEvent::Deleted { .. }) {
+                    return;
+                }
+                version = event.set_version();
+            }
+        }
+        (node, is_multiplexed) = (rng.random_range(0..64), !is_multiplexed);
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+async fn start_multiplexed(
+    channel: RpcChannel,
+    request: WatchAccountRequest,
+    since_heartbeat_ms: u64,
+) -> Option<Replies> {
+    let known_set_version = request.from_set_version;
+    let start =
+        StartAccountWatch { request: Some(request), known_set_version, since_heartbeat_ms, ..Default::default() };
+    let request = MultiplexRequest { id: 1, action: Some(Action::Account(start)), ..Default::default() };
+    let replies = WatchesClient::new(channel).multiplex(stream::iter([request])).await.ok()?.into_inner();
+    let mut events = replies.map_ok(|reply| stream::iter(reply.events).map(Ok::<_, Status>)).try_flatten().boxed();
+    let Step::Started(_) = events.next().await?.ok()?.step? else { return None };
+    let replies = events.map(|event| match event?.step {
+        Some(Step::Reply(reply)) => kindred_wire::codec::read(reply),
+        Some(Step::Ended(details)) => Err(from_details(details)),
+        _ => Err(Status::unknown("the watch has already started")),
+    });
+    Some(replies.boxed())
+}
+
+/// Records the wait for the next event. Returns `None` once the watch has ended.
+async fn next_event(sim_account: &SimAccount, version: u64, replies: &mut Replies) -> Option<WatchEvent> {
+    let (recorder, actor) = (&sim_account.clients.run_state.recorder, format!("{}{CLIENT_SUFFIX}", sim_account.name));
+    let pending = recorder.call(&actor, Operation::Watch { account: sim_account.account.to_string(), from: version });
+    loop {
+        match replies.next().await? {
+            Ok(reply) => {
+                let Some(event) = reply.event.and_then(watch_event) else { continue };
+                let (set_version, told) = (Some(event.set_version()), vec![event.clone()]);
+                recorder.ok(pending, Answer { set_version, told, ..Answer::default() });
+                return Some(event);
+            }
+            Err(status) => {
+                // Only a node's own error has a reason. The loss of a connection says nothing about the node.
+                if Reason::of(&status).is_some() {
+                    recorder.unknown(pending);
+                }
+                return None;
+            }
+        }
+    }
+}
