@@ -13,6 +13,7 @@ mod lifecycle;
 mod manage;
 mod middleware;
 mod pairing;
+mod public_gateway;
 mod recovery;
 mod remote_shards;
 mod reregistration;
