@@ -54,6 +54,8 @@ pub struct Config {
     pub limits: Limits,
     /// Time for the cluster to answer a call or start a stream, on all nodes together. `None` keeps the usual limits.
     pub cluster_timeout: Option<Duration>,
+    /// The open files for the connections to each node. At least [`Limits::connections_per_node`].
+    pub node_connections_max: usize,
 }
 
 impl Config {
@@ -74,6 +76,7 @@ impl Config {
             tls: None,
             limits: Limits::default(),
             cluster_timeout: None,
+            node_connections_max: usize::MAX,
         }
     }
 }
@@ -118,9 +121,9 @@ impl Limits {
         read_timeout: Duration::from_secs(10),
     };
 
-    /// The connections to one node that the gateway needs for its calls.
+    /// The connections to one node that suffice for `requests_max` calls, and as many watches that are not multiplexed.
     pub fn connections_per_node(&self) -> usize {
-        3 * self.requests_max / crate::cluster::CALLS_PER_CONNECTION_MAX + 1
+        self.requests_max / crate::cluster::pool::CALLS_PER_CONNECTION_MAX + 1
     }
 }
 

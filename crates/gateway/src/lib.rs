@@ -82,7 +82,7 @@ impl PublicGateway {
     /// a gateway. Reads the configured files, but opens no connection. Must be called inside a Tokio runtime.
     pub fn new(config: Config, net: Arc<dyn Net>, addresses: &[String], env: &Env) -> Result<Self, Error> {
         Ok(Self(Arc::new(State {
-            cluster: cluster::Cluster::new(net, addresses, config.cluster_timeout)?,
+            cluster: cluster::Cluster::new(net, addresses, &config)?,
             owners: auth::owner::Owners::new(&config.ownership)?,
             dpop: kindred_client::dpop::Verifier::new(env, config.dpop.clone()),
             nonces: nonce_cache::NonceCache::default(),

@@ -19,6 +19,11 @@ pub fn fit(reserved: usize, limits: &mut [ConnectionLimit<'_>]) -> anyhow::Resul
     Ok(lower(limits, reserved, open_files_max))
 }
 
+/// The descriptors that the soft limit leaves beyond `used` and the process's own.
+pub fn spare(used: usize) -> usize {
+    soft_limit().saturating_sub(used + PROCESS_FILES)
+}
+
 /// Raises the soft limit as far as possible and returns it.
 fn raise(needed: usize) -> usize {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
@@ -30,6 +35,10 @@ fn raise(needed: usize) -> usize {
             break;
         }
     }
+    soft_limit()
+}
+
+fn soft_limit() -> usize {
     getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX)
 }
 

@@ -5,6 +5,7 @@
 
 pub(crate) mod buffer;
 mod multiplex;
+pub(crate) mod pool;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -33,12 +34,11 @@ use tonic_health::pb::health_client::HealthClient;
 
 use self::buffer::Events;
 use self::multiplex::Multiplexer;
-use crate::Error;
+use self::pool::Pool;
 use crate::rpc::codec::BytesCodec;
 use crate::rpc::methods::{Kind, Method};
+use crate::{Config, Error};
 
-/// A node serves a limited number of streams per connection, so slow calls would otherwise block all others.
-pub(crate) const CALLS_PER_CONNECTION_MAX: usize = 256;
 /// Time for one node to reply, or to start a stream.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(15);
 /// No further node is tried this long after the first.
@@ -66,27 +66,31 @@ struct Node {
     /// A busy node reads the connections that have carried an urgent call before the others.
     urgent_connections: Pool,
     other_connections: Pool,
+    /// For the watches that are not multiplexed. They last long, so no call may have to wait behind them.
+    watch_connections: Pool,
+    has_refused_watch: AtomicBool,
     watches: Multiplexer,
 }
 
-/// Each call holds a reference to its connection, so the reference count is the connection's load.
-type Pool = Mutex<Vec<Arc<Channel>>>;
-
 impl Cluster {
-    pub(crate) fn new(net: Arc<dyn Net>, addresses: &[String], timeout: Option<Duration>) -> Result<Self, Error> {
+    pub(crate) fn new(net: Arc<dyn Net>, addresses: &[String], config: &Config) -> Result<Self, Error> {
+        // A node that multiplexes leaves the pool for watches nearly empty, so its few streams use that share.
+        let quarter = config.node_connections_max / 4;
         let node = |address: &String| {
-            let first = channel(net.clone(), address).map_err(|_| Error::Address(address.clone()))?;
+            channel(net.clone(), address).map_err(|_| Error::Address(address.clone()))?;
             Ok(Node {
                 address: address.clone(),
                 is_serving: Mutex::new(None),
                 is_degraded: AtomicBool::new(false),
-                urgent_connections: Mutex::new(vec![Arc::new(first)]),
-                other_connections: Pool::default(),
+                urgent_connections: Pool::new(&net, address, quarter),
+                other_connections: Pool::new(&net, address, quarter),
+                watch_connections: Pool::new(&net, address, 2 * quarter),
+                has_refused_watch: AtomicBool::new(false),
                 watches: Multiplexer::new(net.clone(), address.clone()),
             })
         };
         let nodes = addresses.iter().map(node).collect::<Result<Vec<_>, Error>>()?;
-        let call_timeout = timeout.unwrap_or(Duration::MAX);
+        let call_timeout = config.cluster_timeout.unwrap_or(Duration::MAX);
         if nodes.is_empty() { Err(Error::NoAddress) } else { Ok(Self { net, nodes, call_timeout }) }
     }
 
@@ -98,7 +102,7 @@ impl Cluster {
         message: Bytes,
         metadata: MetadataMap,
     ) -> Result<Response<Replies>, Status> {
-        self.with_failover(method, |node| self.call_node(node, method, &message, &metadata)).await
+        self.with_failover(method, |node| node.call(method, &message, &metadata)).await
     }
 
     /// Like [`Self::call`], for a stream. With `multiplexed`, which is the same request, it shares one if it can.
@@ -110,38 +114,8 @@ impl Cluster {
         multiplexed: Option<Action>,
     ) -> Result<Response<Events>, Status> {
         let (message, metadata, multiplexed) = (&message, &metadata, multiplexed.as_ref());
-        let watch = |node| self.watch_at(node, method, message, metadata, multiplexed);
+        let watch = |node| Node::watch(node, method, message, metadata, multiplexed);
         Box::pin(self.with_failover(method, watch)).await
-    }
-
-    async fn watch_at(
-        &self,
-        node: &Node,
-        method: &Method,
-        message: &Bytes,
-        metadata: &MetadataMap,
-        multiplexed: Option<&Action>,
-    ) -> Result<Response<Events>, Status> {
-        if let Some(action) = multiplexed
-            && let Some(result) = node.watches.watch(action).await
-        {
-            return result;
-        }
-        Ok(Box::pin(self.call_node(node, method, message, metadata)).await?.map(buffer::buffered))
-    }
-
-    async fn call_node(
-        &self,
-        node: &Node,
-        method: &Method,
-        message: &Bytes,
-        metadata: &MetadataMap,
-    ) -> Result<Response<Replies>, Status> {
-        let row = kindred_wire::methods::position(method.path).map(|index| &kindred_wire::methods::METHODS[index]);
-        let is_urgent = row.is_some_and(|row| !row.is_low_priority());
-        let pool = if is_urgent { &node.urgent_connections } else { &node.other_connections };
-        let connection = self.connection(node, pool).ok_or_else(|| unavailable("the gateway cannot reach a node"))?;
-        resend_if_unsent(|| attempt(connection.clone(), method, metadata.clone(), message.clone())).await
     }
 
     async fn with_failover<'a, T, F: Future<Output = Result<T, Status>>>(
@@ -182,16 +156,6 @@ impl Cluster {
         Err(last.unwrap_or_else(|| unavailable("the gateway cannot reach the cluster")))
     }
 
-    fn connection(&self, node: &Node, pool: &Pool) -> Option<Arc<Channel>> {
-        let mut connections = pool.lock();
-        if let Some(free) = connections.iter().find(|open| Arc::strong_count(open) <= CALLS_PER_CONNECTION_MAX) {
-            return Some(free.clone());
-        }
-        let added = Arc::new(channel(self.net.clone(), &node.address).ok()?);
-        connections.push(added.clone());
-        Some(added)
-    }
-
     /// Checks every node until dropped, so that calls avoid failed nodes and return to the preferred one.
     pub(crate) async fn check_health(&self) {
         futures::future::join_all(self.nodes.iter().map(|node| self.check_node(node))).await;
@@ -199,7 +163,7 @@ impl Cluster {
 
     async fn check_node(&self, node: &Node) {
         loop {
-            if let Some(connection) = self.connection(node, &node.urgent_connections) {
+            if let Some(connection) = node.urgent_connections.connection() {
                 let (result, is_degraded) = match check_service(&connection, "").await {
                     Ok(true) => (Ok(()), false),
                     Ok(false) => {
@@ -229,6 +193,47 @@ impl Cluster {
 }
 
 impl Node {
+    async fn watch(
+        &self,
+        method: &Method,
+        message: &Bytes,
+        metadata: &MetadataMap,
+        multiplexed: Option<&Action>,
+    ) -> Result<Response<Events>, Status> {
+        if let Some(action) = multiplexed
+            && let Some(result) = self.watches.watch(action).await
+        {
+            return result;
+        }
+        if self.watch_connections.is_exhausted() {
+            if !self.has_refused_watch.swap(true, Ordering::Relaxed) {
+                tracing::warn!(
+                    node = %self.address,
+                    "no connection to the node has room for a watch; upgrade the node, or raise the limit on open files"
+                );
+            }
+            let why = "the gateway has no room for another stream to a node; keep the credentials and try again";
+            return Err(Failure::new(Reason::Overloaded).with(WHY, why).into());
+        }
+        Ok(Box::pin(self.call(method, message, metadata)).await?.map(buffer::buffered))
+    }
+
+    async fn call(
+        &self,
+        method: &Method,
+        message: &Bytes,
+        metadata: &MetadataMap,
+    ) -> Result<Response<Replies>, Status> {
+        let row = kindred_wire::methods::position(method.path).map(|index| &kindred_wire::methods::METHODS[index]);
+        let pool = match method.kind {
+            Kind::Watch => &self.watch_connections,
+            _ if row.is_some_and(|row| !row.is_low_priority()) => &self.urgent_connections,
+            _ => &self.other_connections,
+        };
+        let connection = pool.connection().ok_or_else(|| unavailable("the gateway cannot reach a node"))?;
+        resend_if_unsent(|| attempt(connection.clone(), method, metadata.clone(), message.clone())).await
+    }
+
     fn is_serving(&self) -> bool {
         *self.is_serving.lock() == Some(true)
     }

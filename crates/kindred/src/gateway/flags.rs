@@ -186,6 +186,7 @@ impl ConfigFlags {
                 read_timeout: Duration::from_secs(limits.read_timeout),
             },
             cluster_timeout: None,
+            node_connections_max: usize::MAX,
         })
     }
 }

@@ -105,13 +105,16 @@ fn cannot_listen(address: &str, error: &std::io::Error) -> anyhow::Error {
     Exit::usage(format!("cannot listen on {address}: {error}"))
 }
 
-/// Lowers the connection limit if the limit on open files requires it.
+/// Lowers the connection limit if the limit on open files requires it. The connections to the nodes get the files
+/// that remain, because a node of release 0.2.0 needs a stream for each watch.
 fn fit_open_files(config: &mut Config, nodes: usize) -> anyhow::Result<()> {
     let reserved = kindred_node::operations::CONNECTIONS_MAX + nodes * config.limits.connections_per_node();
     let fitted = open_files::fit(reserved, &mut [("--max-connections", &mut config.limits.connections_max)]);
     if let Some(warning) = fitted.map_err(Exit::usage)? {
         tracing::warn!("{warning}");
     }
+    let spare = open_files::spare(reserved + config.limits.connections_max);
+    config.node_connections_max = config.limits.connections_per_node() + spare / nodes.max(1);
     Ok(())
 }
 
