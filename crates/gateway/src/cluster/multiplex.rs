@@ -33,7 +33,7 @@ const AGE_MAX: Duration = Duration::from_secs(10 * 60);
 const UNAVAILABLE_AGE_MAX: Duration = Duration::from_secs(5);
 /// An open stream would delay its node's shutdown, so it is closed after this long without a watch.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a node that lacks the method is not asked again.
+/// How long a node that lacks the method is not asked again. Only its first refusal is logged.
 const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 
 pub(super) struct Multiplexer {
@@ -98,7 +98,14 @@ impl Multiplexer {
                 Start::StreamFailed(status)
                     if status.code() == Code::Unimplemented || Reason::of(&status).is_some() =>
                 {
-                    *self.unsupported_until.lock() = Some(Instant::now() + UNSUPPORTED_FOR);
+                    if self.unsupported_until.lock().replace(Instant::now() + UNSUPPORTED_FOR).is_none() {
+                        tracing::warn!(
+                            node = %self.address,
+                            error = status.message(),
+                            "node cannot multiplex watches, so each costs a stream and a validation at every \
+                             heartbeat; upgrade the node"
+                        );
+                    }
                 }
                 // The node may only have closed an old connection.
                 Start::StreamFailed(_) if registration.id > 1 && std::mem::take(&mut may_retry) => {}

@@ -7,6 +7,8 @@ use kindred_client::LinkedDevice;
 use kindred_tests::http::{get, metric};
 use kindred_tests::run_test;
 use kindred_wire::convert::raw;
+use kindred_wire::pb::pairing::v1::WatchTicketRequest;
+use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
@@ -19,6 +21,7 @@ use super::site::Site;
 use crate::support::wait_for;
 
 const MULTIPLEX: &str = "kindred.edge.v1.Watches/Multiplex";
+const FALLBACK: &str = "node cannot multiplex watches";
 
 /// How often gateways have called the node's `method`.
 async fn calls(site: &Site, method: &str) -> f64 {
@@ -56,7 +59,13 @@ async fn watches_share_one_stream_to_the_node() {
             assert_eq!([next_change(watch).await, next_change(watch).await], [2, 3]);
         }
         assert_eq!(calls(&site, MULTIPLEX).await, 1.0);
-        assert_eq!(calls(&site, "kindred.session.v1.Session/WatchAccount").await, 0.0);
+        assert!(!gateway.log().contains(FALLBACK), "{}", gateway.log());
+
+        // The node counts each watch as a call, also one that it refuses.
+        let refused = PairingClient::new(browser.service()).watch_ticket(WatchTicketRequest::default()).await;
+        assert_eq!(refusal(refused), "INVALID_REQUEST ticket");
+        assert_eq!(calls(&site, "kindred.session.v1.Session/WatchAccount").await, 11.0);
+        assert_eq!(calls(&site, "kindred.pairing.v1.Pairing/WatchTicket").await, 1.0);
     })
     .await;
 }
@@ -129,7 +138,12 @@ async fn a_node_without_multiplexing_gets_one_call_per_watch() {
         let site = Site::start_unprotected().await;
         let node = node_without_multiplexing(&site.node.gateway).await;
         let gateway = site.gateway(&format!("--open-registration --address {node}")).await;
-        assert_sign_out_arrives(&site, &gateway, &mut site.register("ann").await).await;
+        let mut phone = site.register("ann").await;
+        let browser = gateway.browser().bearer(&site.token(&phone).await);
+        let _watches = join_all((0..5).map(|_| async { browser.watch(&phone, 1).await.unwrap() })).await;
+        assert_sign_out_arrives(&site, &gateway, &mut phone).await;
+        gateway.wait_logged(FALLBACK).await;
+        assert_eq!(gateway.log().matches(FALLBACK).count(), 1, "{}", gateway.log());
         assert!(!gateway.log().contains("node failed"), "{}", gateway.log());
     })
     .await;
