@@ -51,9 +51,11 @@ async fn accounts_of_one_shard_share_a_nonce() {
             let request = GetNonceRequest { subject: Some(Subject::Account(raw(account))), ..Default::default() };
             NoncesClient::new(gateway.browser().service()).get_nonce(request).await
         };
-        let mut nonces = BTreeSet::new();
+        let (cluster, mut nonces) = (site.register("ann").await.device.cluster(), BTreeSet::new());
         for number in 0..60 {
-            nonces.insert(ask(&[number]).await.unwrap().into_inner().nonce);
+            let reply = ask(&[number]).await.unwrap().into_inner();
+            assert_eq!(reply.cluster, raw(cluster.as_bytes()));
+            nonces.insert(reply.nonce);
             // A node's nonce changes every millisecond.
             tokio::time::sleep(std::time::Duration::from_millis(2)).await;
         }

@@ -1,9 +1,10 @@
 //! Reads need a live session of the account, and a copied token is useless where DPoP is required.
 
-use kindred_client::{Device, LinkedDevice, Operator, env};
-use kindred_core::id::KeyType;
+use kindred_client::{Approve, Device, LinkedDevice, Operator, env};
+use kindred_core::id::{KeyType, TicketId};
 use kindred_tests::run_test;
 use kindred_wire::convert::raw;
+use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event as TicketEvent;
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use kindred_wire::pb::session::v1::tombstone::Actor;
@@ -213,6 +214,33 @@ async fn a_stolen_token_is_useless_where_dpop_is_required() {
             "the tombstone is private too"
         );
         assert_eq!(refusal(with_proof(&proxied, &laptop, &token, &list).await.list(&laptop).await), "SIGNED_OUT");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn linked_has_a_listing_only_where_list_sessions_is_allowed() {
+    run_test(async {
+        let site = Site::start().await;
+        let (mut phone, laptop, users) = (site.register("ann").await, site.users.new_device(), &site.users);
+        let opened = site.operator.open(&laptop, &Default::default(), users.request_id()).await.unwrap();
+        site.operator.scan_payload(&mut phone, &opened.qr_payload, users.request_id()).await.unwrap();
+        let ticket = TicketId::from_slice(&opened.ticket).unwrap();
+        let approval = Approve { ticket, device_key: laptop.key(), replaces: None, envelope: Vec::new() };
+        site.operator.approve(&phone, &approval, users.request_id()).await.unwrap();
+        for (allowed, has_listing) in [("Session/ListSessions", true), ("Session/WatchAccount", false)] {
+            let gateway = site.gateway(&format!("--open-registration --allow-method Nonces,Pairing,{allowed}")).await;
+            let client = gateway.browser().client();
+            // A slow node sends LINKED without a token, and then also without a listing.
+            let linked = loop {
+                let event = client.watch_ticket_as(&laptop, &ticket, users.request_id()).next().await.unwrap();
+                match event.unwrap().event {
+                    Some(TicketEvent::Linked(linked)) if linked.token.is_some() => break linked,
+                    _ => tokio::time::sleep(std::time::Duration::from_millis(200)).await,
+                }
+            };
+            assert_eq!(!linked.listing.is_empty(), has_listing, "{allowed}");
+        }
     })
     .await;
 }

@@ -5,6 +5,7 @@ mod approve_stream;
 mod codes;
 mod context;
 mod early_link;
+mod listing;
 mod local_state;
 mod location;
 mod nonces;

@@ -188,7 +188,7 @@ async fn a_renewal_with_a_recent_nonce_takes_one_linearizable_read() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_nonce_names_the_slots_that_it_serves() {
+async fn a_nonce_names_its_cluster_and_the_slots_that_it_serves() {
     let cluster = Cluster::start().await;
     let ask = async |account: &AccountId, home_region: &str| {
         let subject = Some(Subject::Account(raw(account.as_bytes())));
@@ -203,4 +203,5 @@ async fn a_nonce_names_the_slots_that_it_serves() {
         assert_eq!(ask(&other, "north").await.nonce == reply.nonce, slots.contains(&u32::from(other.slot().0)));
     }
     assert_eq!(ask(&ann, "nowhere").await.slot_count, 0);
+    assert_eq!(reply.cluster, raw(crate::support::CLUSTER.as_bytes()));
 }
