@@ -5,4 +5,3 @@ plugins:
     out: src/gen/link
     # Unlike a compiled enum, an object is dropped from a bundle that does not use it.
     opt: [target=ts, import_extension=js, erasable_syntax=true]
-    exclude_types: [kindred.session.v1.Token]

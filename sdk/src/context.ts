@@ -44,8 +44,10 @@ export class Context {
   /** Set once the cluster has refused a P-256 key. */
   #fallback?: Algorithm;
   readonly live = new Observable<LiveState>({ connection: 'online' });
-  /** By origin. */
+  /** Those of the app's own servers, by origin. The gateway may share an origin with one, but has its own nonce. */
   readonly dpopNonces = new Nonces<string>();
+  /** The encoded ListSessionsReply that came with a link, until the session's watch starts. It may be empty. */
+  firstListing?: { session: string; listing: Uint8Array };
   readonly proofs: Proofs;
 
   private constructor(

@@ -24,6 +24,9 @@ export const NONCE_TIMEOUT_MS = 2_000;
 /** How long no nonce is requested after the server did not offer GetNonce. */
 export const NONCES_UNSUPPORTED_MS = 60_000;
 
+/** A smaller clock error cannot be told from network latency. */
+export const CLOCK_TOLERANCE_MS = 2_000;
+
 export const CALL_TIMEOUT_MS = 30_000;
 /** Deadline of one attempt of a call, and for a stream to start. */
 export const ATTEMPT_TIMEOUT_MS = 10_000;

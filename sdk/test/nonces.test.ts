@@ -20,7 +20,7 @@ test('each call of a pairing is signed once', async () => {
   const proxy = await Proxy.start();
   await link(await newPhone({ url: proxy.url }), await open('laptop', { url: proxy.url }));
   expect(counts(proxy)).toEqual([1, 1, 1, 1, 1]);
-  // The linked companion may already be fetching its account's nonce.
+  // A companion whose first token came late may already be fetching its account's nonce.
   expect(subjects(proxy).slice(0, 2)).toEqual(['account', 'deviceKey']);
   expect(subjects(proxy)).not.toContain('ticket');
 });

@@ -14,6 +14,7 @@ import { fromRefusal } from '../rpc/status.js';
 import { fromDescription, fromNow } from '../session/convert.js';
 import { needsDiagnosis } from '../status/attach.js';
 import type { PairingPhase } from '../storage/record.js';
+import { storeFirstToken } from '../storage/token.js';
 import type { Pairing } from '../types.js';
 import { attemptOf } from './attempt.js';
 import { fail, linked, withAcceptedKey } from './common.js';
@@ -47,18 +48,7 @@ export async function runPairing(
   try {
     if (isNew) phase = await withAcceptedKey(ctx, () => openTicket(ctx, phase, publish, observer, signal));
     const { ticket = '' } = phase;
-    const { account, session, envelope, receipt } = await watchTicket(
-      ctx,
-      { ...phase, ticket, isNew },
-      publish,
-      observer,
-      signal,
-    );
-    const policyVersion = Number(receipt?.policyVersion ?? 0) || undefined;
-    const kept = envelope.length > 0 ? base64url(envelope) : undefined;
-    await ctx.store.updatePhase(phase, () =>
-      linked({ id: hex(session), account: hex(account), role: 'companion', ticket, policyVersion, envelope: kept }),
-    );
+    await storeLink(ctx, phase, await watchTicket(ctx, { ...phase, ticket, isNew }, publish, observer, signal));
   } catch (error) {
     if (signal.aborted || !(error instanceof KindredError) || hasReason(error, 'STORAGE_FAILED')) throw error;
     // A ticket that was displayed may be approved by now, and only its watch gets the envelope.
@@ -80,6 +70,24 @@ export async function runPairing(
       await fail(ctx, phase, ending);
     }
   }
+}
+
+async function storeLink(ctx: Context, phase: PairingPhase, outcome: pb.Linked): Promise<void> {
+  const { account, session, envelope, receipt, token, listing } = outcome;
+  const id = hex(session);
+  await ctx.store.updatePhase(phase, async () => {
+    // The token goes first, so that every tab that sees the session finds it. Without it, the session renews.
+    if (token) await storeFirstToken(ctx.store, token, id, ctx.key).catch(() => {});
+    ctx.firstListing = { session: id, listing };
+    return linked({
+      id,
+      account: hex(account),
+      role: 'companion',
+      ticket: phase.ticket,
+      policyVersion: Number(receipt?.policyVersion ?? 0) || undefined,
+      envelope: envelope.length > 0 ? base64url(envelope) : undefined,
+    });
+  });
 }
 
 /** The cluster soon removes such a ticket, so a device that was offline at its deadline does not see it expire. */

@@ -32,13 +32,20 @@ export class Gateway {
   readonly url: string;
   /** The latest refusal by admission control among this client's unary calls in progress. */
   readonly busy = new Observable<Busy | undefined>(undefined);
+  /** From the latest response. Each has one, so a device's first DPoP proof need not be refused to get it. */
+  dpopNonce?: string;
   readonly #busyCalls = new Map<object, Busy>();
   readonly #transport: Transport;
   readonly #polling = new Polling(() => this.canStream);
 
   constructor(url: URL, send: Fetch, tombstone?: TombstoneType) {
     this.url = url.origin + url.pathname.replace(/\/$/, '');
-    this.#transport = new Transport(this.url, send, tombstone);
+    const sendAndKeepNonce: Fetch = async (input, init) => {
+      const response = await send(input, init);
+      this.dpopNonce = response.headers.get('dpop-nonce') ?? this.dpopNonce;
+      return response;
+    };
+    this.#transport = new Transport(this.url, sendAndKeepNonce, tombstone);
   }
 
   /** If false, a watch gets its events only at the end of each short stream. */

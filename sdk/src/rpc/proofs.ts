@@ -54,11 +54,11 @@ export class Proofs {
     private readonly configuredCluster?: string,
   ) {}
 
-  /** Returns the pinned cluster id, and pins the gateway's if there is none. */
-  async cluster(signal: AbortSignal): Promise<Bytes> {
+  /** Returns the pinned cluster id, and pins the gateway's if there is none. `offered` saves asking for that. */
+  async cluster(signal: AbortSignal, offered?: string): Promise<Bytes> {
     const pinned = this.store.record.value.cluster;
     if (pinned) return fromHex(pinned);
-    const seen = this.configuredCluster ?? (await this.#askCluster(signal));
+    const seen = this.configuredCluster ?? offered ?? (await this.#askCluster(signal));
     const record = await this.store.update((record) => (record.cluster ? record : { ...record, cluster: seen }));
     return fromHex(record.cluster ?? seen);
   }
@@ -83,9 +83,10 @@ export class Proofs {
       ? { case: 'ticket' as const, value: ticket }
       : { case: account ? ('account' as const) : ('deviceKey' as const), value: account ?? publicKeyOf(key) };
     try {
-      const { nonce } = await new Scope([signal], NONCE_TIMEOUT_MS).run((signal) =>
+      const { nonce, cluster } = await new Scope([signal], NONCE_TIMEOUT_MS).run((signal) =>
         this.gateway.once(NonceService.method.getNonce, { subject, homeRegion }, signal),
       );
+      if (cluster.length > 0) await this.cluster(signal, hex(cluster));
       return this.keepNonce(topic, nonce);
     } catch (error) {
       // The nodes are too old, or the gateway's allow list omits the method.
@@ -102,6 +103,8 @@ export class Proofs {
     return {
       method,
       prepare: async (signal) => {
+        // A nonce comes with the cluster id. If that fails, GetCluster waits for the gateway before the second try.
+        if (!this.store.record.value.cluster && !this.configuredCluster) await this.#prepareNonce(request, signal);
         const cluster = await this.cluster(signal);
         mayFetchNonce &&= await this.#prepareNonce(request, signal);
         const nonce = this.#nonces.get(request.topic)?.nonce;

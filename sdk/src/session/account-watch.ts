@@ -1,4 +1,5 @@
 // The leading tab's work for a session: it follows the account and renews the token.
+import { fromBinary } from '@bufbuild/protobuf';
 import { firstOf, sleep } from '../concurrency/abort.js';
 import type { Publish } from '../context.js';
 import { equal, hex } from '../encoding/bytes.js';
@@ -22,6 +23,15 @@ const EVENTS_APPLIED_MS = 500;
 export function listSessions(me: Identity, tokens: Tokens, signal: AbortSignal, observer?: CallObserver) {
   const message = () => ({ account: me.account, homeRegion: me.homeRegion });
   return me.ctx.gateway.unary(readCall(me, tokens, pb.Session.method.listSessions, message), signal, observer);
+}
+
+/** Returns the listing that came with this session's link, once. */
+function takeFirstListing({ ctx, id, phase }: Identity): pb.ListSessionsReply | undefined {
+  const first = ctx.firstListing;
+  ctx.firstListing = undefined;
+  // If the epoch is stored, another tab has led meanwhile, and the listing could undo what that tab has learnt.
+  const isUsable = first?.session === id && first.listing.length > 0 && phase.authEpoch === undefined;
+  return isUsable ? fromBinary(pb.ListSessionsReplySchema, first.listing) : undefined;
 }
 
 /** Returns when the session has ended, or if the account must be read afresh. */
@@ -58,7 +68,7 @@ class AccountWatch {
 
   async run(observer: CallObserver, signal: AbortSignal): Promise<void> {
     const { me, tokens } = this;
-    const list = await listSessions(me, tokens, signal, observer);
+    const list = takeFirstListing(me) ?? (await listSessions(me, tokens, signal, observer));
     this.#set = list;
     await this.#storeRecords(list, list.homeRegion);
     const call = readCall(me, tokens, pb.Session.method.watchAccount, () => ({

@@ -40,7 +40,7 @@ export function readCall<M extends DescMethod>(
   method: M,
   message: () => MessageInitShape<M['input']>,
 ): Call<M> {
-  const { dpopNonces, gateway } = me.ctx;
+  const { gateway } = me.ctx;
   const url = new URL(`${gateway.url}/${methodName(method)}`);
   let token: Token | undefined;
   return {
@@ -48,12 +48,13 @@ export function readCall<M extends DescMethod>(
     async prepare(signal) {
       token = undefined;
       token = await tokens.get(me, signal);
-      return { message: message(), headers: await authorize(me, token, 'POST', url, signal) };
+      return { message: message(), headers: await authorize(me, token, 'POST', url, signal, gateway.dpopNonce) };
     },
-    onHeaders: (headers) => dpopNonces.set(url.origin, headers.get('dpop-nonce')),
     async repair({ reason, metadata, tombstone }, signal) {
       if (reason === 'SIGNED_OUT') await applyTombstone(me.ctx, tombstone);
-      if (reason === 'NONCE_STALE') return dpopNonces.set(url.origin, metadata.dpop_nonce);
+      // A proxy's CORS rules may hide the header, and a refusal to start yet has the nonce only here.
+      if (metadata.dpop_nonce) gateway.dpopNonce = metadata.dpop_nonce;
+      if (reason === 'NONCE_STALE') return Boolean(metadata.dpop_nonce);
       if (reason !== 'PROOF_INVALID' || !token) return false;
       // Renewal also corrects the clock and picks up a rotated key.
       await tokens.renew(me, token.jwt, signal);

@@ -1,11 +1,12 @@
 import { Scope } from '../concurrency/abort.js';
 import type { DeviceKey } from '../crypto/keys.js';
 import { argumentsOf } from '../encoding/arguments.js';
-import { hex, sha256 } from '../encoding/bytes.js';
-import { canonical } from '../encoding/canonical.js';
+import { hex } from '../encoding/bytes.js';
 import { KindredError } from '../errors.js';
 import { Session } from '../gen/kindred/session/v1/session_pb.js';
+import { CLOCK_TOLERANCE_MS } from '../limits.js';
 import { required } from '../rpc/status.js';
+import { checksum, type StoredToken, toStoredToken } from '../storage/token.js';
 import { callAs } from './calls.js';
 import type { Identity } from './identity.js';
 
@@ -13,18 +14,6 @@ import type { Identity } from './identity.js';
 const RENEWAL_WAIT_MS = 3_000;
 /** How long callers then get the older token without waiting again. */
 const RENEWAL_PAUSE_MS = 20_000;
-/** A smaller clock error cannot be told from network latency. */
-const CLOCK_TOLERANCE_MS = 2_000;
-
-/** The value stored under `token`. */
-interface StoredToken {
-  jwt: string;
-  /** Covers the JWT, the session and the key, so a damaged or foreign token is never used. */
-  checksum: string;
-  /** On the device's wall clock, the only one that survives a restart. */
-  receivedAt: number;
-  renewAfterMs: number;
-}
 
 export interface Token extends StoredToken {
   session: string;
@@ -32,10 +21,6 @@ export interface Token extends StoredToken {
   key: DeviceKey;
   /** `receivedAt` on the monotonic clock. */
   receivedMs: number;
-}
-
-function checksum(jwt: string, session: string, key: DeviceKey): Promise<string> {
-  return sha256(canonical('kindred/stored-token/v1', [jwt, session, key.publicKey])).then(hex);
 }
 
 function isDue(token: Token): boolean {
@@ -115,9 +100,8 @@ export class Tokens {
         return { proof, deviceWallMs: BigInt(Math.max(1, Date.now())), homeRegion: me.homeRegion, token: last };
       },
     });
-    const [receivedAt, receivedMs] = [Date.now(), performance.now()];
-    const { jwt, renewAfterMs } = required(reply.token, 'token');
-    const stored = { jwt, checksum: await checksum(jwt, me.id, key), receivedAt, renewAfterMs: Number(renewAfterMs) };
+    const receivedMs = performance.now();
+    const stored = await toStoredToken(required(reply.token, 'token'), me.id, key);
     const measuredMs = Number(reply.clockAheadMs ?? 0);
     const clockAheadMs = Math.abs(measuredMs) > CLOCK_TOLERANCE_MS ? measuredMs : 0;
     await store.update(async (record) => {

@@ -135,8 +135,10 @@ export class Store {
   }
 
   /** Changes a pairing, recovery or session, unless the device has left it. */
-  updatePhase<P extends Phase & { id: string }>({ id }: P, change: (phase: P) => Phase): Promise<DeviceRecord> {
-    return this.update((record) => (phaseId(record) === id ? { ...record, phase: change(record.phase as P) } : record));
+  updatePhase<P extends Phase & { id: string }>({ id }: P, change: (phase: P) => Phase | Promise<Phase>) {
+    return this.update(async (record) =>
+      phaseId(record) === id ? { ...record, phase: await change(record.phase as P) } : record,
+    );
   }
 }
 

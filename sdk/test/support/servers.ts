@@ -43,6 +43,8 @@ export class Proxy {
   address?: string;
   /** Changes the body of a request. */
   alter: (method: string, body: Buffer) => Buffer = (_, body) => body;
+  /** Response headers that do not reach the client, as when CORS does not expose them. */
+  hiddenHeaders: string[] = [];
   /** Holds back a response's body, or all of it, until it has ended. */
   buffers?: 'body' | 'all';
   readonly #requests: { method: string; body: Buffer }[] = [];
@@ -87,6 +89,11 @@ export class Proxy {
     return [...this.#open.values()].filter((open) => open.method === method).length;
   }
 
+  /** The methods of all requests so far, in order. */
+  get calls(): string[] {
+    return this.#requests.map(({ method }) => method);
+  }
+
   requests<M extends DescMethod>(method: M): MessageShape<M['input']>[] {
     const matching = this.#requests.filter((request) => request.method === method.name);
     return matching.map(({ body }) => fromBinary(method.input, body.subarray(FRAME_HEADER_BYTES)) as never);
@@ -116,6 +123,7 @@ export class Proxy {
     }
     if (this.blocks(method, from.headers)) return void to.destroy();
     this.#open.set(to, { method, reply });
+    for (const name of this.hiddenHeaders) delete reply.headers[name];
     to.writeHead(reply.statusCode!, reply.headers);
     if (this.buffers !== 'all') to.flushHeaders();
     if (this.buffers) to.end(await buffer(reply));

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file kindred/session/v1/nonces.proto.
  */
 export const file_kindred_session_v1_nonces: GenFile = /*@__PURE__*/
-  fileDesc("Ch9raW5kcmVkL3Nlc3Npb24vdjEvbm9uY2VzLnByb3RvEhJraW5kcmVkLnNlc3Npb24udjEibAoPR2V0Tm9uY2VSZXF1ZXN0EhQKCmRldmljZV9rZXkYASABKAxIABIQCgZ0aWNrZXQYAiABKAxIABIRCgdhY2NvdW50GAMgASgMSAASEwoLaG9tZV9yZWdpb24YBCABKAlCCQoHc3ViamVjdCJGCg1HZXROb25jZVJlcGx5Eg0KBW5vbmNlGAEgASgMEhIKCmZpcnN0X3Nsb3QYAiABKA0SEgoKc2xvdF9jb3VudBgDIAEoDTJcCgZOb25jZXMSUgoIR2V0Tm9uY2USIy5raW5kcmVkLnNlc3Npb24udjEuR2V0Tm9uY2VSZXF1ZXN0GiEua2luZHJlZC5zZXNzaW9uLnYxLkdldE5vbmNlUmVwbHlCYwoVaW8ua2luZHJlZC5zZXNzaW9uLnYxQgtOb25jZXNQcm90b1ABWjtleGFtcGxlLmludmFsaWQva2luZHJlZC9nZW4vZ28va2luZHJlZC9zZXNzaW9uL3YxO3Nlc3Npb252MWIGcHJvdG8z");
+  fileDesc("Ch9raW5kcmVkL3Nlc3Npb24vdjEvbm9uY2VzLnByb3RvEhJraW5kcmVkLnNlc3Npb24udjEibAoPR2V0Tm9uY2VSZXF1ZXN0EhQKCmRldmljZV9rZXkYASABKAxIABIQCgZ0aWNrZXQYAiABKAxIABIRCgdhY2NvdW50GAMgASgMSAASEwoLaG9tZV9yZWdpb24YBCABKAlCCQoHc3ViamVjdCJXCg1HZXROb25jZVJlcGx5Eg0KBW5vbmNlGAEgASgMEhIKCmZpcnN0X3Nsb3QYAiABKA0SEgoKc2xvdF9jb3VudBgDIAEoDRIPCgdjbHVzdGVyGAQgASgMMlwKBk5vbmNlcxJSCghHZXROb25jZRIjLmtpbmRyZWQuc2Vzc2lvbi52MS5HZXROb25jZVJlcXVlc3QaIS5raW5kcmVkLnNlc3Npb24udjEuR2V0Tm9uY2VSZXBseUJjChVpby5raW5kcmVkLnNlc3Npb24udjFCC05vbmNlc1Byb3RvUAFaO2V4YW1wbGUuaW52YWxpZC9raW5kcmVkL2dlbi9nby9raW5kcmVkL3Nlc3Npb24vdjE7c2Vzc2lvbnYxYgZwcm90bzM");
 
 /**
  * Request for GetNonce.
@@ -93,6 +93,13 @@ export type GetNonceReply = Message<"kindred.session.v1.GetNonceReply"> & {
    * @generated from field: uint32 slot_count = 3;
    */
   slotCount: number;
+
+  /**
+   * The cluster id, as from GetCluster. Empty if this node does not know it yet, and from release 0.2.0.
+   *
+   * @generated from field: bytes cluster = 4;
+   */
+  cluster: Uint8Array;
 };
 
 /**

@@ -1,0 +1,162 @@
+// The calls of one link. Each is a round trip for the user, so the lists are exact.
+import { fromBinary, toBinary } from '@bufbuild/protobuf';
+import { describe, expect, onTestFinished, test, vi } from 'vitest';
+import { WatchTicketReplySchema } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
+import { GetNonceReplySchema } from '../src/gen/kindred/session/v1/nonces_pb.js';
+import { type Kindred, type KindredOptions, memoryStorage } from '../src/index.js';
+import { LinkClient } from '../src/link.js';
+import { frameReader, toFrame } from '../src/rpc/frames.js';
+import type { DeviceRecord } from '../src/storage/record.js';
+import { link, names, newPhone, offer, open } from './support/devices.js';
+import { Proxy, startServer } from './support/servers.js';
+
+// On a busy machine, a slow reply would pass for a wrong clock or a failed GetNonce.
+vi.mock('../src/limits.js', async (original) => ({
+  ...(await original<object>()),
+  CLOCK_TOLERANCE_MS: 30_000,
+  NONCE_TIMEOUT_MS: 9_000,
+}));
+
+const HOUR_MS = 3_600_000;
+const TICKET = ['GetNonce', 'OpenTicket', 'WatchTicket'];
+const RENEWAL = ['GetNonce', 'RenewToken'];
+
+/** Returns a device's calls up to the watch of its account, after checking that the watch works. */
+async function callsUntilWatching(proxy: Proxy, phone: Kindred, laptop: Kindred): Promise<string[]> {
+  await phone.pin(laptop.state.session!.id);
+  await expect.poll(() => [laptop.state.devices.at(-1)?.pinned, proxy.streams('WatchAccount')]).toEqual([true, 1]);
+  await phone.pin(laptop.state.session!.id, false);
+  await expect.poll(() => laptop.state.devices.at(-1)?.pinned).toBe(false);
+  expect(names(laptop)).toEqual(['phone', 'laptop']);
+  return proxy.calls;
+}
+
+async function callsOfLink(proxy: Proxy, options: Partial<KindredOptions> = {}): Promise<string[]> {
+  const [phone, laptop] = [await newPhone(), await open('laptop', { url: proxy.url, ...options })];
+  await link(phone, laptop);
+  return callsUntilWatching(proxy, phone, laptop);
+}
+
+/** Removes from the real replies what release 0.2.0 does not send, and LINKED's token if asked. */
+function olderServer({ hasToken }: { hasToken: boolean }): typeof fetch {
+  const edits: Record<string, (frame: Uint8Array) => Uint8Array> = {
+    GetNonce: (frame) =>
+      toBinary(GetNonceReplySchema, { ...fromBinary(GetNonceReplySchema, frame), cluster: new Uint8Array() }),
+    WatchTicket(frame) {
+      const reply = fromBinary(WatchTicketReplySchema, frame);
+      if (reply.event.case !== 'linked') return frame;
+      reply.event.value.listing = new Uint8Array();
+      if (!hasToken) reply.event.value.token = undefined;
+      return toBinary(WatchTicketReplySchema, reply);
+    },
+  };
+  return async (input, init) => {
+    const [response, edit] = [await fetch(input, init), edits[String(input).split('/').at(-1)!]];
+    if (!edit || response.headers.has('grpc-status')) return response;
+    const reader = response.body!.getReader();
+    const nextFrame = frameReader(async () => (await reader.read()).value);
+    const body = new ReadableStream({
+      async pull(controller) {
+        const frame = await nextFrame();
+        if (!(frame instanceof Map)) return controller.enqueue(toFrame(edit(frame)));
+        const trailers = Buffer.from([...frame].map((field) => `${field.join(':')}\r\n`).join(''));
+        controller.enqueue(toFrame(trailers).fill(0x80, 0, 1));
+        controller.close();
+      },
+      cancel: () => reader.cancel(),
+    });
+    return new Response(body, response);
+  };
+}
+
+// A node sends LINKED without a token if signing takes it more than a second.
+describe('a link', { retry: 2 }, () => {
+  test('takes four calls of the companion, and two of the phone', async () => {
+    const [proxy, phoneProxy] = [await Proxy.start(), await Proxy.start()];
+    const [phone, laptop] = [await newPhone({ url: phoneProxy.url }), await open('laptop', { url: proxy.url })];
+    await expect.poll(() => phoneProxy.streams('WatchAccount')).toBe(1);
+    expect(phoneProxy.calls).toEqual(['GetNonce', 'Register', 'RenewToken', 'ListSessions', 'WatchAccount']);
+    await link(phone, laptop);
+    expect(phoneProxy.calls.slice(5)).toEqual(['ScanTicket', 'ApproveTicket']);
+    await laptop.authorize('GET', 'https://api.example');
+    expect(await callsUntilWatching(proxy, phone, laptop)).toEqual([...TICKET, 'WatchAccount']);
+  });
+
+  test('leaves its token to the page that follows a login page', async () => {
+    const [login, next, phone, storage] = [await Proxy.start(), await Proxy.start(), await newPhone(), memoryStorage()];
+    const small = await LinkClient.open({ url: login.url, storage, device: { name: 'laptop' } });
+    onTestFinished(() => small.close());
+    await link(phone, small);
+    const calls = await callsUntilWatching(next, phone, await open('laptop', { url: next.url, storage }));
+    // A new page has no DPoP nonce yet.
+    expect([login.calls, calls]).toEqual([TICKET, ['ListSessions', 'ListSessions', 'WatchAccount']]);
+  });
+
+  test('takes no more calls with a second tab', async () => {
+    const [proxy, phone, storage] = [await Proxy.start(), await newPhone(), memoryStorage()];
+    const leader = await open('laptop', { url: proxy.url, storage });
+    const { qr, outcome } = await offer(leader);
+    const follower = await open('laptop', { url: proxy.url, storage });
+    const token = follower.link().then(() => follower.token());
+    await (await phone.scan(qr)).approve();
+    await outcome;
+    expect(await token).toBe(await leader.token());
+    expect(await callsUntilWatching(proxy, phone, leader)).toEqual([...TICKET, 'WatchAccount']);
+  });
+
+  test.each([
+    ['is ahead', HOUR_MS, 0],
+    ['is behind', -HOUR_MS, 0],
+    ['was corrected after its last measurement', 0, HOUR_MS],
+  ])('renews its token if the clock %s', async (_, aheadMs, clockAheadMs) => {
+    const [proxy, storage, now] = [await Proxy.start(), memoryStorage(), Date.now];
+    await storage.set('device', { format: 1, clockAheadMs, phase: { kind: 'unlinked' } } satisfies DeviceRecord);
+    const spy = vi.spyOn(Date, 'now').mockImplementation(() => now() + aheadMs);
+    onTestFinished(() => spy.mockRestore());
+    expect(await callsOfLink(proxy, { storage })).toEqual([...TICKET, ...RENEWAL, 'WatchAccount']);
+    const measured = (await storage.get('device')) as DeviceRecord;
+    expect(Math.abs(measured.clockAheadMs - aheadMs)).toBeLessThan(HOUR_MS / 10);
+  });
+
+  test('renews its token if that cannot be stored', async () => {
+    const memory = memoryStorage();
+    const set: typeof memory.set = (key, value) =>
+      key === 'token' ? Promise.reject(new Error('disk full')) : memory.set(key, value);
+    const calls = await callsOfLink(await Proxy.start(), { storage: { ...memory, set } });
+    expect(calls).toEqual([...TICKET, ...RENEWAL, 'WatchAccount']);
+  });
+
+  test.each([
+    [true, []],
+    [false, RENEWAL],
+  ])('asks for what a server does not send (with a token: %s)', async (hasToken, renewal) => {
+    const calls = await callsOfLink(await Proxy.start(), { fetch: olderServer({ hasToken }) });
+    const ticket = ['GetNonce', 'GetCluster', 'OpenTicket', 'WatchTicket'];
+    expect(calls).toEqual([...ticket, ...renewal, 'ListSessions', 'WatchAccount']);
+  });
+
+  test('takes the DPoP nonce from a refusal if the header is hidden', async () => {
+    const proxy = await Proxy.start();
+    proxy.hiddenHeaders = ['dpop-nonce'];
+    expect(await callsOfLink(proxy)).toEqual([...TICKET, 'WatchAccount', 'WatchAccount']);
+  });
+
+  test('gets no listing through a gateway that does not allow ListSessions', async () => {
+    const allowed = 'Nonces,Pairing,Session/RenewToken,Session/WatchAccount';
+    const laptop = await open('laptop', {
+      url: await startServer('gateway', '--open-registration', '--allow-method', allowed),
+    });
+    await link(await newPhone(), laptop);
+    await expect.poll(() => laptop.state.failure).toBeDefined();
+    expect(laptop.state).toMatchObject({ status: 'linked', devices: [] });
+  });
+});
+
+test("the gateway's DPoP nonce does not replace that of an app on the same origin", async () => {
+  const proxy = await Proxy.start();
+  const phone = await newPhone({ url: proxy.url });
+  await phone.authorize('GET', `${proxy.url}/api`, { nonce: 'app' });
+  await phone.listDevices();
+  const { DPoP } = await phone.authorize('GET', `${proxy.url}/api`);
+  expect(JSON.parse(Buffer.from(DPoP.split('.')[1], 'base64url').toString()).nonce).toBe('app');
+});
