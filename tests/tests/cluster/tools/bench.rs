@@ -134,6 +134,12 @@ fn fleet_bench_reports_every_phase() {
 }
 
 #[test]
+fn fleet_bench_pairs_with_the_calls_of_the_previous_sdk() {
+    let figures = fleet("--only pairing --sdk 0.2");
+    assert!(figures["pairing_cpu_us"].is_f64(), "{figures}");
+}
+
+#[test]
 fn fleet_bench_returns_through_a_load_balancer() {
     let figures = fleet("--only restart --devices-per-connection 8 --public-plaintext");
     assert!(figures["restart_return_s"].as_f64() > Some(0.0) && figures["device_memory_kib"].is_null(), "{figures}");

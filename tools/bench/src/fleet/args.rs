@@ -23,6 +23,12 @@ pub(crate) struct Args {
     /// An earlier `kindred` binary, measured as one more system in the same rounds.
     #[arg(long, value_name = "PATH", value_parser = server_path)]
     pub(super) baseline: Option<PathBuf>,
+    /// The release of the TypeScript SDK whose calls the devices make to the build under test.
+    #[arg(long, value_enum, value_name = "RELEASE", default_value_t = Sdk::V0_3)]
+    pub(super) sdk: Sdk,
+    /// The same for the baseline.
+    #[arg(long, value_enum, value_name = "RELEASE", default_value_t = Sdk::V0_2)]
+    pub(super) baseline_sdk: Sdk,
     /// How many times to measure each system. The systems take turns.
     #[arg(long, default_value_t = 3, value_parser = value_parser!(u32).range(1..=100))]
     pub(super) rounds: u32,
@@ -92,6 +98,25 @@ pub(super) enum Phase {
 impl Phase {
     pub(super) const WITH_FLEET: [Self; 6] =
         [Self::Idle, Self::Renewal, Self::Pairing, Self::Pages, Self::Unlink, Self::Restart];
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub(super) enum Sdk {
+    /// A new browser asks for the cluster id, its first token and the account's sessions.
+    #[value(name = "0.2")]
+    V0_2,
+    /// A new browser takes them from the replies that it gets anyway.
+    #[value(name = "0.3")]
+    V0_3,
+}
+
+impl Sdk {
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::V0_2 => "0.2",
+            Self::V0_3 => "0.3",
+        }
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum)]

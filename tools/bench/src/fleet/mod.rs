@@ -14,18 +14,24 @@
 //! # Method
 //!
 //! - **Rounds.** Every round starts each system anew and alone. The order is reversed in every second round.
+//! - **Calls.** Each build is driven with the calls of its own TypeScript SDK: this one with those of release 0.3, and
+//!   the baseline with those of 0.2. With `--sdk 0.2` both get the same calls, which isolates the servers' share of a
+//!   difference.
 //! - **Idle devices** cost what the servers use with them, minus what they use with the same accounts and no device.
 //!   Nothing renews meanwhile. Memory is the resident set.
 //! - **Renewals, pairings and QR pages** run beside the idle fleet, whose cost is subtracted. Heartbeats come in waves
 //!   of 30 s, so the subtraction is exact only if a phase lasts a multiple of that.
 //! - **A renewal** is `GetNonce` and `RenewToken`. The SDK leaves the device's watch open.
 //! - **A pairing** costs everything from the browser's TLS handshake until it has a token and watches its account. Its
-//!   latency ends when both devices have the result.
+//!   latency ends when both devices have the result. The phone calls `ScanTicket` and `ApproveTicket`. With SDK 0.3, the
+//!   browser calls `GetNonce`, `OpenTicket`, `WatchTicket` and `WatchAccount`. With 0.2 it also calls `GetCluster`, a
+//!   second `GetNonce`, `RenewToken`, and `ListSessions` twice, because the first lacks a DPoP nonce.
 //! - **QR pages** open evenly during one phase, and are then held. A visitor whose code expires is replaced by another.
 //! - **Unlinks** end browsers that connect in addition to the fleet. Latency counts from the scheduled start.
 //! - **The restart** is SIGKILL and an immediate start. Unlinks and pairings begin when the new gateway listens.
 //! - **Checks.** Each unlinked browser must get its own tombstone, no other device may get one, and no watch may skip a
-//!   version. Devices retry as the SDK does, and the report lists every retry.
+//!   version. Devices retry as the SDK does. The report lists every retry, and every call that SDK 0.3 made because a
+//!   reply lacked what it needed.
 //!
 //! # Fairness
 //!
@@ -88,14 +94,14 @@ pub(super) async fn run(args: &Args) -> anyhow::Result<()> {
 
 /// Runs one system's round. `name` is its subdirectory of `--data`.
 async fn measure(args: &Args, env: &Env, system: System, name: &str, round: &mut Round) -> anyhow::Result<()> {
-    let server = match system {
-        System::Kindred => args.local.server.clone(),
-        System::Baseline => args.baseline.clone(),
+    let (server, sdk) = match system {
+        System::Kindred => (args.local.server.clone(), args.sdk),
+        System::Baseline => (args.baseline.clone(), args.baseline_sdk),
         System::Etcd | System::Redis => return with_tasks(peers::measure(args, system, name, round)).await,
     };
     let local = ClusterArgs { server, ..args.local.clone() };
     if args.has_any(&Phase::WITH_FLEET) {
-        with_tasks(phases::measure(args, env, &local, name, round)).await?;
+        with_tasks(phases::measure(args, env, &local, sdk, name, round)).await?;
     }
     if args.has(Phase::Saturation) {
         direct::saturation(args, env, &local, name, round).await?;

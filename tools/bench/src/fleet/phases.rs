@@ -12,7 +12,7 @@ use kindred_core::env::Env;
 use kindred_core::limits::{COMPANION_LIMIT_MAX, TOKEN_RENEW_MS};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::args::{Args, DEVICES_PER_ACCOUNT, Phase};
+use super::args::{Args, DEVICES_PER_ACCOUNT, Phase, Sdk};
 use super::gateway::Gateway;
 use super::meter::{Meter, Usage, arrivals};
 use super::population::{Network, Population};
@@ -36,6 +36,7 @@ pub(super) async fn measure(
     args: &Args,
     env: &Env,
     local: &ClusterArgs,
+    sdk: Sdk,
     name: &str,
     round: &mut Round,
 ) -> anyhow::Result<()> {
@@ -47,7 +48,8 @@ pub(super) async fn measure(
     let accounts = harness.import(&vec![ACCOUNT; args.accounts() + args.spare_accounts()]).await?;
     BalanceWatch::new(harness.cluster.operator()?).wait(NODES, BALANCE_TIMEOUT).await?;
     let gateway = Gateway::start(args, &local, &harness).await?;
-    let network = Network::new(env, gateway.endpoint.clone(), harness.fixtures.cluster, args.devices_per_connection);
+    let network =
+        Network::new(env, sdk, gateway.endpoint.clone(), harness.fixtures.cluster, args.devices_per_connection);
     let (terms, meter) = (harness.terms().await, Meter { nodes: harness.pids(), gateway: gateway.server.pid() });
 
     let mut run = Run { args, meter, gateway, population: Population::new(network), round };

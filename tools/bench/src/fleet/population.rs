@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep_until, timeout};
 
+use super::args::Sdk;
 use super::gateway::LOAD_BALANCER;
 use super::report::Counts;
 use super::sdk::{Client, Context, Failure, Session, State, show_qr_code};
@@ -38,8 +39,14 @@ pub(super) struct Network {
 }
 
 impl Network {
-    pub(super) fn new(env: &Env, endpoint: Rc<Endpoint>, cluster: ClusterId, devices_per_connection: u32) -> Self {
-        let context = Rc::new(Context::new(env.clone()));
+    pub(super) fn new(
+        env: &Env,
+        sdk: Sdk,
+        endpoint: Rc<Endpoint>,
+        cluster: ClusterId,
+        devices_per_connection: u32,
+    ) -> Self {
+        let context = Rc::new(Context::new(env.clone(), sdk));
         Self { context, endpoint, cluster, devices_per_connection, devices: Cell::new(0), shared: RefCell::default() }
     }
 

@@ -145,6 +145,8 @@ impl Report {
                 "fleet",
                 format!("{devices} devices, {devices_per_connection} per HTTP/2 connection, {tls} TLS"),
             ));
+            facts.push(("SDK", args.sdk.name().to_owned()));
+            facts.extend(args.baseline.is_some().then(|| ("Baseline's SDK", args.baseline_sdk.name().to_owned())));
             facts.push(("load", format!("{pages} QR pages; {pairings} pairings and {unlinks} unlinks per second")));
             facts.push(("cluster", format!("3 nodes in one region, {shards} shards")));
             if ![args.phase_length(), args.page_length()].iter().all(|it| it.as_secs() % HEARTBEAT_SECONDS == 0) {

@@ -1,5 +1,9 @@
 //! Devices that make the calls of the TypeScript SDK, in its order and with its timeouts and retries. This file mirrors
 //! `sdk/src/rpc`, and the constants are those of `sdk/src/limits.ts`.
+//!
+//! Like release 0.3 of the SDK, a device uses what a reply offers, and makes a call for what is missing. As release 0.2
+//! it ignores the cluster id in a nonce's reply and the token and listing in LINKED, keeps DPoP nonces only from
+//! NONCE_STALE and from replies to calls with a token, and never polls.
 
 mod pairing;
 mod session;
@@ -23,6 +27,7 @@ use tonic::{Code, Status};
 
 pub(super) use self::pairing::show_qr_code;
 pub(super) use self::session::{Session, State};
+use super::args::Sdk;
 use super::report::Counts;
 use super::transport::{Connection, Replies};
 
@@ -55,18 +60,27 @@ const HEADERS: [(&str, &str); 6] = [
 /// What all devices share.
 pub(super) struct Context {
     pub(super) env: Env,
+    sdk: Sdk,
     /// Failed attempts that the SDK repeats or ignores, by method and cause.
     pub(super) retries: RefCell<Counts>,
     turns: Semaphore,
 }
 
 impl Context {
-    pub(super) fn new(env: Env) -> Self {
-        Self { env, retries: RefCell::default(), turns: Semaphore::new(TURNS) }
+    pub(super) fn new(env: Env, sdk: Sdk) -> Self {
+        Self { env, sdk, retries: RefCell::default(), turns: Semaphore::new(TURNS) }
     }
 
     fn count_retry(&self, method: &str, status: &Status) {
         self.retries.borrow_mut().add(describe(method, status));
+    }
+
+    /// Whether the SDK uses a part of a reply that saves a call. Its absence is counted like a retry.
+    fn uses(&self, part: &str, is_present: bool) -> bool {
+        if self.sdk == Sdk::V0_3 && !is_present {
+            self.retries.borrow_mut().add(format!("a reply had no usable {part}"));
+        }
+        self.sdk == Sdk::V0_3 && is_present
     }
 }
 
@@ -93,7 +107,7 @@ impl Nonce {
 
     /// Returns whether there was a nonce to keep.
     fn keep(&self, nonce: Option<Vec<u8>>) -> bool {
-        nonce.map(|nonce| self.0.replace(Some((nonce, Instant::now())))).is_some()
+        nonce.filter(|nonce| !nonce.is_empty()).map(|nonce| self.0.replace(Some((nonce, Instant::now())))).is_some()
     }
 
     fn is_younger_than(&self, age: Duration) -> bool {
@@ -194,9 +208,10 @@ impl Client {
         mut observe: impl FnMut(Progress<M>) -> Option<T>,
     ) -> Result<T, Status> {
         let (mut retries, mut polling, is_ticket) = (Retries::default(), Polling::Off, ticket_version.is_some());
+        let can_poll = self.context.sdk == Sdk::V0_3;
         loop {
             let poll_ms = (polling != Polling::Off).then_some(if is_ticket { TICKET_POLL_MS } else { ACCOUNT_POLL_MS });
-            let first_timeout = (is_ticket && poll_ms.is_none()).then_some(FIRST_TICKET_EVENT_TIMEOUT);
+            let first_timeout = (can_poll && is_ticket && poll_ms.is_none()).then_some(FIRST_TICKET_EVENT_TIMEOUT);
             let version = ticket_version.map(Cell::get);
             let headers = [("kindred-stream-ms", poll_ms), (kindred_wire::caller::TICKET_VERSION_METADATA, version)];
             let (mut opened, mut first_event) = (None, None);
@@ -234,7 +249,7 @@ impl Client {
                 (Ok(None), None) => self.back_off(&mut retries, Duration::ZERO).await,
                 (Err(status), _) => {
                     let is_timeout = status.code() == Code::DeadlineExceeded && Reason::of(&status).is_none();
-                    if is_timeout && polling == Polling::Off && first_event.is_none() {
+                    if can_poll && is_timeout && polling == Polling::Off && first_event.is_none() {
                         polling = if opened.is_none() { Polling::HeadersWereLate } else { Polling::EventWasLate };
                     }
                     if !is_timeout || (opened.is_none() && first_timeout.is_none()) {
@@ -264,9 +279,8 @@ impl Client {
             Credential::None => {}
             Credential::Proof { nonce, age_max, request } => {
                 if !retries.has_nonce_request_failed && !nonce.is_younger_than(*age_max) {
-                    let fetched = within(NONCE_TIMEOUT, Box::pin(self.get_nonce(request))).await;
-                    let fetched = fetched.inspect_err(|status| self.context.count_retry(GET_NONCE, status));
-                    retries.has_nonce_request_failed = !nonce.keep(fetched.ok());
+                    let fetched = Box::pin(self.get_nonce(request)).await;
+                    retries.has_nonce_request_failed = !nonce.keep(Some(fetched.nonce.to_vec()));
                 }
                 proof_nonce = nonce.get();
             }
@@ -278,23 +292,34 @@ impl Client {
             }
         }
         let message = (call.message)(proof_nonce);
-        let (headers, replies) = within(limit, self.connection.send(call.method, headers, &message)).await?;
+        let (headers, replies) = within(limit, self.send(call.method, headers, &message)).await?;
         match &call.credential {
             Credential::None => {}
             Credential::Proof { nonce, .. } => {
                 nonce.keep(nonce::from_reply(&MetadataMap::from_headers(headers)));
                 retries.has_nonce_request_failed = false;
             }
-            Credential::Token(_) => {
-                self.keep_dpop_nonce(headers.get(dpop::NONCE_HEADER).and_then(|value| value.to_str().ok()));
-            }
+            Credential::Token(_) => _ = self.keep_dpop_nonce(dpop_nonce_in(&headers)),
         }
         Ok(replies)
     }
 
-    async fn get_nonce(&self, request: &GetNonceRequest) -> Result<Vec<u8>, Status> {
-        let (_, replies) = self.connection.send(GET_NONCE, self.headers()?, &request.encode_to_vec()).await?;
-        Ok(replies.only::<GetNonceReply>().await?.nonce.to_vec())
+    async fn send(&self, method: &str, headers: HeaderMap, message: &[u8]) -> Result<(HeaderMap, Replies), Status> {
+        let response = self.connection.send(method, headers, message).await;
+        if self.context.sdk == Sdk::V0_3 {
+            self.keep_dpop_nonce(match &response {
+                Ok((headers, _)) => dpop_nonce_in(headers),
+                Err(status) => status.metadata().get(dpop::NONCE_HEADER).and_then(|value| value.to_str().ok()),
+            });
+        }
+        response
+    }
+
+    /// Makes one attempt. After a failure, the reply is empty.
+    async fn get_nonce(&self, request: &GetNonceRequest) -> GetNonceReply {
+        let call = async { self.send(GET_NONCE, self.headers()?, &request.encode_to_vec()).await?.1.only().await };
+        let reply: Result<GetNonceReply, Status> = within(NONCE_TIMEOUT, call).await;
+        reply.inspect_err(|status| self.context.count_retry(GET_NONCE, status)).unwrap_or_default()
     }
 
     /// Returns when the next attempt is due, or with the call's error.
@@ -303,13 +328,15 @@ impl Client {
             Credential::None => false,
             Credential::Proof { nonce, .. } => nonce.keep(nonce::from_status(&status)),
             Credential::Token(_) => {
-                self.keep_dpop_nonce(status::metadata(&status).get("dpop_nonce").map(String::as_str))
-                    && Reason::of(&status) == Some(Reason::NonceStale)
+                let is_stale = Reason::of(&status) == Some(Reason::NonceStale);
+                let is_used = is_stale || self.context.sdk == Sdk::V0_3;
+                let offered = status::metadata(&status).remove("dpop_nonce").filter(|_| is_used);
+                self.keep_dpop_nonce(offered.as_deref()) && is_stale
             }
         };
         retries.repairs += 1;
         if is_repaired && retries.repairs <= REPAIRS_MAX {
-            // A device learns its first DPoP nonce from a refusal, so that refusal is no fault.
+            // A device that has no current DPoP nonce learns one from a refusal, so that refusal is no fault.
             if !matches!(call.credential, Credential::Token(_)) || retries.repairs > 1 {
                 self.context.count_retry(call.method, &status);
             }
@@ -364,6 +391,10 @@ impl Call<'_> {
     fn failure(&self, status: &Status) -> Failure {
         Failure(describe(self.method, status))
     }
+}
+
+fn dpop_nonce_in(headers: &HeaderMap) -> Option<&str> {
+    headers.get(dpop::NONCE_HEADER)?.to_str().ok()
 }
 
 fn header_value(text: &str) -> Result<HeaderValue, Status> {

@@ -17,13 +17,16 @@ use kindred_wire::pb::pairing::v1 as pb;
 use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::pb::session::v1::get_nonce_request::Subject;
-use kindred_wire::pb::session::v1::{self as session, GetNonceRequest};
+use kindred_wire::pb::session::v1::{self as session, GetNonceReply, GetNonceRequest};
+use kindred_wire::token;
 use prost::Message as _;
 
 use super::{Call, Client, Credential, Failure, NONCE_AGE_MAX, Nonce, OPEN_NONCE_AGE_MAX, Progress, Session};
+use crate::fleet::args::Sdk;
 use crate::harness::fixtures::{ENVELOPE_BYTES, device_info};
 
 const GET_CLUSTER: &str = "kindred.account.v1.Account/GetCluster";
+const CLOCK_TOLERANCE_MS: u64 = 2_000;
 
 impl From<Invalid> for Failure {
     fn from(Invalid(field): Invalid) -> Self {
@@ -63,22 +66,45 @@ pub(in crate::fleet) async fn show_qr_code(
         Err(Reason::TicketExpired) => return Ok(None),
         Err(reason) => return Err(Failure(format!("WatchTicket: {}", reason.as_str_name()))),
     };
-    let linked = LinkedDevice {
+    let device = LinkedDevice {
         device: client.device.clone(),
         account: convert::account_id(&linked.account, "account")?,
         session: convert::session_id(&linked.session, "session")?,
         auth_epoch: 0,
         home_region: String::new(),
     };
-    Ok(Some(Session::new(client, linked)))
+    let context = client.context.clone();
+    let token = linked.token.map(|token| token.jwt).filter(|jwt| agrees_with_clock(jwt, context.env.clock.wall_ms()));
+    let session = Session::new(client, device);
+    if context.uses("token", token.is_some()) {
+        session.token.replace(token.unwrap_or_default());
+    }
+    if context.uses("listing", !linked.listing.is_empty()) {
+        session.first_listing.set(linked.listing);
+    }
+    Ok(Some(session))
+}
+
+/// A token that arrives late looks like a wrong clock, which the SDK then measures with `RenewToken`.
+fn agrees_with_clock(jwt: &str, now_ms: u64) -> bool {
+    token::claims(jwt).is_some_and(|claims| now_ms.abs_diff(claims.issued_s * 1_000 + 500) <= CLOCK_TOLERANCE_MS)
 }
 
 async fn open_ticket(client: &Client, nonce: &Nonce) -> Result<TicketId, Failure> {
-    let call = Call { method: GET_CLUSTER, credential: Credential::None, message: &|_| Vec::new() };
-    let _: GetClusterReply = client.unary(&call).await.map_err(|status| call.failure(&status))?;
+    let key = client.device.key();
+    let request = GetNonceRequest { subject: Some(Subject::DeviceKey(raw(key.as_bytes()))), ..Default::default() };
+    let first = match client.context.sdk {
+        Sdk::V0_2 => GetNonceReply::default(),
+        Sdk::V0_3 => client.get_nonce(&request).await,
+    };
+    nonce.keep(Some(first.nonce.to_vec()));
+    if !client.context.uses("cluster id", !first.cluster.is_empty()) {
+        let call = Call { method: GET_CLUSTER, credential: Credential::None, message: &|_| Vec::new() };
+        let _: GetClusterReply = client.unary(&call).await.map_err(|status| call.failure(&status))?;
+    }
 
     // The gateway fills in the location.
-    let (key, requester) = (client.device.key(), Requester { device: device_info("web"), location: String::new() });
+    let requester = Requester { device: device_info("web"), location: String::new() };
     let (id, hash) = (request_id(&client.context.env), request_hash::open(&key, &requester));
     let message = |nonce| {
         let request = pb::OpenTicketRequest {
@@ -90,7 +116,6 @@ async fn open_ticket(client: &Client, nonce: &Nonce) -> Result<TicketId, Failure
         };
         request.encode_to_vec()
     };
-    let request = GetNonceRequest { subject: Some(Subject::DeviceKey(raw(key.as_bytes()))), ..Default::default() };
     let credential = Credential::Proof { nonce, age_max: OPEN_NONCE_AGE_MAX, request };
     let call = Call { method: METHOD_OPEN, credential, message: &message };
     let reply: pb::OpenTicketReply = client.unary(&call).await.map_err(|status| call.failure(&status))?;

@@ -2,11 +2,12 @@
 
 use std::cell::{Cell, RefCell};
 
+use bytes::Bytes;
 use kindred_client::{LinkedDevice, request_id};
 use kindred_core::crypto::canonical::DeviceProof;
 use kindred_core::crypto::request_hash::{self, METHOD_RENEW, METHOD_UNLINK};
 use kindred_core::id::{Digest, RequestId, SessionId, Signature};
-use kindred_wire::convert::raw;
+use kindred_wire::convert::{Invalid, raw};
 use kindred_wire::pb::session::v1 as pb;
 use kindred_wire::pb::session::v1::get_nonce_request::Subject;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
@@ -34,7 +35,10 @@ pub(in crate::fleet) struct Session {
     pub(super) client: Client,
     pub(in crate::fleet) linked: LinkedDevice,
     nonce: Nonce,
-    token: RefCell<String>,
+    /// Empty until the device has one.
+    pub(super) token: RefCell<String>,
+    /// The encoded listing from LINKED, until the watch starts. Empty without one.
+    pub(super) first_listing: Cell<Bytes>,
     state: watch::Sender<State>,
     is_unlinked: Cell<bool>,
 }
@@ -42,7 +46,7 @@ pub(in crate::fleet) struct Session {
 impl Session {
     pub(in crate::fleet) fn new(client: Client, linked: LinkedDevice) -> Self {
         let (nonce, token, state) = (Nonce::default(), RefCell::default(), watch::Sender::new(State::Starting));
-        Self { client, linked, nonce, token, state, is_unlinked: Cell::new(false) }
+        Self { client, linked, nonce, token, first_listing: Cell::default(), state, is_unlinked: Cell::new(false) }
     }
 
     /// Announces an unlink of this device. Without that, a tombstone is a failure.
@@ -61,7 +65,8 @@ impl Session {
         let _ = changes.wait_for(|state| is_reached(*state)).await;
     }
 
-    /// Gets a token, lists the account and follows it. Returns when the device has its own tombstone.
+    /// Gets a token and lists the account, unless its link brought these, and follows the account. Returns when the
+    /// device has its own tombstone.
     pub(in crate::fleet) async fn run(&self) -> Result<(), Failure> {
         let result = self.follow().await.and_then(|()| match self.is_unlinked.get() {
             true => Ok(()),
@@ -73,13 +78,15 @@ impl Session {
 
     async fn follow(&self) -> Result<(), Failure> {
         // Boxed, so that an idle device's task does not keep the space of these calls.
-        Box::pin(self.renew()).await?;
-        let (set_version, record_version) = Box::pin(self.list()).await?;
+        if self.token.borrow().is_empty() {
+            Box::pin(self.renew()).await?;
+        }
+        let (set_version, record_version, home_region) = Box::pin(self.list()).await?;
         let (set_version, record_version) = (Cell::new(set_version), Cell::new(record_version));
         let message = |_| {
             let request = pb::WatchAccountRequest {
                 account: raw(self.linked.account.as_bytes()),
-                home_region: self.linked.home_region.clone(),
+                home_region: home_region.clone(),
                 from_set_version: set_version.get(),
                 from_record_version: record_version.get(),
             };
@@ -115,14 +122,17 @@ impl Session {
         tombstone.session.as_ref().is_some_and(|record| record.session[..] == self.linked.session.as_bytes()[..])
     }
 
-    /// Returns the account's set version and record version.
-    async fn list(&self) -> Result<(u64, u64), Failure> {
+    /// Returns the account's set version, record version and home region.
+    async fn list(&self) -> Result<(u64, u64, String), Failure> {
         let LinkedDevice { account, home_region, .. } = &self.linked;
         let request = pb::ListSessionsRequest { account: raw(account.as_bytes()), home_region: home_region.clone() };
         let (credential, message) = (Credential::Token(&self.token), |_| request.encode_to_vec());
         let call = Call { method: LIST_SESSIONS, credential, message: &message };
-        let list: pb::ListSessionsReply = self.client.unary(&call).await.map_err(|status| call.failure(&status))?;
-        Ok((list.set_version, list.record_version))
+        let list: pb::ListSessionsReply = match self.first_listing.take() {
+            first if first.is_empty() => self.client.unary(&call).await.map_err(|status| call.failure(&status))?,
+            first => pb::ListSessionsReply::decode(first).map_err(|_| Invalid("listing"))?,
+        };
+        Ok((list.set_version, list.record_version, list.home_region))
     }
 
     pub(in crate::fleet) async fn renew(&self) -> Result<(), Failure> {
