@@ -15,7 +15,8 @@ use parking_lot::Mutex;
 use crate::request::pacer::Pacer;
 use crate::{Limits, metrics};
 
-/// Watches that move to another connection at one time.
+/// Watches that move to another connection in one batch. A watch that waits too long for its turn sends its device
+/// through a reconnection, which costs more, so these batches are larger than those of reconnections.
 const RESUMPTIONS_MAX: usize = 64;
 /// A session may have the requests per address divided by this as streams.
 const SESSION_STREAMS_DIVISOR: usize = 16;
@@ -78,8 +79,8 @@ impl Quotas {
             connections: Concurrency::new(metrics::CONNECTIONS, limits.connections_max, connections_per_address, 0),
             streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
             lanes: [half, half, calls, watches, calls, watches].map(lane),
-            reconnects: Pacer::new(limits.reconnects_max, env),
-            resumptions: Pacer::new(RESUMPTIONS_MAX, env),
+            reconnects: Pacer::new(limits.reconnects_max),
+            resumptions: Pacer::new(RESUMPTIONS_MAX),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),
         }
     }

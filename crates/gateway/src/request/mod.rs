@@ -12,9 +12,9 @@ use std::time::Duration;
 
 use axum::body::Body;
 use axum::response::Response;
-use http::header::{ACCEPT, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
+use http::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, X_CONTENT_TYPE_OPTIONS};
 use http::request::Parts;
-use http::{HeaderName, HeaderValue, Method, Request, Version};
+use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Version};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use tokio::time::timeout;
@@ -39,6 +39,8 @@ const EXPOSED_HEADERS: [&str; 6] = [
 ];
 /// The longest that Chromium caches a preflight response.
 const PREFLIGHT_MAX_AGE: Duration = Duration::from_secs(2 * 60 * 60);
+/// A token of this age or less is probably the first of a device that has just linked.
+const NEW_TOKEN_AGE_MAX_S: u64 = 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Protocol {
@@ -118,7 +120,7 @@ static CORS: LazyLock<CorsLayer> = LazyLock::new(|| {
 impl Context {
     async fn accept(self, request: Request<Body>) -> Result<Response, Rejection> {
         let (mut parts, body) = request.into_parts();
-        let State { config, quotas, .. } = &*self.state;
+        let State { config, quotas, env, dpop, .. } = &*self.state;
         let client = self.peer.client_address(&parts.headers, &config.trusted_proxies);
         let client = config.loopback_alias.filter(|_| client.is_loopback()).unwrap_or(client);
         let method = methods::find(parts.uri.path(), &config.methods);
@@ -150,6 +152,7 @@ impl Context {
                 if protocol == Protocol::GrpcWebText {
                     parts.headers.insert(ACCEPT, protocol.content_type());
                 }
+                let may_overtake = is_user_waiting(lane, &parts.headers, env.clock.wall_ms() / 1_000);
                 let call = rpc::Call {
                     method,
                     client,
@@ -160,8 +163,9 @@ impl Context {
                     state: self.state.clone(),
                 };
                 let serve = move || call.serve(Request::from_parts(parts, body));
+                let refusal = |retry_after| Rejection::Pacing { retry_after, dpop_nonce: dpop.nonce() };
                 match lane.is_paced() {
-                    true => quotas.reconnects.run(serve).await.map_err(Rejection::Pacing)?,
+                    true => quotas.reconnects.run(may_overtake, serve).await.map_err(refusal)?,
                     // Every layer around this future would otherwise copy it.
                     false => Box::pin(serve()).await,
                 }
@@ -170,6 +174,20 @@ impl Context {
         // From its start, a stream has a permit of its own.
         let is_stream = method.is_some_and(|method| method.kind == methods::Kind::Watch);
         Ok(if is_stream { response } else { keep_until_sent(response, permit) })
+    }
+}
+
+/// Whether a paced call seems to come from a user's action. A returning device only reopens its watch, with the token
+/// that it had. The token is not verified yet, so the pacer limits what this answer grants.
+fn is_user_waiting(lane: Lane, headers: &HeaderMap, now_s: u64) -> bool {
+    let claims = || {
+        let (_, token) = kindred_client::dpop::parse_authorization(headers.get(AUTHORIZATION)?.to_str().ok()?)?;
+        kindred_wire::token::claims(token)
+    };
+    match lane {
+        Lane::Listing => true,
+        Lane::AccountWatch => claims().is_some_and(|claims| claims.issued_s.abs_diff(now_s) <= NEW_TOKEN_AGE_MAX_S),
+        _ => false,
     }
 }
 
@@ -194,4 +212,40 @@ pub fn keep_until_sent(response: Response, guard: impl Send + 'static) -> Respon
             error
         }))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use kindred_core::id::{AccountId, Digest, SessionId};
+    use kindred_wire::token::signing::Signer;
+    use kindred_wire::token::{self, Audience, Claims};
+
+    use super::*;
+
+    #[test]
+    fn only_listings_and_watches_with_a_new_token_may_overtake() {
+        let claims = Claims {
+            audience: Audience::Edge,
+            client: String::new(),
+            id: [0; 16],
+            account: AccountId::new(b"ann").unwrap(),
+            session: SessionId([1; 16]),
+            region: "eu".to_owned(),
+            set_version: 1,
+            key_generation: 0,
+            issued_s: 1_000,
+            expires_s: 2_000,
+            renew_s: 1_600,
+            holder: Digest([0; 32]),
+            status: None,
+        };
+        let token = token::sign(&claims, "kindred", &Signer::new(&[1; 32]));
+        let headers = |token: &str| HeaderMap::from_iter([(AUTHORIZATION, format!("DPoP {token}").parse().unwrap())]);
+        // The gateway's clock may be behind the node's.
+        let watches =
+            [989, 990, 1_010, 1_011].map(|now_s| is_user_waiting(Lane::AccountWatch, &headers(&token), now_s));
+        assert_eq!(watches, [false, true, true, false]);
+        assert!(!is_user_waiting(Lane::AccountWatch, &headers("unreadable"), 1_000));
+        assert!(is_user_waiting(Lane::Listing, &headers(&token), 1_500));
+    }
 }

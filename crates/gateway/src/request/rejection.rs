@@ -19,8 +19,12 @@ pub(crate) enum Rejection {
     Origin,
     Concurrency(Exceeded),
     Rate(Refusal),
-    /// With the retry delay. The request's body has been read.
-    Pacing(Duration),
+    /// The request's body has been read.
+    Pacing {
+        retry_after: Duration,
+        /// Spares the device the attempt with which it would learn the nonce of a restarted gateway.
+        dpop_nonce: Option<String>,
+    },
     Method,
     ContentType,
     /// With the limit.
@@ -56,10 +60,11 @@ impl Rejection {
                 let failure = failure(Reason::RateLimited, why).with(SCOPE, Scope::Address.name());
                 ("rate", StatusCode::TOO_MANY_REQUESTS, failure.after(wait_ms))
             }
-            Self::Pacing(retry_after) => {
+            Self::Pacing { retry_after, dpop_nonce } => {
                 let wait_ms = u64::try_from(retry_after.as_millis()).unwrap_or(u64::MAX);
                 let why = "many devices are reconnecting; keep the credentials and try again later";
                 let failure = failure(Reason::Overloaded, why).with(SCOPE, Scope::Gateway.name());
+                let failure = dpop_nonce.iter().fold(failure, |failure, nonce| failure.with("dpop_nonce", nonce));
                 ("pacing", StatusCode::SERVICE_UNAVAILABLE, failure.after(wait_ms))
             }
             Self::Method => {
@@ -102,12 +107,17 @@ impl Rejection {
             response = tonic::Status::from(failure).into_http();
             response.headers_mut().insert(CONTENT_TYPE, protocol.content_type());
         }
+        if let Self::Pacing { dpop_nonce: Some(nonce), .. } = &self
+            && let Ok(nonce) = HeaderValue::try_from(nonce)
+        {
+            response.headers_mut().insert(kindred_client::dpop::NONCE_HEADER, nonce);
+        }
         // The page cannot read this response, but its developer sees the status in the browser's network log.
         if matches!(self, Self::Origin) {
             *response.status_mut() = code;
         }
         // hyper closes a connection whose request body was not read, but would not announce that.
-        if version < Version::HTTP_2 && !matches!(self, Self::Pacing(_)) {
+        if version < Version::HTTP_2 && !matches!(self, Self::Pacing { .. }) {
             response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
         }
         response
@@ -119,12 +129,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_paced_device_gets_a_retry_delay_and_needs_no_new_handshake() {
-        let response =
-            Rejection::Pacing(Duration::from_secs(3)).into_response(Some(Protocol::GrpcWeb), Version::HTTP_11);
+    fn a_paced_device_gets_a_retry_delay_and_a_nonce_and_needs_no_new_handshake() {
+        let rejection = Rejection::Pacing { retry_after: Duration::from_secs(3), dpop_nonce: Some("n".to_owned()) };
+        let response = rejection.into_response(Some(Protocol::GrpcWeb), Version::HTTP_11);
         let status = tonic::Status::from_header_map(response.headers()).unwrap();
         assert_eq!(Reason::of(&status), Some(Reason::Overloaded));
         assert_eq!(kindred_wire::status::retry_after(&status), Some(Duration::from_secs(3)));
+        assert_eq!(kindred_wire::status::metadata(&status)["dpop_nonce"], "n");
+        assert_eq!(response.headers()["dpop-nonce"], "n");
         assert!(!response.headers().contains_key(CONNECTION));
     }
 }

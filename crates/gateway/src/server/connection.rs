@@ -11,6 +11,7 @@ use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
+use kindred_core::env::Env;
 use kindred_wire::net::Stream;
 use rustls::server::Acceptor;
 use tokio::net::TcpStream;
@@ -24,7 +25,6 @@ use super::handshakes::Handshakes;
 use crate::State;
 use crate::quota::Permit;
 use crate::request::client::Peer;
-use crate::request::pacer::jitter;
 use crate::request::{self, keep_until_sent};
 
 const HEADER_BYTES_MAX: u32 = 16 * 1024;
@@ -161,6 +161,11 @@ impl Server {
         let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         Some((Stream::new(stream), is_http2))
     }
+}
+
+/// A random duration below `max`.
+fn jitter(env: &Env, max: Duration) -> Duration {
+    max * u32::from(u16::from_be_bytes(env.random())) / (1 << u16::BITS)
 }
 
 fn builder() -> Builder<TokioExecutor> {
