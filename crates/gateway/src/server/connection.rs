@@ -168,30 +168,96 @@ fn jitter(env: &Env, max: Duration) -> Duration {
     max * u32::from(u16::from_be_bytes(env.random())) / (1 << u16::BITS)
 }
 
+/// hyper and hyper-util each have a builder with these methods, but no trait for them.
+macro_rules! configure_http2 {
+    ($builder:expr) => {
+        $builder
+            .timer(TokioTimer::new())
+            .max_header_list_size(HEADER_BYTES_MAX)
+            .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+            .keep_alive_interval(KEEPALIVE_INTERVAL)
+            .keep_alive_timeout(KEEPALIVE_TIMEOUT)
+    };
+}
+
 fn builder() -> Builder<TokioExecutor> {
     let mut builder = Builder::new(TokioExecutor::new());
     // hyper's header timeout would also run while the connection is idle.
     builder.http1().header_read_timeout(None).max_buf_size(HEADER_BYTES_MAX as usize);
-    builder
-        .http2()
-        .timer(TokioTimer::new())
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
+    configure_http2!(builder.http2());
     builder
 }
 
-/// Like the HTTP/2 half of [`builder`], which cannot turn off HPACK's dynamic table. That table would hold tokens and
-/// DPoP proofs, and through them their buffers, for as long as the connection is idle.
+/// Unlike [`builder`], this can turn off HPACK's dynamic table for requests. That table would hold tokens and DPoP
+/// proofs, and through them their buffers, for as long as the connection is idle.
 fn http2_builder() -> http2::Builder<TokioExecutor> {
     let mut builder = http2::Builder::new(TokioExecutor::new());
+    configure_http2!(builder).header_table_size(0);
     builder
-        .timer(TokioTimer::new())
-        .header_table_size(0)
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
-        .keep_alive_interval(KEEPALIVE_INTERVAL)
-        .keep_alive_timeout(KEEPALIVE_TIMEOUT);
-    builder
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::pending;
+
+    use futures::future::join_all;
+    use kindred_wire::net::Tcp;
+
+    use super::*;
+    use crate::{Config, Ownership, PublicGateway};
+
+    /// A server that never calls its node.
+    fn server() -> Arc<Server> {
+        let (config, env) = (Config::new(Ownership::OpenRegistration), kindred_client::env::real());
+        let gateway = PublicGateway::new(config, Arc::new(Tcp), &["127.0.0.1:1".to_owned()], &env).unwrap();
+        Server::new(gateway.0, axum::Router::new())
+    }
+
+    /// Checks that 200 silent connections are shut down all over `range`, on the paused clock.
+    async fn check_closings(server: &Server, range: std::ops::RangeInclusive<Duration>) {
+        let (opened, never) = (Instant::now(), 2 * AGE_MAX);
+        let closing_age = async |_| {
+            let supervision = Supervision {
+                draining: server.draining.child_token(),
+                closing: CancellationToken::new(),
+                activity: Activity::new(Timeouts { first_request: never, idle: never, headers: never, write: never }),
+                peer: Peer::new([192, 0, 2, 1].into(), &[]),
+            };
+            let (connection, mut age) = (pin!(pending::<()>()), None);
+            server.supervise(connection, |_| age = Some(opened.elapsed()), &supervision).await;
+            assert!(supervision.closing.is_cancelled());
+            age.unwrap()
+        };
+        let ages = join_all((0..200).map(|number: u32| closing_age(number))).await;
+        let quarter = (*range.end() - *range.start()) / 4;
+        assert!(ages.iter().all(|age| range.contains(age)), "{ages:?}");
+        assert!(ages.iter().any(|age| *age <= *range.start() + quarter), "{ages:?}");
+        assert!(ages.iter().any(|age| *age >= *range.end() - quarter), "{ages:?}");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn connections_that_open_together_expire_apart() {
+        check_closings(&server(), AGE_MAX - AGE_JITTER..=AGE_MAX).await;
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn draining_spreads_the_closings_by_the_number_of_devices() {
+        for (devices, seconds) in [(0, 0), (10_000, 2), (60_000, 10)] {
+            let server = server();
+            let _streams: Vec<_> = (0..devices).map(|_| server.state.quotas.streams.acquire(None).unwrap()).collect();
+            server.drain();
+            check_closings(&server, Duration::ZERO..=Duration::from_secs(seconds)).await;
+        }
+    }
+
+    #[cfg(target_os = "linux")]
+    #[tokio::test]
+    async fn the_kernel_gives_up_on_a_client_that_acknowledges_nothing() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let _client = TcpStream::connect(listener.local_addr().unwrap()).await.unwrap();
+        let (tcp, _) = listener.accept().await.unwrap();
+        let socket = socket2::SockRef::from(&tcp).try_clone().unwrap();
+        assert!(server().secure(tcp).await.is_some());
+        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(WRITE_TIMEOUT));
+    }
 }
