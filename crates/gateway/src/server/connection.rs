@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use axum::body::Body;
-use http::{Request, Version};
+use http::{HeaderMap, Request, Version};
 use hyper::body::Incoming;
 use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
@@ -104,7 +104,10 @@ impl Server {
             let (state, routes, closing) = (server.state.clone(), server.routes.clone(), requests_closing.clone());
             // hyper keeps the space of this future for as long as the response's stream is open.
             Box::pin(async move {
-                let response = request::respond(state, routes, incoming.map(Body::new), peer, closing).await;
+                let mut response = request::respond(state, routes, incoming.map(Body::new), peer, closing).await;
+                if !peer.is_trusted {
+                    never_index(response.headers_mut());
+                }
                 Ok::<_, Infallible>(keep_until_sent(response, in_progress))
             })
         });
@@ -194,6 +197,11 @@ fn http2_builder() -> http2::Builder<TokioExecutor> {
     let mut builder = http2::Builder::new(TokioExecutor::new());
     configure_http2!(builder).header_table_size(0);
     builder
+}
+
+/// Keeps response headers out of HPACK's dynamic table, which grows to several KiB and saves a device few bytes.
+fn never_index(headers: &mut HeaderMap) {
+    headers.values_mut().for_each(|value| value.set_sensitive(true));
 }
 
 #[cfg(test)]
