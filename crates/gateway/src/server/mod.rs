@@ -4,6 +4,7 @@ pub(crate) mod activity;
 mod connection;
 mod handshakes;
 pub(crate) mod tls;
+mod tls_stream;
 
 use std::io;
 use std::net::SocketAddr;
