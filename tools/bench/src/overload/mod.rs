@@ -8,6 +8,7 @@
 mod affinity;
 mod probe;
 mod report;
+mod ticket_request;
 mod users;
 
 use std::time::Duration;
@@ -35,6 +36,10 @@ const FAULTY_VERSION: &str = "2.3.0";
 const FAULTY_REPEATS: f64 = 50.0;
 /// Accounts are registered in advance for this multiple of capacity.
 const ACCOUNT_HEADROOM: f64 = 1.3;
+/// About the longest time for which a node delays a refusal.
+const REFUSAL_WAIT: Duration = Duration::from_secs(10);
+/// A generator that uses more of its processor holds back the admitted pairings, and so relieves the cluster.
+const GENERATOR_CORES_MAX: f64 = 0.9;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
@@ -98,6 +103,7 @@ async fn measure(args: &Args, env: &Env, cpus: &CpuSplit, mode: Mode) -> anyhow:
         |share: f64| Behaviour { per_second: share * capacity_before, versions: &ALL_VERSIONS, retry_for };
     let idle = load.phase("idle", of_capacity(0.0), phase / 3).await?;
     let calm = load.phase("calm", of_capacity(CALM_SHARE), phase).await?;
+    users.prepare_keys(capacity_before * f64::from(args.factor) * storm.min(REFUSAL_WAIT).as_secs_f64());
     let recovery = async {
         sleep(storm).await;
         let measured = async {
@@ -134,6 +140,9 @@ impl Load<'_> {
         let (tally, cpu) = futures::join!(self.users.arrive(behaviour, duration), cpu);
         let phase = Phase::new(tally, &self.probe.between(from, from + duration)?, cpu);
         print_status(&format!("{name}: {phase}"));
+        if cpu.generator_cores() > GENERATOR_CORES_MAX {
+            print_status(&format!("warning: the generator was saturated, so the figures of {name} are unreliable"));
+        }
         Ok(phase)
     }
 }

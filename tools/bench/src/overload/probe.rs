@@ -21,8 +21,21 @@ use crate::workloads::validate::{VALIDATE, expect_valid};
 
 const INTERVAL: Duration = Duration::from_millis(10);
 
-/// When a validation was due, and its latency or error.
-type Samples = Arc<Mutex<Vec<(Instant, Result<Duration, String>)>>>;
+type Samples = Arc<Mutex<Vec<Sample>>>;
+
+/// One validation. Its durations count from when it was due.
+struct Sample {
+    due: Instant,
+    send_delay: Duration,
+    latency: Result<Duration, String>,
+}
+
+pub(super) struct Validations {
+    pub(super) latency: CallStats,
+    /// The part of the latency in which the probe waited for its timer, and for the processor that it shares with the
+    /// generator.
+    pub(super) send_delay: CallStats,
+}
 
 /// Validates until dropped.
 pub(super) struct Probe {
@@ -60,16 +73,17 @@ impl Probe {
     }
 
     /// The finished validations that were due in this period.
-    pub(super) fn between(&self, from: Instant, until: Instant) -> anyhow::Result<CallStats> {
-        let mut stats = CallStats::new()?;
-        for (_, result) in self.samples.lock().iter().filter(|(due, _)| (from..until).contains(due)) {
-            match result {
-                Ok(latency) => stats.record(*latency, None),
-                Err(label) => stats.record_error(label.clone()),
+    pub(super) fn between(&self, from: Instant, until: Instant) -> anyhow::Result<Validations> {
+        let (mut latency, mut send_delay) = (CallStats::new()?, CallStats::new()?);
+        for sample in self.samples.lock().iter().filter(|sample| (from..until).contains(&sample.due)) {
+            send_delay.record(sample.send_delay, None);
+            match &sample.latency {
+                Ok(time) => latency.record(*time, None),
+                Err(label) => latency.record_error(label.clone()),
             }
         }
-        anyhow::ensure!(stats.succeeded() + stats.failed() > 0, "no validation finished");
-        Ok(stats)
+        anyhow::ensure!(latency.succeeded() + latency.failed() > 0, "no validation finished");
+        Ok(Validations { latency, send_delay })
     }
 }
 
@@ -80,9 +94,10 @@ async fn validate(net: Arc<dyn Net>, targets: Vec<(String, Bytes)>, samples: Sam
     for (channel, request) in targets.into_iter().cycle() {
         let (due, samples) = (ticks.tick().await, samples.clone());
         tokio::spawn(async move {
+            let send_delay = due.elapsed();
             let reply = unary::<session::ValidateReply>(&channel, VALIDATE, request).await;
             let verdict = reply.map_err(|status| status_label(&status)).and_then(|r| expect_valid(r.verdict.as_ref()));
-            samples.lock().push((due, verdict.map(|_| due.elapsed())));
+            samples.lock().push(Sample { due, send_delay, latency: verdict.map(|_| due.elapsed()) });
         });
     }
     Ok(())

@@ -8,10 +8,10 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::affinity::CpuSplit;
+use super::probe::Validations;
 use super::users::Tally;
 use super::{Args, Mode};
 use crate::loadgen::cpu::CpuUsage;
-use crate::loadgen::stats::CallStats;
 
 #[derive(Serialize)]
 pub(super) struct Run {
@@ -38,12 +38,13 @@ pub(super) struct Phase {
     validation_p50_ms: f64,
     validation_p99_ms: f64,
     validation_errors: u64,
+    probe_delay_p99_ms: f64,
     server_cores: f64,
     generator_cores: f64,
 }
 
 impl Phase {
-    pub(super) fn new(tally: Tally, validations: &CallStats, cpu: CpuUsage) -> Self {
+    pub(super) fn new(tally: Tally, validations: &Validations, cpu: CpuUsage) -> Self {
         let per_second = |count: u64| count as f64 / tally.duration.as_secs_f64();
         Self {
             offered_per_second: per_second(tally.offered),
@@ -52,9 +53,10 @@ impl Phase {
             admitted: tally.admitted,
             finished_within_30_s: tally.finished,
             pairing_errors: tally.errors,
-            validation_p50_ms: validations.quantile_ms(0.5),
-            validation_p99_ms: validations.quantile_ms(0.99),
-            validation_errors: validations.failed(),
+            validation_p50_ms: validations.latency.quantile_ms(0.5),
+            validation_p99_ms: validations.latency.quantile_ms(0.99),
+            validation_errors: validations.latency.failed(),
+            probe_delay_p99_ms: validations.send_delay.quantile_ms(0.99),
             server_cores: cpu.server_cores(),
             generator_cores: cpu.generator_cores(),
         }
@@ -98,7 +100,7 @@ fn percent(part: u64, whole: u64) -> f64 {
 
 impl Run {
     /// Each row's label and value.
-    fn rows(&self) -> [(&'static str, String); 11] {
+    fn rows(&self) -> [(&'static str, String); 13] {
         let Self { idle, calm, storm, after, fairness, .. } = self;
         let capacity = self.capacity_before.midpoint(self.capacity_after);
         let p99 = |phase: &Phase| {
@@ -118,6 +120,8 @@ impl Run {
             ),
             ("storm: validation p99", p99(storm)),
             ("storm: failed validations", storm.validation_errors.to_string()),
+            ("storm: the probe's own delay, p99", format!("{:.1} ms", storm.probe_delay_p99_ms)),
+            ("storm: cores of nodes, generator", format!("{:.2}, {:.2}", storm.server_cores, storm.generator_cores)),
             ("after recovery: validation p99", p99(after)),
             ("elections", self.elections.to_string()),
             ("success beside a faulty version", format!("{disturbed:.1}%, from {alone:.1}%")),

@@ -1,5 +1,5 @@
-//! Users who arrive independently of the cluster's replies. Each has a new device key, opens a ticket and, if it gets
-//! one, completes the pairing.
+//! Users who arrive independently of the cluster's replies. Each has a device key that no ticket has had, asks for a
+//! ticket and, if it gets one, completes the pairing.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -13,9 +13,11 @@ use kindred_core::model::{self, Requester};
 use kindred_wire::pb::pairing::v1::OpenTicketReply;
 use kindred_wire::reason::Retry;
 use tokio::time::{Instant, sleep_until, timeout};
+use tonic::transport::Channel;
 
-use crate::harness::Harness;
+use super::ticket_request::TicketRequest;
 use crate::harness::fixtures::{Owner, device_info};
+use crate::harness::{Harness, open_channels};
 use crate::loadgen::driver::{Pace, RunLength, drive};
 use crate::loadgen::schedule::{Arrivals, Schedule};
 use crate::loadgen::stats::error_label;
@@ -23,7 +25,8 @@ use crate::workloads::pairing::linked_session;
 
 /// A pairing that has a ticket must finish within this time.
 const FINISH_WITHIN: Duration = Duration::from_secs(30);
-/// Connections to each node. One carries at most 1,024 calls, and a node holds no refusals on one that is nearly full.
+/// Connections to each node for new users, and as many for admitted ones. One carries at most 1,024 calls, and a node
+/// holds no refusals on one that is nearly full.
 const CONNECTIONS: usize = 64;
 /// Users at once. Further arrivals are counted as not offered.
 const USERS_MAX: usize = 48_000;
@@ -57,8 +60,11 @@ pub(super) struct Tally {
 
 pub(super) struct Users<'a> {
     harness: &'a Harness<'a>,
-    /// Indexed by connection number, then node.
+    /// Both are indexed by connection number, then node.
+    channels: Vec<Vec<Channel>>,
     clients: Vec<Vec<Client>>,
+    /// Keys that were derived in advance, and those of refused users, of whom a node remembers nothing.
+    unused_keys: RefCell<Vec<Device>>,
     /// By home region: one entry for each link that an account has room for.
     vacancies: RefCell<Vec<Vec<Owner>>>,
     count: Cell<usize>,
@@ -68,7 +74,17 @@ impl<'a> Users<'a> {
     pub(super) fn new(harness: &'a Harness<'a>) -> anyhow::Result<Self> {
         let clients = (0..CONNECTIONS).map(|_| harness.single_attempt_clients()).collect::<anyhow::Result<_>>()?;
         let vacancies = RefCell::new(vec![Vec::new(); harness.fixtures.homes]);
-        Ok(Self { harness, clients, vacancies, count: Cell::new(0) })
+        let channels = open_channels(&harness.net, &harness.cluster.gateways(), CONNECTIONS)?;
+        Ok(Self { harness, channels, clients, unused_keys: RefCell::default(), vacancies, count: Cell::new(0) })
+    }
+
+    /// Derives the keys of `users` who are present at once, because that costs as much as their signatures.
+    pub(super) fn prepare_keys(&self, users: f64) {
+        self.unused_keys.borrow_mut().resize_with(USERS_MAX.min(users as usize), || self.new_key());
+    }
+
+    fn new_key(&self) -> Device {
+        Device::new(&self.harness.fixtures.env.random(), self.harness.fixtures.cluster)
     }
 
     /// Registers accounts until there is room for `per_second` links over `duration`.
@@ -126,15 +142,18 @@ impl<'a> Users<'a> {
     async fn pair(&self, behaviour: Behaviour, tally: &RefCell<Tally>, until: Instant) -> Result<(), String> {
         let (number, fixtures) = (self.count.replace(self.count.get() + 1), &self.harness.fixtures);
         let (home, turn) = (number % fixtures.homes, number / fixtures.homes);
-        let client = &self.clients[turn / behaviour.versions.len() % CONNECTIONS][home];
+        let connection = turn / behaviour.versions.len() % CONNECTIONS;
+        let (channel, client) = (&self.channels[connection][home], &self.clients[connection][home]);
         let app_version = behaviour.versions[turn % behaviour.versions.len()].to_owned();
         let requester = Requester { device: model::Device { app_version, ..device_info("web") }, location: "".into() };
-        let (companion, request) = (Device::new(&fixtures.env.random(), fixtures.cluster), request_id(fixtures.env));
+        let companion = self.unused_keys.borrow_mut().pop().unwrap_or_else(|| self.new_key());
+        let mut request = TicketRequest::new(channel, &companion, requester, request_id(fixtures.env));
         let open = async || {
             tally.borrow_mut().attempts += 1;
-            client.open(&companion, &requester, request).await
+            request.send().await.map_err(kindred_client::Error::from)
         };
-        let opened = retry(behaviour.retry_for, open).await?;
+        let opened = retry(behaviour.retry_for, open).await;
+        let opened = opened.inspect_err(|_| self.unused_keys.borrow_mut().push(companion))?;
         tally.borrow_mut().admitted += 1;
         // Boxed, so that the many users who are refused stay small.
         let finish = timeout(FINISH_WITHIN, Box::pin(self.finish(client, home, opened)));
@@ -160,7 +179,10 @@ impl<'a> Users<'a> {
 }
 
 /// Repeats a call without backoff while it fails for a temporary reason.
-async fn retry<T>(within: Duration, call: impl AsyncFn() -> Result<T, kindred_client::Error>) -> Result<T, String> {
+async fn retry<T>(
+    within: Duration,
+    mut call: impl AsyncFnMut() -> Result<T, kindred_client::Error>,
+) -> Result<T, String> {
     let started = Instant::now();
     loop {
         let error = match call().await {
