@@ -107,6 +107,7 @@ fn overload_bench_reports_every_phase() {
     for phase in ["calm", "storm", "after"] {
         assert!(run[phase]["finished_within_30_s"].as_u64() > Some(0), "{phase}: {report}");
         assert!(run[phase]["validation_p99_ms"].as_f64() > Some(0.0), "{phase}: {report}");
+        assert!(run[phase]["probe_delay_p99_ms"].is_f64(), "{phase}: {report}");
     }
     assert!(run["fairness"]["success_percent_calm"].as_f64() > Some(0.0), "{report}");
 }
@@ -198,6 +199,8 @@ fn backup_bench_finds_every_account_after_the_restore() {
     let (report, stderr) = parse(&output);
     assert_eq!(output.status.code(), Some(0), "{report} {stderr}");
     assert_eq!(report["compared"], serde_json::json!({ "equal": 200, "different": 0, "missing": 0, "unexpected": 0 }));
+    assert_eq!(report["per_shard"]["compared"], report["compared"]);
+    assert!(["save", "restore"].iter().all(|step| report["per_shard"]["speedup"][step].is_f64()), "{report}");
     assert!(report["per_account"]["backup_bytes"].as_f64() > Some(5.0 * 32.0), "five device keys: {report}");
     assert!(report["samples"][1]["restore"]["peak_memory_bytes"].as_u64() > Some(0), "{report}");
 }

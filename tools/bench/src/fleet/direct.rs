@@ -60,7 +60,16 @@ pub(super) async fn storm(args: &Args, local: &ClusterArgs, name: &str, round: &
     round.record(Figure::CalmValidationP99, calm);
     round.record(Figure::StormValidationP99, storm);
     round.record(Figure::StormRatio, storm / calm);
-    round.record(Figure::StormFailedValidations, number("storm/validation_errors")?);
-    round.record(Figure::StormElections, number("elections")?);
+    for (figure, path) in [
+        (Figure::StormProbeDelay, "storm/probe_delay_p99_ms"),
+        (Figure::StormUsers, "storm/offered_per_second"),
+        (Figure::StormLinks, "storm/links_per_second"),
+        (Figure::StormNodeCores, "storm/server_cores"),
+        (Figure::StormGeneratorCores, "storm/generator_cores"),
+        (Figure::StormFailedValidations, "storm/validation_errors"),
+        (Figure::StormElections, "elections"),
+    ] {
+        round.record(figure, number(path)?);
+    }
     Ok(())
 }

@@ -6,7 +6,7 @@ use futures::{StreamExt as _, future, stream};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::harness::print_status;
-use crate::loadgen::cpu::{CpuTimer, resident_bytes};
+use crate::loadgen::cpu::{CpuTimer, anonymous_bytes};
 use crate::loadgen::schedule::{Arrivals, Schedule};
 
 /// An amount of CPU time or memory. A system without a gateway has none there.
@@ -65,8 +65,9 @@ pub(super) struct Meter {
 }
 
 impl Meter {
+    /// Leaves out the program's code, which is paged in at its first use, however few devices there are.
     pub(super) fn memory_kib(&self) -> Cost {
-        let kib = |pids: &[u32]| pids.iter().copied().filter_map(resident_bytes).sum::<u64>() as f64 / 1024.0;
+        let kib = |pids: &[u32]| pids.iter().copied().filter_map(anonymous_bytes).sum::<u64>() as f64 / 1024.0;
         Cost { nodes: kib(&self.nodes), gateway: kib(self.gateway.as_slice()) }
     }
 

@@ -18,17 +18,21 @@
 //!   the baseline with those of 0.2. With `--sdk 0.2` both get the same calls, which isolates the servers' share of a
 //!   difference.
 //! - **Idle devices** cost what the servers use with them, minus what they use with the same accounts and no device.
-//!   Nothing renews meanwhile. Memory is the resident set.
+//!   Nothing renews meanwhile. The nodes' background load varies by a few milliseconds per second, so a cost of a few
+//!   microseconds per device shows only with tens of thousands of devices.
+//! - **Memory** is the resident set without mapped files. The nodes restart after the import, and their allocator
+//!   returns freed pages to the kernel even while they are idle. The gateway's allocator has its default settings.
 //! - **Renewals, pairings and QR pages** run beside the idle fleet, whose cost is subtracted. Heartbeats come in waves
 //!   of 30 s, so the subtraction is exact only if a phase lasts a multiple of that.
 //! - **A renewal** is `GetNonce` and `RenewToken`. The SDK leaves the device's watch open.
 //! - **A pairing** costs everything from the browser's TLS handshake until it has a token and watches its account. Its
-//!   latency ends when both devices have the result. The phone calls `ScanTicket` and `ApproveTicket`. With SDK 0.3, the
-//!   browser calls `GetNonce`, `OpenTicket`, `WatchTicket` and `WatchAccount`. With 0.2 it also calls `GetCluster`, a
-//!   second `GetNonce`, `RenewToken`, and `ListSessions` twice, because the first lacks a DPoP nonce.
+//!   latency ends when both devices have the result. The phone calls `ScanTicket` and `ApproveTicket`. With SDK 0.3,
+//!   the browser calls `GetNonce`, `OpenTicket`, `WatchTicket` and `WatchAccount`. With 0.2 it also calls `GetCluster`,
+//!   a second `GetNonce`, `RenewToken`, and `ListSessions` twice, because the first lacks a DPoP nonce.
 //! - **QR pages** open evenly during one phase, and are then held. A visitor whose code expires is replaced by another.
 //! - **Unlinks** end browsers that connect in addition to the fleet. Latency counts from the scheduled start.
-//! - **The restart** is SIGKILL and an immediate start. Unlinks and pairings begin when the new gateway listens.
+//! - **The restart** is SIGKILL and an immediate start. Unlinks and pairings begin when the new gateway listens, and
+//!   go on until all devices are back, but for one phase at most.
 //! - **Checks.** Each unlinked browser must get its own tombstone, no other device may get one, and no watch may skip a
 //!   version. Devices retry as the SDK does. The report lists every retry, and every call that SDK 0.3 made because a
 //!   reply lacked what it needed.

@@ -18,7 +18,7 @@ use super::meter::{Meter, Usage, arrivals};
 use super::population::{Network, Population};
 use super::report::{Figure, Round};
 use crate::harness::bulk_import::{AccountShape, TestAccount};
-use crate::harness::{ClusterArgs, Harness, count_new_terms};
+use crate::harness::{ClusterArgs, Harness, count_new_terms, restart_with};
 use crate::loadgen::stats::CallStats;
 
 const NODES: usize = 3;
@@ -46,6 +46,11 @@ pub(super) async fn measure(
     let mut harness = Harness::launch(env, &local, name, layout, 1, args.shards, Admission::default()).await?;
     harness.fixtures.key_type = KeyType::P256;
     let accounts = harness.import(&vec![ACCOUNT; args.accounts() + args.spare_accounts()]).await?;
+    // The nodes free the import's memory at unknown times, which would be credited to the devices. So they start again
+    // without it. Their allocator gets its background thread, without which an idle process keeps freed pages.
+    harness.wait_caught_up().await?;
+    restart_with(&mut harness.cluster, "MALLOC_CONF", "background_thread:true").await?;
+    harness.wait_caught_up().await?;
     BalanceWatch::new(harness.cluster.operator()?).wait(NODES, BALANCE_TIMEOUT).await?;
     let gateway = Gateway::start(args, &local, &harness).await?;
     let network =
@@ -152,6 +157,8 @@ impl Run<'_> {
     }
 
     async fn pages(&mut self, idle: &Usage) -> anyhow::Result<()> {
+        // The previous phase's deferred work and freed memory would otherwise count for the pages.
+        sleep(self.args.settling_time()).await;
         let (args, memory_kib, count) = (self.args, self.meter.memory_kib(), f64::from(self.args.pages));
         let open = self.population.open_pages(args.pages, args.phase_length());
         let (opened, opening) = self.meter.measure("opening pages", open).await;

@@ -58,16 +58,24 @@ figures! {
     RestartPairingP50: "restart_pairing_p50_ms", "restart: pairing, p50 ms";
     RestartPairingP99: "restart_pairing_p99_ms", "restart: pairing, p99 ms";
     RestartGeneratorCores: "restart_generator_cores", "restart: load generator's cores";
-    Elections: "elections", "elections and leadership transfers";
+    Elections: "elections", "elections and leadership transfers, all rounds";
     SaturationOneShard: "saturation_one_shard_per_s", "saturation: pairings per s, one shard";
     SaturationAllShards: "saturation_all_shards_per_s", "saturation: pairings per s, all shards";
     SaturationRatio: "saturation_ratio", "saturation: all shards ÷ one";
     CalmValidationP99: "calm_validation_p99_ms", "calm: validation, p99 ms";
     StormValidationP99: "storm_validation_p99_ms", "storm: validation, p99 ms";
     StormRatio: "storm_ratio", "storm: validation p99 ÷ calm";
-    StormFailedValidations: "storm_failed_validations", "storm: failed validations";
-    StormElections: "storm_elections", "storm: elections";
+    StormProbeDelay: "storm_probe_delay_p99_ms", "storm: the probe's own delay, p99 ms";
+    StormUsers: "storm_users_per_s", "storm: new users per s";
+    StormLinks: "storm_links_per_s", "storm: links per s";
+    StormNodeCores: "storm_node_cores", "storm: nodes' cores";
+    StormGeneratorCores: "storm_generator_cores", "storm: load generator's cores";
+    StormFailedValidations: "storm_failed_validations", "storm: failed validations, all rounds";
+    StormElections: "storm_elections", "storm: elections, all rounds";
 }
+
+/// These are added up, because a median would hide what happened in one round.
+const TOTALS: [Figure; 3] = [Figure::Elections, Figure::StormFailedValidations, Figure::StormElections];
 
 /// A figure, and for a cost the processes that it is limited to.
 type Row = (Figure, Option<&'static str>);
@@ -169,7 +177,11 @@ impl Report {
         for (row, value) in self.rounds.get(&system).into_iter().flatten().flat_map(|round| &round.figures) {
             values.entry(*row).or_default().push(*value);
         }
-        values.into_iter().filter_map(|(row, values)| Some((row, median(values)?))).collect()
+        let combine = |(row, values): (Row, Vec<f64>)| match TOTALS.contains(&row.0) {
+            true => Some((row, values.iter().sum())),
+            false => Some((row, median(values)?)),
+        };
+        values.into_iter().filter_map(combine).collect()
     }
 
     /// Kindred's medians divided by those of each other system, where those are above zero.
@@ -249,5 +261,16 @@ mod tests {
         let json = report.to_json();
         assert_eq!(json["systems"]["Kindred"]["medians"]["device_cpu_us_per_s_gateway"], 4.0);
         assert_eq!(json["kindred_divided_by"], json!({ "etcd": { "device_cpu_us_per_s": 2.0 } }));
+    }
+
+    #[test]
+    fn an_election_in_one_round_is_reported() {
+        let mut report = Report { facts: Vec::new(), rounds: BTreeMap::new() };
+        for elections in [0.0, 1.0, 0.0] {
+            let mut round = Round::default();
+            round.record(Figure::StormElections, elections);
+            report.add(System::Kindred, round);
+        }
+        assert_eq!(report.to_json()["systems"]["Kindred"]["medians"]["storm_elections"], 1.0);
     }
 }

@@ -207,12 +207,8 @@ impl<'a> Harness<'a> {
         };
         let mut cluster = Cluster::start_with_layout(options, layout, env).await?;
         if let Some(retention) = &local.event_retention {
-            cluster.kill_all();
-            for node in &mut cluster.nodes {
-                node.set_env("KINDRED_EVENTS__RETENTION", retention);
-                node.spawn()?;
-            }
-            cluster.wait_ready(RESTART_TIMEOUT).await.context("restart the nodes with --event-retention")?;
+            let restarted = restart_with(&mut cluster, "KINDRED_EVENTS__RETENTION", retention).await;
+            restarted.context("restart the nodes with --event-retention")?;
         }
         let net = cluster.net.clone();
         let gateways = cluster.gateways();
@@ -238,11 +234,7 @@ impl<'a> Harness<'a> {
 
     /// Restarts all nodes on their data with another number of worker threads.
     pub(super) async fn restart(&mut self, threads: u32) -> anyhow::Result<()> {
-        self.cluster.kill_all();
-        for node in &mut self.cluster.nodes {
-            node.set_env("KINDRED_NODE__WORKER_THREADS", &threads.to_string());
-            node.spawn()?;
-        }
+        restart_with(&mut self.cluster, "KINDRED_NODE__WORKER_THREADS", &threads.to_string()).await?;
         self.wait_recovered().await
     }
 
@@ -322,6 +314,16 @@ impl<'a> Harness<'a> {
         let policy = RetryPolicy { attempts: 1, attempt: raw_rpc::CALL_TIMEOUT, ..RetryPolicy::default() };
         pinned_clients(&self.net, &self.cluster.gateways(), policy)
     }
+}
+
+/// Restarts all nodes on their data with one more environment variable, and waits until they serve.
+pub(super) async fn restart_with(cluster: &mut Cluster, variable: &str, value: &str) -> anyhow::Result<()> {
+    cluster.kill_all();
+    for node in &mut cluster.nodes {
+        node.set_env(variable, value);
+        node.spawn()?;
+    }
+    cluster.wait_ready(RESTART_TIMEOUT).await
 }
 
 /// Counts the Raft terms started between two readings: elections, including failed ones, and leadership transfers.
