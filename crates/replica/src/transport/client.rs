@@ -430,10 +430,12 @@ impl PeerConnection {
         match hello {
             Ok(hello) if hello.name != self.name => Err(format!("the node at this address is named {}", hello.name)),
             _ if let Some(reason) = conflict.filter(|_| !is_refused || !frame.report.is_empty()) => Err(reason),
-            Ok(hello) if self.identity.is_rival(&hello) => Err("the peer was restored or recovered separately from \
-                this node. If each side has every shard, keep one and empty the data directories of the other. Only \
-                after a restore with --nodes, empty them all and repeat it with one location, --name and --nodes"
-                .to_owned()),
+            Ok(hello) if self.identity.is_rival(&hello) => Err(format!(
+                "the peer was restored or recovered separately from this node. If each side has every shard, keep one \
+                 and empty the data directories of the other. Only after a restore with --nodes, empty them all and \
+                 repeat it with one location, --name and --nodes, and with --after-incarnation {}",
+                hello.incarnations.own.number
+            )),
             _ if is_refused => Err("the peer refused the handshake: it belongs to another cluster or incarnation, \
                                     or the cluster rejects it"
                 .to_owned()),

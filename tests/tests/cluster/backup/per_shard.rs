@@ -1,14 +1,15 @@
-//! A backup is saved per shard under load, and restored onto three nodes.
+//! Backups that are saved per shard, and restored onto several nodes.
 
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use kindred_tests::{Cluster, run_long_test};
+use kindred_tests::{Cluster, REGIONS, run_long_test};
 use serde_json::{Value, json};
 
 use super::restore::save_under_load;
+use super::seaweedfs::SeaweedFs;
 use super::{Backups, assert_refused, destroy, text};
-use crate::support::{json_output, restart_all, start_with_users, wait_for};
+use crate::support::{TestAccount, json_output, restart_all, start_with_users, wait_for, wait_logged};
 
 #[tokio::test]
 async fn per_shard_backup_under_writes_is_restored_onto_three_nodes() {
@@ -39,8 +40,8 @@ async fn per_shard_backup_under_writes_is_restored_onto_three_nodes() {
         assert!(["name", "records", "accounts", "bytes"].iter().all(|key| verified[key] == saved[key]), "{verified}");
         destroy(&mut cluster);
 
-        let nodes: Vec<_> = cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.region)).collect();
-        let restore = Restore { backups: &backups, cluster: &cluster, id: users.cluster().to_string(), nodes };
+        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster));
+        let restore = Restore { backups: &backups, cluster: &cluster, id, nodes };
         assert_refused(&restore.run(0, &["--name", &single_file]), 3, "is one file");
         let preview = backups.restore(&cluster.nodes[0].config(), &["--nodes", &restore.nodes.join(",")]);
         let placement = json_output(&preview)["placement"].clone();
@@ -66,6 +67,77 @@ async fn per_shard_backup_under_writes_is_restored_onto_three_nodes() {
         }
     })
     .await;
+}
+
+/// As in the chart, every node runs the same command, and starts without waiting for the others.
+#[tokio::test]
+async fn nodes_restore_from_s3_and_start_one_after_another() {
+    run_long_test(3, async {
+        let (server, (mut cluster, client, users)) = (SeaweedFs::start().await, start_with_users().await);
+        let backups = server.location(&Backups::in_directory(cluster.root()), "writer");
+        let first = backups.save(&cluster, &["--per-shard"]).await;
+        let mut accounts = Vec::new();
+        for region in REGIONS {
+            accounts.push(TestAccount::new(users.register(&client, region, region).await.unwrap()));
+        }
+        let saved = backups.save(&cluster, &["--per-shard", "--keep", "1"]).await;
+        assert_eq!(saved["deleted"], json!([first["name"]]));
+        assert_eq!(json_output(&backups.command("list").output().unwrap())["unfinished"], json!([]));
+        destroy(&mut cluster);
+
+        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster)[..2].join(","));
+        let args = ["--if-empty", "--accept-loss", &id, "--nodes", &nodes];
+        for (node, skipped) in [(2, json!("other_node")), (1, Value::Null), (0, Value::Null)] {
+            let restored = json_output(&backups.restore(&cluster.nodes[node].config(), &args));
+            assert_eq!((&restored["skipped"], &restored["restored"]), (&skipped, &json!(skipped.is_null())));
+            cluster.nodes[node].spawn().unwrap();
+        }
+        cluster.wait_serving().await.unwrap();
+        cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+        for account in accounts {
+            account.assert_valid(&cluster, &[2]).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn nodes_of_different_restores_refuse_each_other_with_advice_that_works() {
+    run_long_test(2, async {
+        let (mut cluster, client, users) = start_with_users().await;
+        let ann = TestAccount::new(users.register(&client, "ann", REGIONS[1]).await.unwrap());
+        // In one location, the markers would refuse the second plan.
+        let backups = Backups::in_directory(cluster.root());
+        let elsewhere = Backups { location: format!("{}-2", backups.location), ..backups.clone() };
+        backups.save(&cluster, &["--per-shard"]).await;
+        elsewhere.save(&cluster, &["--per-shard"]).await;
+        destroy(&mut cluster);
+        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster).join(","));
+        let args = ["--accept-loss", &id, "--nodes", &nodes];
+        for (node, location) in cluster.nodes.iter_mut().zip([&backups, &elsewhere]) {
+            assert_eq!(json_output(&location.restore(&node.config(), &args))["new_incarnation"], 16);
+            node.spawn().unwrap();
+        }
+        for node in &cluster.nodes[..2] {
+            let line = wait_logged(node, "was restored or recovered separately").await;
+            assert!(line.contains("--nodes, and with --after-incarnation 16"), "{line}");
+        }
+
+        cluster.kill_all();
+        cluster.nodes[..2].iter_mut().for_each(|node| node.wipe().unwrap());
+        let args = [&args[..], &["--after-incarnation", "16"]].concat();
+        for node in &cluster.nodes {
+            assert_eq!(json_output(&backups.restore(&node.config(), &args))["new_incarnation"], 32);
+        }
+        restart_all(&mut cluster).await;
+        ann.assert_valid(&cluster, &[0]).await;
+    })
+    .await;
+}
+
+/// The entries of `--nodes`.
+fn node_list(cluster: &Cluster) -> Vec<String> {
+    cluster.nodes.iter().map(|node| format!("{}={}", node.name, node.region)).collect()
 }
 
 fn file(backups: &Backups, name: &str) -> PathBuf {

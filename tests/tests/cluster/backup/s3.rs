@@ -47,6 +47,9 @@ async fn write_only_credentials_save_but_delete_nothing() {
         let pruning = uploader.save_command(&cluster).args(["--keep", "1"]).output().unwrap();
         assert_refused(&pruning, 3, "was saved, but --keep failed");
         assert_eq!(reader.names().len(), 2);
+        let saved = uploader.save(&cluster, &["--per-shard"]).await;
+        assert_eq!(saved["read_back"], false);
+        assert_eq!(json_output(&reader.command("verify").output().unwrap())["name"], saved["name"]);
     })
     .await;
 }
