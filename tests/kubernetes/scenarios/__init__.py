@@ -44,6 +44,7 @@ SCENARIOS = {
         disasters.lost_majority,
         chart.uninstall,
         disasters.lost_majority_of_five,
+        disasters.per_shard_restore,
         chart.second_rendering,
         kustomize.first_release_to_helm,
         chart.regions,

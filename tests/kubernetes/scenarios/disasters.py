@@ -69,7 +69,22 @@ def lost_majority_of_five(context: Context) -> None:
 
 def backup_and_restore(context: Context) -> None:
     """The CronJob backs up to S3, the namespace is deleted, and the same devices work after a restore"""
+    back_up_and_restore(context, context.chart())
+
+
+def per_shard_restore(context: Context) -> None:
+    """The CronJob saves per shard, and two of three pods restore the backup"""
+    # A cluster of its own, which has had no restore, and whose values no later scenario inherits.
+    context.is_usable = False
     kindred = context.chart()
+    context.is_usable = False
+    kindred.sh("upgrade --set 'backup.perShard=true,restore.nodes={kindred-0,kindred-1}'")
+    output = back_up_and_restore(context, kindred)
+    require("kindred-0 is now part of the cluster" in output, f"the restore was not divided:\n{output}")
+
+
+def back_up_and_restore(context: Context, kindred: Deployment) -> str:
+    """Follows the guide under load. Returns the output of its restore."""
     with seaweedfs(context.directory / "seaweedfs.log") as storage, context.load(kindred, Allow.OUTAGE) as load:
         load.send("checkpoint")
         # Only the guide's own run of the CronJob may save: a later backup would have the writes that must be lost.
@@ -78,6 +93,7 @@ def backup_and_restore(context: Context) -> None:
         load.send("pause")
         kindred.sh('kubectl delete namespace "$NAMESPACE" --timeout 3m')
         load.send("resume")
-        kindred.follow("restore", **storage)
+        output = kindred.follow("restore", **storage)
         kindred.await_healthy()
     require(load.outcome["recovery"]["late_sessions_lost"] > 0, "the backup lacked nothing, so no replay was tested")
+    return output
