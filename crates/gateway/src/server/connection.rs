@@ -13,14 +13,15 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use kindred_core::env::Env;
 use kindred_wire::net::Stream;
+use rustls::server::Acceptor;
 use tokio::net::TcpStream;
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
+use tokio_rustls::LazyConfigAcceptor;
 use tokio_util::sync::CancellationToken;
 
 use super::activity::{Activity, Ending, Timeouts, TrackedStream};
 use super::handshakes::Handshakes;
-use super::tls_stream::TlsStream;
 use crate::State;
 use crate::quota::Permit;
 use crate::request::client::Peer;
@@ -156,8 +157,11 @@ impl Server {
         #[cfg(target_os = "linux")]
         let _ = socket2::SockRef::from(&tcp).set_tcp_user_timeout(Some(WRITE_TIMEOUT));
         let Some(tls) = &self.state.tls else { return Some((Stream::new(tcp), false)) };
-        let stream = TlsStream::accept(tcp, tls.config(), &self.handshakes).await.ok()?;
-        let is_http2 = stream.alpn_protocol() == Some(b"h2");
+        let hello = LazyConfigAcceptor::new(Acceptor::default(), tcp).await.ok()?;
+        // This step signs, and in TLS 1.3 agrees on the key. It waits for no input, so no client can hold a turn.
+        let accepting = self.handshakes.run(|| hello.into_stream(tls.config())).await;
+        let stream = accepting.await.ok()?;
+        let is_http2 = stream.get_ref().1.alpn_protocol() == Some(b"h2");
         Some((Stream::new(stream), is_http2))
     }
 }
