@@ -94,7 +94,7 @@ pub struct Limits {
     /// Open streams. A connected device has one.
     pub streams_max: usize,
     /// Account watches that start in one batch. A pause follows each batch and leaves CPU for other calls, but a batch
-    /// starts every 25 ms or sooner. Twice as many listings and watches with a new token may run ahead of the queue.
+    /// starts every 10 ms or sooner. Four times as many listings and watches with a new token may overtake the queue.
     pub reconnects_max: usize,
     /// Calls in progress. A session may have a sixteenth as many watches, and an address four times as many others.
     pub requests_per_address_max: usize,

@@ -1,6 +1,6 @@
 //! Paces the calls of returning devices. They start in small batches, and each batch is followed by a pause that is
-//! twice as long as the batch took. A limit on concurrency alone would let them use all the CPU that is left, here and
-//! on the nodes, and every hop of an unlink or a pairing would then queue.
+//! as long as the batch took. A limit on concurrency alone would let them use all the CPU that is left, here and on the
+//! nodes, and every hop of an unlink or a pairing would then queue.
 //!
 //! **Invariant:** a call that waits for a slow shard holds back the others for at most [`PERIOD_MAX`] (P5).
 
@@ -12,18 +12,19 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 /// A batch and its pause last this many times as long as the batch.
-const PERIOD_FACTOR: u32 = 3;
-/// A slow batch may only be waiting for a distant region, so the pace has a lower bound.
-const PERIOD_MAX: Duration = Duration::from_millis(25);
+const PERIOD_FACTOR: u32 = 2;
+/// The pace has a lower bound, because a device learns of its unlink only once it is back, and a slow batch may only be
+/// waiting for a distant region.
+const PERIOD_MAX: Duration = Duration::from_millis(10);
 /// The batches that may wait. They start well within the 10 s that the SDKs allow for an attempt.
 const WAITING_BATCHES: usize = 128;
 /// The calls that may be in progress ahead of the queue, as a multiple of a batch.
-const OVERTAKING_FACTOR: usize = 2;
+const OVERTAKING_FACTOR: usize = 4;
 const RETRY_MIN: Duration = Duration::from_secs(1);
 /// The retry delay grows by this much for each batch of refusals, and shrinks as time passes. It is less than a period
 /// because the SDKs wait up to twice as long as they are told, and the pace may be higher than its bound.
-const BACKLOG_PER_BATCH: Duration = Duration::from_millis(10);
-const BACKLOG_MAX: Duration = Duration::from_secs(29);
+const BACKLOG_PER_BATCH: Duration = Duration::from_millis(4);
+const BACKLOG_MAX: Duration = Duration::from_secs(14);
 
 pub(crate) struct Pacer {
     batch_size: usize,
@@ -69,8 +70,8 @@ impl Pacer {
 
     /// Runs the call in its turn. If too many wait, fails with a retry delay and does not start it.
     ///
-    /// A call that `may_overtake` starts at once, unless too many such calls are in progress. Then it is treated like
-    /// any other, so a false claim gains little, and makes no honest call worse off than a returning device's.
+    /// A call that `may_overtake` starts at once, unless too many such calls are in progress. Then it queues like any
+    /// other, so a false claim gains little. A user waits for it, so a refusal does not send it behind the backlog.
     pub(crate) async fn run<F: Future>(
         &self,
         may_overtake: bool,
@@ -79,7 +80,8 @@ impl Pacer {
         if may_overtake && let Ok(_overtaking) = self.overtaking.try_acquire() {
             return Ok(Box::pin(start()).await);
         }
-        let waiting = self.waiting.try_acquire().map_err(|_| self.retry_after())?;
+        let retry_after = |_| if may_overtake { RETRY_MIN } else { self.retry_after() };
+        let waiting = self.waiting.try_acquire().map_err(retry_after)?;
         let start = move || {
             drop(waiting);
             start()
@@ -143,22 +145,22 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_batch_is_followed_by_a_pause_in_proportion_to_its_length() {
-        assert_eq!(starts(false, &[1, 2, 5, 5, 1]).await, [0, 0, 6, 6, 21]);
+        assert_eq!(starts(false, &[1, 2, 4, 4, 1]).await, [0, 0, 4, 4, 12]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn slow_and_hanging_calls_hold_back_the_others_for_one_period() {
-        assert_eq!(starts(false, &[20, 1, 60_000, 1, 1]).await, [0, 0, 25, 25, 50]);
+        assert_eq!(starts(false, &[8, 1, 60_000, 1, 1]).await, [0, 0, 10, 10, 20]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn a_call_that_never_waits_takes_no_place_in_a_batch() {
-        assert_eq!(starts(false, &[0, 2, 0, 0, 2, 1]).await, [0, 0, 0, 0, 0, 6]);
+        assert_eq!(starts(false, &[0, 2, 0, 0, 2, 1]).await, [0, 0, 0, 0, 0, 4]);
     }
 
     #[tokio::test(start_paused = true)]
     async fn only_a_few_calls_overtake_and_the_rest_are_paced() {
-        assert_eq!(starts(true, &[2; 8]).await, [0, 0, 0, 0, 0, 0, 6, 6]);
+        assert_eq!(starts(true, &[2; 12]).await, [0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 4, 4]);
     }
 
     #[tokio::test(start_paused = true)]
@@ -175,6 +177,9 @@ mod tests {
         assert!(pacer.run(false, call).await.is_err());
         assert_eq!(started.get(), 1);
         assert_eq!(pacer.run(true, || async {}).now_or_never(), Some(Ok(())));
+        let ahead: Vec<_> = (0..OVERTAKING_FACTOR).map(|_| pacer.overtaking.try_acquire().unwrap()).collect();
+        assert_eq!(pacer.run(true, call).await, Err(RETRY_MIN));
+        drop(ahead);
         // Cancelled calls leave neither the queue nor the batch blocked.
         drop(herd);
         assert_eq!(pacer.run(false, || async {}).await, Ok(()));
@@ -184,7 +189,7 @@ mod tests {
     async fn the_retry_delay_follows_the_number_of_recent_refusals() {
         let pacer = Pacer::new(8);
         let delay_after = |refusals| (0..refusals).map(|_| pacer.retry_after()).max().unwrap().as_secs();
-        assert_eq!([1, 8_000, 50_000].map(delay_after), [1, 11, 30]);
+        assert_eq!([1, 8_000, 50_000].map(delay_after), [1, 5, 15]);
         sleep(BACKLOG_MAX).await;
         assert_eq!(delay_after(1), 1);
     }

@@ -118,7 +118,7 @@ struct LimitFlags {
     /// Open streams, one for each connected device [default: --max-requests if it is set, or else 262144]
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_STREAMS", value_parser = up_to::<usize>(1_000_000))]
     max_streams: Option<usize>,
-    /// Account watches that start in one batch, every 25 ms or sooner. With more, devices return faster after a restart
+    /// Account watches that start in one batch, every 10 ms or sooner. With more, devices return faster after a restart
     /// and delay other calls more.
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_RECONNECTS",
           default_value_t = Limits::DEFAULT.reconnects_max, value_parser = up_to::<usize>(1_000_000))]
