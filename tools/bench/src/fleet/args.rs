@@ -89,7 +89,8 @@ pub(super) enum Phase {
     Unlink,
     /// The same load while all devices return to a restarted gateway.
     Restart,
-    /// Without fleet or gateway: pairings at saturation with --shards shards and with one. --round sets their number.
+    /// Without fleet or gateway: pairings at saturation in three regions, each with --shards shards and with one.
+    /// --round sets their number.
     Saturation,
     /// Without fleet or gateway: validation in the storm of `kindred bench overload`.
     Storm,

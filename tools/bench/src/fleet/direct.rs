@@ -13,8 +13,10 @@ use crate::harness::{ClusterArgs, Harness, print_status};
 use crate::loadgen::driver::Pace;
 
 const IN_FLIGHT: usize = 64;
+/// Each node is the home of one region.
+const HOMES: u32 = 3;
 
-/// The workload of `kindred bench --operations pairing --homes 1`, with one shard and with `--shards`.
+/// The workload of `kindred bench --operations pairing`, with one shard per region and with `--shards`.
 pub(super) async fn saturation(
     args: &Args,
     env: &Env,
@@ -24,7 +26,7 @@ pub(super) async fn saturation(
 ) -> anyhow::Result<()> {
     let mut rates = Vec::new();
     for (figure, shards) in [(Figure::SaturationOneShard, 1), (Figure::SaturationAllShards, args.shards)] {
-        let harness = Harness::start(env, local, &format!("{name}-{}", figure.key()), 1, shards).await?;
+        let harness = Harness::start(env, local, &format!("{name}-{}", figure.key()), HOMES, shards).await?;
         let before = harness.wait_caught_up().await?;
         let stats = harness.pairings(local.batch_size(), &Pace::Closed(IN_FLIGHT)).await?.stats;
         ensure!(stats.failed() == 0, "pairings at saturation failed: {:?}", stats.errors);

@@ -9,11 +9,15 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
+use tonic::codec::{BufferSettings, Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::transport::Channel;
 use tonic::{Request, Status, Streaming};
 
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(20);
+/// Tens of thousands of calls wait in a storm. With tonic's 8 KiB each, page faults would slow the generator.
+const BUFFER_BYTES: usize = 512;
+/// tonic's default.
+const YIELD_BYTES: usize = 32 * 1024;
 
 /// Calls `path` (`/package.Service/Method`) without retries.
 pub(crate) async fn unary<R: Message + Default + 'static>(
@@ -97,6 +101,10 @@ impl<R> Encoder for PreEncodedCodec<R> {
         out.put(item);
         Ok(())
     }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
+    }
 }
 
 impl<R: Message + Default> Decoder for PreEncodedCodec<R> {
@@ -105,5 +113,9 @@ impl<R: Message + Default> Decoder for PreEncodedCodec<R> {
 
     fn decode(&mut self, input: &mut DecodeBuf<'_>) -> Result<Option<R>, Status> {
         R::decode(input).map(Some).map_err(|error| Status::internal(error.to_string()))
+    }
+
+    fn buffer_settings(&self) -> BufferSettings {
+        BufferSettings::new(BUFFER_BYTES, YIELD_BYTES)
     }
 }
