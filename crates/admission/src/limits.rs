@@ -35,7 +35,7 @@ pub const LISTINGS_MAX: usize = 128;
 
 /// Polls of low-priority calls and connections, per worker thread, before a node looks for urgent work again. Fewer
 /// shorten a validation's wait, and more let calls share writes, signature checks and log entries.
-pub const LOW_PRIORITY_POLLS_PER_THREAD: usize = 16;
+pub const LOW_PRIORITY_POLLS_PER_THREAD: usize = 8;
 
 /// App versions with a recent scan. Each has its own share of a queue.
 pub const KNOWN_VERSIONS_MAX: usize = 32;
