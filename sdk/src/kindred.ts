@@ -14,7 +14,7 @@ import { TombstoneSchema } from './gen/kindred/session/v1/model_pb.js';
 import { Handoffs } from './handoff/handoffs.js';
 import { withOptionalApp } from './rpc/app.js';
 import { listSessions } from './session/account-watch.js';
-import { type AuthorizationHeaders, authorize, authorizedFetch } from './session/authorization.js';
+import { type AuthorizationHeaders, authorize, authorizedFetch, keepDpopNonce } from './session/authorization.js';
 import { toDevice } from './session/convert.js';
 import { Identity } from './session/identity.js';
 import * as manage from './session/manage.js';
@@ -187,7 +187,7 @@ export class Kindred extends Client {
   ): Promise<AuthorizationHeaders> {
     return this.#asSession(options, async (me, signal) => {
       const target = parseUrl(url, 'url');
-      if (!options.singleUse) this.#ctx.dpopNonces.set(target.origin, options.nonce);
+      if (!options.singleUse) keepDpopNonce(this.#ctx, target, options.nonce);
       const token = await this.#tokens.get(me, signal);
       return authorize(me, token, method.toUpperCase(), target, signal, options.nonce || undefined);
     });

@@ -82,6 +82,18 @@ describe('a link', { retry: 2 }, () => {
     expect(await callsUntilWatching(proxy, phone, laptop)).toEqual([...TICKET, 'WatchAccount']);
   });
 
+  test("leaves the gateway's nonce to the app's own calls of the gateway", async () => {
+    const [proxy, phone] = [await Proxy.start(), await newPhone()];
+    const laptop = await open('laptop', { url: proxy.url });
+    await link(phone, laptop);
+    const nonceFor = async (path: string) => {
+      const [, claims] = (await laptop.authorize('POST', proxy.url + path)).DPoP.split('.');
+      return JSON.parse(Buffer.from(claims!, 'base64url').toString()).nonce;
+    };
+    expect(await nonceFor('/kindred.session.v1.Session/WhySignedOut')).toBeTypeOf('string');
+    expect(await nonceFor('/api')).toBeUndefined();
+  });
+
   test('leaves its token to the page that follows a login page', async () => {
     const [login, next, phone, storage] = [await Proxy.start(), await Proxy.start(), await newPhone(), memoryStorage()];
     const small = await LinkClient.open({ url: login.url, storage, device: { name: 'laptop' } });

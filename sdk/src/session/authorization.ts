@@ -1,5 +1,6 @@
 // Requests that carry the session's token and a DPoP proof: reads through the gateway, and the app's own API.
 import type { DescMethod, MessageInitShape } from '@bufbuild/protobuf';
+import type { Context } from '../context.js';
 import { dpopProof } from '../crypto/dpop.js';
 import { KindredError } from '../errors.js';
 import type { Call } from '../rpc/gateway.js';
@@ -18,13 +19,27 @@ const SAFE_METHODS = ['GET', 'HEAD'];
 
 export type AuthorizationHeaders = { Authorization: string; DPoP: string };
 
+/** An app may call the gateway's methods itself. They have their own nonce, even on the app's origin. */
+function isGatewayMethod(ctx: Context, url: URL): boolean {
+  return url.href.startsWith(`${ctx.gateway.url}/kindred.`);
+}
+
+function dpopNonceFor(ctx: Context, url: URL): string | undefined {
+  return isGatewayMethod(ctx, url) ? ctx.gateway.dpopNonce : ctx.dpopNonces.get(url.origin);
+}
+
+export function keepDpopNonce(ctx: Context, url: URL, nonce: string | null | undefined): void {
+  if (!isGatewayMethod(ctx, url)) ctx.dpopNonces.set(url.origin, nonce);
+  else if (nonce) ctx.gateway.dpopNonce = nonce;
+}
+
 export async function authorize(
   { ctx }: Identity,
   token: Token,
   method: string,
   url: URL,
   signal: AbortSignal,
-  nonce = ctx.dpopNonces.get(url.origin),
+  nonce = dpopNonceFor(ctx, url),
 ) {
   const nowMs = Date.now() - ctx.store.record.value.clockAheadMs;
   const proof = await dpopProof(token.key, { method, url, token: token.jwt, nonce, nowMs }, (bytes) =>
@@ -48,7 +63,7 @@ export function readCall<M extends DescMethod>(
     async prepare(signal) {
       token = undefined;
       token = await tokens.get(me, signal);
-      return { message: message(), headers: await authorize(me, token, 'POST', url, signal, gateway.dpopNonce) };
+      return { message: message(), headers: await authorize(me, token, 'POST', url, signal) };
     },
     async repair({ reason, metadata, tombstone }, signal) {
       if (reason === 'SIGNED_OUT') await applyTombstone(me.ctx, tombstone);
@@ -119,19 +134,18 @@ async function fetchOne(
   signal: AbortSignal | undefined,
 ): Promise<Response> {
   const url = new URL(request.url);
-  const { dpopNonces } = me.ctx;
   let token = await me.ctx.run({ signal }, (signal) => tokens.get(me, signal));
   let isRenewed = false;
   for (let retries = 0; ; retries++) {
     const attempt = request.clone();
-    const sentNonce = dpopNonces.get(url.origin);
+    const sentNonce = dpopNonceFor(me.ctx, url);
     const headers = await me.ctx.run({ signal }, (signal) => authorize(me, token, request.method, url, signal));
     for (const [name, value] of Object.entries(headers)) attempt.headers.set(name, value);
     const response = await send(me.ctx.fetch, attempt, { signal });
     const nonce = response.headers.get('dpop-nonce');
     // The first URL may have executed the request, and the refusal may be another server's.
     if (response.redirected) return response;
-    dpopNonces.set(url.origin, nonce);
+    keepDpopNonce(me.ctx, url, nonce);
     if (response.status !== UNAUTHORIZED || retries === FETCH_RETRIES_MAX) return response;
 
     const challenge = response.headers.get('www-authenticate');
