@@ -74,7 +74,7 @@ struct Node {
 
 impl Cluster {
     pub(crate) fn new(net: Arc<dyn Net>, addresses: &[String], config: &Config) -> Result<Self, Error> {
-        // A node that multiplexes leaves the pool for watches nearly empty, so its few streams use that share.
+        // A node that multiplexes leaves the pool for watches nearly empty, so its streams use that share.
         let quarter = config.node_connections_max / 4;
         let node = |address: &String| {
             channel(net.clone(), address).map_err(|_| Error::Address(address.clone()))?;
@@ -86,7 +86,7 @@ impl Cluster {
                 other_connections: Pool::new(&net, address, quarter),
                 watch_connections: Pool::new(&net, address, 2 * quarter),
                 has_refused_watch: AtomicBool::new(false),
-                watches: Multiplexer::new(net.clone(), address.clone()),
+                watches: Multiplexer::new(net.clone(), address.clone(), (2 * quarter).max(2)),
             })
         };
         let nodes = addresses.iter().map(node).collect::<Result<Vec<_>, Error>>()?;

@@ -39,6 +39,9 @@ const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 pub(super) struct Multiplexer {
     net: Arc<dyn Net>,
     address: String,
+    /// With this many streams, one that is too old takes new watches after all, so that open files do not run out.
+    streams_max: usize,
+    /// Oldest first.
     streams: Mutex<Vec<Arc<Stream>>>,
     unsupported_until: Mutex<Option<Instant>>,
 }
@@ -77,8 +80,8 @@ struct Registration {
 }
 
 impl Multiplexer {
-    pub(super) fn new(net: Arc<dyn Net>, address: String) -> Self {
-        Self { net, address, streams: Mutex::default(), unsupported_until: Mutex::default() }
+    pub(super) fn new(net: Arc<dyn Net>, address: String, streams_max: usize) -> Self {
+        Self { net, address, streams_max, streams: Mutex::default(), unsupported_until: Mutex::default() }
     }
 
     /// Starts a watch. Returns `None` if the node is of a release without multiplexing.
@@ -117,8 +120,9 @@ impl Multiplexer {
 
     fn register(&self, action: Action, watch: Watch) -> Option<Registration> {
         let mut streams = self.streams.lock();
-        streams.retain(|stream| stream.takes_watches());
-        for stream in streams.iter() {
+        streams.retain(|stream| !stream.watches.lock().requests.is_closed());
+        let too_old = streams.iter().rev().filter(|_| streams.len() >= self.streams_max);
+        for stream in streams.iter().filter(|stream| stream.takes_watches()).chain(too_old) {
             let mut watches = stream.watches.lock();
             if !watches.requests.is_closed() && watches.open.len() < MULTIPLEXED_WATCHES_MAX {
                 return Some(Registration { stream: stream.clone(), id: watches.start(action, watch) });
@@ -243,6 +247,19 @@ mod tests {
     use kindred_wire::status::Failure;
 
     use super::*;
+
+    #[tokio::test]
+    async fn old_streams_with_watches_do_not_outgrow_their_share_of_the_open_files() {
+        // The test never yields, so no stream connects.
+        let multiplexer = Multiplexer::new(Arc::new(kindred_wire::net::Tcp), "127.0.0.1:0".to_owned(), 2);
+        let registrations = [(); 4].map(|()| {
+            let watch = Watch { started: None, buffer: Buffer::new().0 };
+            let registration = multiplexer.register(Action::Account(Default::default()), watch).unwrap();
+            registration.stream.watches.lock().age_max = Duration::ZERO;
+            registration
+        });
+        assert_eq!(registrations.each_ref().map(|registration| registration.id), [1, 1, 2, 3]);
+    }
 
     #[tokio::test(start_paused = true)]
     async fn a_stream_soon_takes_no_watches_once_its_node_cannot_reach_a_shard() {
