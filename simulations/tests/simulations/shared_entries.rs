@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kindred_core::state_machine::command::Command;
+use kindred_core::state_machine::command::{Command, Invocation};
 use kindred_simulations::world::applied::Applied;
 use kindred_simulations::world::{Network, Setup};
 use kindred_store::codec::decode_entry;
@@ -48,6 +48,12 @@ fn settlements_and_acknowledgements_share_the_entries_of_other_commands() {
     let unshared = entries.values().filter(|commands| commands.iter().all(|it| is_deferrable(&it.command))).count();
     // Most of these come after the last pairing, when no other command is left.
     assert!(unshared <= PAIRINGS / 3, "{unshared} entries only settle or acknowledge {sagas} sagas");
+    let has_lingered = |commands: &&Vec<Invocation>| {
+        let awaited: Vec<_> = commands.iter().map(|it| &it.command).filter(|it| !is_deferrable(it)).collect();
+        matches!(awaited[..], [Command::Open { .. } | Command::Scan { .. }, _, ..])
+    };
+    let lingered = entries.values().filter(has_lingered).count();
+    assert!(lingered >= PAIRINGS / 5, "only {lingered} new tickets and scans waited for another command");
     assert!(entries.len() <= 4 * PAIRINGS, "{} entries for {PAIRINGS} pairings", entries.len());
     assert_eq!(run.world.violations(), []);
 }

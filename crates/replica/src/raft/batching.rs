@@ -6,6 +6,7 @@
 use std::time::Duration;
 
 use kindred_core::limits::{ENTRY_BYTES_MAX, ENTRY_COMMANDS_MAX};
+use kindred_core::state_machine::command::{Command, Principal};
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 
@@ -16,7 +17,7 @@ use crate::raft::waves::GATHER_COMMANDS;
 const DEFERRAL_MAX: Duration = Duration::from_millis(250);
 /// How long a lingering command waits for another. A person does not notice it before a QR code or after a scan.
 const LINGER_MAX: Duration = Duration::from_millis(50);
-/// A shard stops lingering after this many waits in a row that no other command has ended.
+/// A shard stops lingering after this many waits in a row that no other caller has ended.
 const LINGER_TIMEOUTS_MAX: u8 = 3;
 
 /// How long a command may wait for the entry of a later one.
@@ -25,7 +26,7 @@ pub enum Delay {
     None,
     /// Up to [`LINGER_MAX`], while the shard has concurrent callers.
     Linger,
-    /// Up to [`DEFERRAL_MAX`]. No caller waits for the command.
+    /// Up to [`DEFERRAL_MAX`], and then as long as a later command lingers. No caller waits for the command.
     Defer,
 }
 
@@ -36,6 +37,8 @@ pub(super) struct Batcher {
     left_over: Option<Proposal>,
     /// Whether several callers shared the previous entry without lingering.
     was_shared: bool,
+    /// Whether a caller waited for the previous entry.
+    had_caller: bool,
     /// It starts at 0, so a quiet shard and a single caller never wait.
     linger_timeouts_left: u8,
 }
@@ -51,7 +54,7 @@ pub(super) struct Start {
 
 impl Batcher {
     pub(super) fn new(queue: mpsc::Receiver<Proposal>) -> Self {
-        Self { queue, left_over: None, was_shared: false, linger_timeouts_left: 0 }
+        Self { queue, left_over: None, was_shared: false, had_caller: false, linger_timeouts_left: 0 }
     }
 
     pub(super) fn queued(&self) -> usize {
@@ -69,8 +72,10 @@ impl Batcher {
         self.hold_deferred(&mut start, Instant::now() + DEFERRAL_MAX).await;
         if start.last.delay == Delay::Linger {
             if start.held.len() < backlog {
-                // The command arrived during another's entry, so the shard has concurrent callers.
-                self.linger_timeouts_left = LINGER_TIMEOUTS_MAX;
+                // The command arrived during the previous entry.
+                if self.had_caller {
+                    self.linger_timeouts_left = LINGER_TIMEOUTS_MAX;
+                }
             } else if self.linger_timeouts_left > 0 && !self.was_shared {
                 self.linger(&mut start).await;
             }
@@ -86,7 +91,7 @@ impl Batcher {
         }
     }
 
-    /// Waits for the next command that has a caller. That one does not linger, so the wait shrinks as load grows.
+    /// Waits for the next command that is not deferred. That one does not linger, so the wait shrinks as load grows.
     async fn linger(&mut self, start: &mut Start) {
         let due = Instant::now() + LINGER_MAX;
         if start.last.deadline < due + LINGER_MAX {
@@ -98,10 +103,8 @@ impl Batcher {
         };
         start.held.push(std::mem::replace(&mut start.last, next));
         self.hold_deferred(start, due).await;
-        self.linger_timeouts_left = match start.last.delay {
-            Delay::Defer => self.linger_timeouts_left - 1,
-            Delay::None | Delay::Linger => LINGER_TIMEOUTS_MAX,
-        };
+        self.linger_timeouts_left =
+            if has_caller(&start.last) { LINGER_TIMEOUTS_MAX } else { self.linger_timeouts_left - 1 };
     }
 
     /// Adds the queued commands to `start`, up to the limits of one entry.
@@ -119,15 +122,21 @@ impl Batcher {
             batch.push(next);
         }
         self.was_shared = batch[held..].iter().filter(|it| it.delay != Delay::Defer).count() > 1;
+        self.had_caller = batch.iter().any(has_caller);
         batch
     }
+}
+
+/// False for the cluster's own work, such as a tick.
+fn has_caller(Proposal { invocation, .. }: &Proposal) -> bool {
+    invocation.principal != Principal::Cluster || matches!(invocation.command, Command::Link { .. })
 }
 
 #[cfg(test)]
 mod tests {
     use kindred_core::id::{AccountId, RequestId};
     use kindred_core::migration::account::MoveStep;
-    use kindred_core::state_machine::command::{Command, Invocation, Principal};
+    use kindred_core::state_machine::command::Invocation;
     use tokio::sync::oneshot;
     use tokio::time::{sleep, sleep_until};
 
@@ -138,7 +147,8 @@ mod tests {
 
     fn proposal(command: Command, delay: Delay, time_limit_ms: u64) -> Proposal {
         let request = RequestId([0; RequestId::LEN]);
-        let invocation = Invocation { request, policy_version: 0, principal: Principal::Cluster, command };
+        let principal = if delay == Defer { Principal::Cluster } else { Principal::Operator("ann".to_owned()) };
+        let invocation = Invocation { request, policy_version: 0, principal, command };
         let deadline = Instant::now() + Duration::from_millis(time_limit_ms);
         Proposal { invocation, deadline, delay, reply: oneshot::channel().0 }
     }
@@ -182,6 +192,9 @@ mod tests {
     async fn commands_linger_only_after_two_have_overlapped_and_until_nobody_joins_them() {
         let one_by_one = [(0, Linger), (10, Linger), (20, Linger)];
         assert_eq!(entries(&one_by_one, 1_000).await, [(0, 1), (10, 1), (20, 1)]);
+
+        let during_own_work = [(0, Defer), (252, Linger), (270, Linger)];
+        assert_eq!(entries(&during_own_work, 1_000).await, [(250, 1), (254, 1), (270, 1)]);
 
         let overlapping = [(0, Linger), (2, Linger)];
         let joined = [(20, Linger), (30, Defer), (40, Delay::None), (60, Linger), (70, Linger), (80, Delay::None)];
