@@ -11,7 +11,7 @@ use kindred_client::{Approve, Client, Device, Qr, request_id};
 use kindred_core::limits::COMPANION_LIMIT_DEFAULT;
 use kindred_core::model::{self, Requester};
 use kindred_wire::pb::pairing::v1::OpenTicketReply;
-use kindred_wire::reason::Retry;
+use kindred_wire::reason::{Reason, Retry};
 use tokio::time::{Instant, sleep_until, timeout};
 use tonic::transport::Channel;
 
@@ -153,7 +153,10 @@ impl<'a> Users<'a> {
             request.send().await.map_err(kindred_client::Error::from)
         };
         let opened = retry(behaviour.retry_for, open).await;
-        let opened = opened.inspect_err(|_| self.unused_keys.borrow_mut().push(companion))?;
+        if opened.as_ref().is_err_and(|label| label == Reason::Overloaded.name()) {
+            self.unused_keys.borrow_mut().push(companion);
+        }
+        let opened = opened?;
         tally.borrow_mut().admitted += 1;
         // Boxed, so that the many users who are refused stay small.
         let finish = timeout(FINISH_WITHIN, Box::pin(self.finish(client, home, opened)));
