@@ -224,6 +224,8 @@ test('it explains a bad URL, and starts over for another cluster only when asked
     await page.goto('/icon.svg');
     const db = await database(page, 'kindred');
     await db.evaluate(async (db, cluster) => db.put('device', { ...(await db.get('device')), cluster }), other);
+    // A browser that was set up for another cluster has no token of this one.
+    await db.evaluate((db) => db.delete('token'));
     await page.goto('/login');
     await element.evaluate((element) => element.setAttribute('url', '/'));
     await ui.heading(page, 'This browser was set up for another service');

@@ -313,6 +313,7 @@ async fn slow_writes_lower_the_limit_unless_they_may_have_lingered() {
             let model = model.clone();
             writers.spawn(async move {
                 for _ in 0..20 {
+                    let _permit = model.gate.enter(call(0, Priority::InProgress)).await.unwrap();
                     let commit = async {
                         sleep(Duration::from_millis(50)).await;
                         model.log_index.fetch_add(1, Relaxed) + 1

@@ -15,6 +15,7 @@ import { accepted, refused } from './wire.js';
 /** The first deadline of a call that cannot succeed. It doubles until the call has met the fault. */
 const SHORT_TIMEOUT_MS = 300;
 const { getCluster } = Account.method;
+const { getNonce } = Nonces.method;
 const { listSessions, renewToken, unlinkOthers } = Session.method;
 
 const FAILURES: Record<string, Response | 'reset'> = {
@@ -53,7 +54,7 @@ function keptAfter(name: string, response: Response | 'reset'): Case {
     async run(scene) {
       const session = await scene.signIn();
       await scene.client.ok('list', {});
-      const spared = [getCluster.name, Nonces.method.getNonce.name];
+      const spared = [getCluster.name, getNonce.name];
       scene.proxy.fault = async ({ method }, forward) => (spared.includes(method) ? forward() : response);
       await failOnce(scene, 'unlinkOthers', unlinkOthers.name);
       await failOnce(scene, 'list', listSessions.name, renewToken.name);
@@ -97,6 +98,7 @@ export const CREDENTIAL_CASES: Case[] = [
         const real = await forward();
         if (!isSuccess(real)) return real;
         if (method === getCluster.name) return withFields(getCluster.output, real, { cluster });
+        if (method === getNonce.name) return withFields(getNonce.output, real, { cluster });
         return method === unlinkOthers.name ? refusal(CODE.denied, 'PROOF_INVALID') : real;
       };
       await client.open();
