@@ -317,6 +317,26 @@ async fn sidecar_handles_open_files_certificates_and_signals_like_a_node() {
     .await;
 }
 
+#[tokio::test]
+async fn public_gateway_leaves_descriptors_for_its_probes() {
+    run_test(async {
+        let fixture = Fixture::new();
+        let _node = fixture.start("").await;
+        let [public, operations] = addresses();
+        let serve = ["gateway", "--lifeline", "--listen", &public, "--listen-operations", &operations];
+        let lenient = ["--open-registration", "--read-timeout", "60s", "--max-connections-per-address", "1000"];
+        let arguments = [&serve[..], &lenient].concat();
+        let gateway = fixture.spawn("gateway.log", "ulimit -n 300", &arguments);
+        wait_ready(&operations).await.unwrap();
+        fixture.wait_logged("gateway.log", &["WARN", "open files is 300", "--max-connections from"]).await;
+        let held = connect(&public, 310).await;
+        assert_eq!(get(&operations, "/readyz").await.unwrap().0, 200);
+        drop(held);
+        assert_eq!(gateway.stop(Signal::INT).await, Some(0));
+    })
+    .await;
+}
+
 #[test]
 fn closed_output_does_not_panic() {
     let fixture = Fixture::new();
