@@ -3,6 +3,7 @@ import { fromBinary, toBinary } from '@bufbuild/protobuf';
 import { describe, expect, onTestFinished, test, vi } from 'vitest';
 import { WatchTicketReplySchema } from '../src/gen/kindred/pairing/v1/pairing_pb.js';
 import { GetNonceReplySchema } from '../src/gen/kindred/session/v1/nonces_pb.js';
+import { WatchAccountReplySchema } from '../src/gen/kindred/session/v1/session_pb.js';
 import { type Kindred, type KindredOptions, memoryStorage } from '../src/index.js';
 import { LinkClient } from '../src/link.js';
 import { frameReader, toFrame } from '../src/rpc/frames.js';
@@ -39,7 +40,7 @@ async function callsOfLink(proxy: Proxy, options: Partial<KindredOptions> = {}):
 
 /** Removes from the real replies what release 0.2.0 does not send, and LINKED's token if asked. */
 function olderServer({ hasToken }: { hasToken: boolean }): typeof fetch {
-  const edits: Record<string, (frame: Uint8Array) => Uint8Array> = {
+  return editReplies({
     GetNonce: (frame) =>
       toBinary(GetNonceReplySchema, { ...fromBinary(GetNonceReplySchema, frame), cluster: new Uint8Array() }),
     WatchTicket(frame) {
@@ -49,7 +50,10 @@ function olderServer({ hasToken }: { hasToken: boolean }): typeof fetch {
       if (!hasToken) reply.event.value.token = undefined;
       return toBinary(WatchTicketReplySchema, reply);
     },
-  };
+  });
+}
+
+function editReplies(edits: Record<string, (frame: Uint8Array) => Uint8Array>): typeof fetch {
   return async (input, init) => {
     const [response, edit] = [await fetch(input, init), edits[String(input).split('/').at(-1)!]];
     if (!edit || response.headers.has('grpc-status')) return response;
@@ -162,6 +166,23 @@ describe('a link', { retry: 2 }, () => {
     await expect.poll(() => laptop.state.failure).toBeDefined();
     expect(laptop.state).toMatchObject({ status: 'linked', devices: [] });
   });
+});
+
+test('a device signs with the nonce from its latest heartbeat', { timeout: 120_000 }, async () => {
+  const [proxy, events] = [await Proxy.start(), new Set()];
+  const fetch = editReplies({
+    WatchAccount(frame) {
+      events.add(fromBinary(WatchAccountReplySchema, frame).event.case);
+      return frame;
+    },
+  });
+  const [phone, laptop] = [await newPhone(), await open('laptop', { url: proxy.url, fetch })];
+  await link(phone, laptop);
+  await expect.poll(() => events, { timeout: 90_000 }).toContain('heartbeat');
+  // Events apply in order, so the device has seen the heartbeat when it sees this change.
+  const before = (await callsUntilWatching(proxy, phone, laptop)).length;
+  await laptop.signOut();
+  expect(proxy.calls.slice(before)).toEqual(['Unlink']);
 });
 
 test("the gateway's DPoP nonce does not replace that of an app on the same origin", async () => {

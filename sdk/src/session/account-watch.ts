@@ -110,6 +110,7 @@ class AccountWatch {
         await this.#storeRecords(event.value, this.me.homeRegion);
         return true;
       case 'heartbeat':
+        this.me.ctx.proofs.keepNonce('account', event.value.nonce);
         return event.value.setVersion === this.#set.setVersion && equal(event.value.setDigest, this.#set.setDigest);
       case 'linkRequested': {
         const { device, location, ttlMs } = event.value;

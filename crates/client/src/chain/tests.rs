@@ -116,7 +116,11 @@ fn stale_or_conflicting_snapshot_is_rejected() {
     let mut local = view(3);
     assert_eq!(local.replace(&old), Err(ChainError::WentBack { held: 3, told: 2 }));
     assert!(matches!(
-        local.event(&Event::Heartbeat(pb::Heartbeat { set_version: 2, set_digest: old.set_digest.clone() })),
+        local.event(&Event::Heartbeat(pb::Heartbeat {
+            set_version: 2,
+            set_digest: old.set_digest.clone(),
+            ..Default::default()
+        })),
         Err(ChainError::WentBack { held: 3, told: 2 })
     ));
     let mut other = snapshot(&local);

@@ -1,8 +1,8 @@
 //! `WatchTicket`: streams the ticket's current state and each later one. The stream is pull-based: nothing runs or is
 //! buffered while the client is not reading, and a disconnect frees everything.
 //!
-//! A watch follows the nearest replica. It reads linearizably when the QR reference rotates, and while that replica
-//! cannot answer or is not known to keep up.
+//! A watch follows the nearest replica. It reads linearizably while that replica cannot answer or is not known to keep
+//! up.
 //!
 //! **Invariant:** no event is older than an earlier one of the watch, or than the version that its caller has seen.
 
@@ -14,7 +14,7 @@ use futures::Stream;
 use kindred_core::crypto::request_hash::{METHOD_WATCH, watch as watch_arguments};
 use kindred_core::id::{ShardId, TicketId, hex};
 use kindred_core::limits::SHARD_TIME_STEP_MS_MAX;
-use kindred_core::model::{Rejection, TicketState};
+use kindred_core::model::{Method, Rejection, TicketState};
 use kindred_core::mutant;
 use kindred_core::state_machine::outcome::Aggregate;
 use kindred_core::state_machine::query::TicketAnswer;
@@ -52,6 +52,10 @@ pub(crate) type EventStream = Pin<Box<dyn Stream<Item = Result<pb::WatchTicketRe
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the nearest replica is read without a notification. The removal of a ticket key causes none.
 const REREAD_INTERVAL: Duration = Duration::from_secs(10);
+/// When a QR code is sent again, if it is shown for longer than [`SILENCE_MAX_MS`].
+const REPEAT_AFTER: Duration = Duration::from_secs(30);
+/// The SDK reopens a stream that has been silent for 40 s.
+const SILENCE_MAX_MS: u64 = 35_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
 /// Timeout for issuing the first token. After it, LINKED is sent without one.
@@ -76,6 +80,8 @@ struct TicketWatch {
     policy_version: u64,
     by_device: bool,
     with_listing: bool,
+    /// Whether the caller resumes watches, and so expects to get an event twice.
+    accepts_repeats: bool,
     sent: SentState,
     sent_contested: bool,
     first_read: Option<TicketRead>,
@@ -86,8 +92,12 @@ struct TicketWatch {
     subscription: Subscription,
     /// False if the ticket must be read again at once.
     is_idle: bool,
-    /// When the displayed reference rotates. That takes no write, and the leader's clock decides.
+    /// When the displayed reference rotates. That takes no write.
     rotates_at: Option<Instant>,
+    /// When the displayed QR code is sent again.
+    repeats_at: Option<Instant>,
+    /// The ticket's remaining time at the latest read.
+    ticket_ttl_ms: u64,
 }
 
 /// The latest version of the ticket that the caller has seen, if it names one.
@@ -169,14 +179,17 @@ impl TicketWatcher {
             policy_version: read.answer.ticket.policy_version(),
             by_device: nonce.is_some(),
             with_listing,
+            accepts_repeats: seen_version.is_some(),
             sent: if is_past_approval { SentState::Approved } else { SentState::Nothing },
             sent_contested: is_past_approval,
             position: (read.shard, read.applied_index),
+            ticket_ttl_ms: read.answer.ticket_ttl_ms,
             first_read: Some(read),
             early_link: None,
             subscription,
             is_idle: false,
             rotates_at: None,
+            repeats_at: None,
         });
         let events: EventStream = Box::pin(futures::stream::unfold(watch, |mut watch| async move {
             let event = watch.next().await?;
@@ -251,12 +264,19 @@ impl TicketWatch {
             };
             self.early_link = early_link::follow(&self.watcher.router, &read);
             let answer = &read.answer;
-            self.position = (read.shard, read.applied_index);
+            (self.position, self.ticket_ttl_ms) = ((read.shard, read.applied_index), answer.ticket_ttl_ms);
             self.is_idle = read.shard == self.subscription.shard();
             // The last reference lasts until the ticket expires, which is a write.
             let rotates = answer.ticket.state == TicketState::Open && answer.reference_ttl_ms < answer.ticket_ttl_ms;
             self.rotates_at = rotates.then(|| Instant::now() + Duration::from_millis(answer.reference_ttl_ms.max(50)));
+            if self.repeats_at.take_if(|at| *at <= Instant::now()).is_some() {
+                // No reference is empty, so the current one counts as new.
+                self.sent = SentState::Reference(Vec::new());
+            }
             let Some(event) = Box::pin(self.event_for(&read)).await else { continue };
+            let is_qr_code = matches!(event, Event::Offered(_)) && answer.ticket.method == Method::Qr;
+            let repeats = self.accepts_repeats && is_qr_code && answer.reference_ttl_ms > SILENCE_MAX_MS;
+            self.repeats_at = repeats.then(|| Instant::now() + REPEAT_AFTER);
             // The same state has a second event.
             if answer.ticket.contested && !self.sent_contested {
                 self.is_idle = false;
@@ -272,24 +292,26 @@ impl TicketWatch {
     /// Waits for a reason to read, and returns a state that is at least as new as the previous one.
     async fn next_read(&mut self) -> Result<TicketRead, Failure> {
         loop {
-            let reread_at = Instant::now() + REREAD_INTERVAL;
+            let (reread_at, offer_at) = (Instant::now() + REREAD_INTERVAL, self.repeats_at.or(self.rotates_at));
             let wake = match std::mem::replace(&mut self.is_idle, true) {
-                true => self.subscription.wait(self.rotates_at.map_or(reread_at, |at| at.min(reread_at))).await,
+                true => self.subscription.wait(offer_at.map_or(reread_at, |at| at.min(reread_at))).await,
                 false => Wake::Changed,
             };
             let shard = self.watcher.router.ticket_shard(&self.ticket)?;
             self.subscription.renew(shard);
-            let has_rotated = self.rotates_at.is_some_and(|at| at <= Instant::now());
-            if wake == Wake::Poll || shard != self.position.0 || has_rotated {
+            // An offer says that nobody has scanned the ticket, which a replica that lags cannot know.
+            let is_offer_due = offer_at.is_some_and(|at| at <= Instant::now());
+            if wake == Wake::Poll || shard != self.position.0 || (is_offer_due && !self.subscription.is_confirmed()) {
                 break;
             }
             let read = Box::pin(self.watcher.tickets.read_applied(shard, &self.ticket)).await;
             let Some(read) = read.filter(|read| self.subscription.covers(read.applied_index)) else { break };
             let is_shown = matches!(&self.sent, SentState::Reference(sent) if *sent == read.answer.reference);
+            // A replica whose clock is behind that of the previous read could bring back an old reference.
+            let is_later = !read.answer.reference.is_empty() && read.answer.ticket_ttl_ms < self.ticket_ttl_ms;
             match read.answer.ticket.state {
-                TicketState::Open if is_shown => {}
-                // This replica's clock could bring back an old reference, so only the leader may change it.
-                TicketState::Open => break,
+                TicketState::Open if is_shown && !is_offer_due => {}
+                TicketState::Open if !(is_offer_due && is_later) => break,
                 _ if read.applied_index >= self.position.1 => return Ok(read),
                 _ => break,
             }

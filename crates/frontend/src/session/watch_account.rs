@@ -246,7 +246,8 @@ impl AccountWatch {
         Ok(is_heartbeat_due.then(|| {
             self.heartbeat_due_ms = next_heartbeat_ms(self.watcher.env.clock.monotonic_ms());
             let set_digest = convert::raw(account.set_digest.as_bytes());
-            Event::Heartbeat(pb::Heartbeat { set_version: account.set_version, set_digest })
+            let nonce = self.watcher.monitors.nonce(self.shard);
+            Event::Heartbeat(pb::Heartbeat { set_version: account.set_version, set_digest, nonce })
         }))
     }
 

@@ -8,9 +8,10 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
 use kindred_core::id::ShardId;
 use kindred_core::mutant;
-use kindred_core::state_machine::query::Query;
+use kindred_core::state_machine::query::{Answer, Query};
 use kindred_wire::shards::Consistency;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -39,12 +40,24 @@ pub(crate) enum Freshness {
 pub(crate) struct ShardMonitors {
     pub(super) router: Arc<ShardRouter>,
     running: Mutex<BTreeMap<ShardId, watch::Sender<Freshness>>>,
+    /// From each shard's latest check.
+    nonces: Mutex<BTreeMap<ShardId, Bytes>>,
     logged: LoggedStates,
 }
 
 impl ShardMonitors {
     pub(crate) fn new(router: &Arc<ShardRouter>) -> Self {
-        Self { router: router.clone(), running: Mutex::default(), logged: LoggedStates::new() }
+        Self {
+            router: router.clone(),
+            running: Mutex::default(),
+            nonces: Mutex::default(),
+            logged: LoggedStates::new(),
+        }
+    }
+
+    /// A recent nonce of a shard that has watches. Empty if there is none.
+    pub(crate) fn nonce(&self, shard: ShardId) -> Bytes {
+        self.nonces.lock().get(&shard).cloned().unwrap_or_default()
     }
 
     /// The shard's monitor runs until its last receiver is dropped.
@@ -71,6 +84,7 @@ impl ShardMonitors {
             let mut running = self.running.lock();
             if results.is_closed() {
                 running.remove(&shard);
+                self.nonces.lock().remove(&shard);
                 return;
             }
         }
@@ -106,7 +120,13 @@ impl ShardMonitors {
                 read.await
             }
         };
-        let Ok(read) = read else { return Freshness::Unavailable };
+        let Ok(read) = read else {
+            self.nonces.lock().remove(&shard);
+            return Freshness::Unavailable;
+        };
+        if let Answer::Nonce { next, .. } = read.answer {
+            self.nonces.lock().insert(shard, next.into());
+        }
         while self.router.shards().notified_index(shard).is_none_or(|index| index < read.applied_index) {
             if Instant::now() >= deadline {
                 return Freshness::Lagging;

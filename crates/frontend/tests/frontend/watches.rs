@@ -12,10 +12,13 @@ use kindred_wire::convert::raw;
 use kindred_wire::pb::edge::v1 as pb;
 use kindred_wire::pb::edge::v1::multiplex_event::Step;
 use kindred_wire::pb::edge::v1::multiplex_request::Action;
+use kindred_wire::pb::pairing::v1::watch_ticket_reply::Event as TicketEvent;
 use kindred_wire::pb::pairing::v1::watch_ticket_request::Access;
 use kindred_wire::pb::pairing::v1::{OpenTicketReply, WatchTicketReply, WatchTicketRequest};
+use kindred_wire::pb::session::v1::get_nonce_request::Subject;
+use kindred_wire::pb::session::v1::nonces_client::NoncesClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
-use kindred_wire::pb::session::v1::{WatchAccountReply, WatchAccountRequest};
+use kindred_wire::pb::session::v1::{GetNonceRequest, WatchAccountReply, WatchAccountRequest};
 use kindred_wire::reason::Reason;
 use kindred_wire::status::{from_details, metadata};
 use kindred_wire::token::{Audience, unverified_kid};
@@ -57,10 +60,10 @@ impl Multiplexed {
         self.send(id, Action::Account(start));
     }
 
-    fn watch_ticket(&self, id: u64, opened: OpenTicketReply) {
-        let access = Some(Access::WatchSecret(opened.watch_secret));
-        let request = Some(WatchTicketRequest { ticket: opened.ticket, access });
-        self.send(id, Action::Ticket(pb::StartTicketWatch { request, seen_version: Some(1), with_listing: true }));
+    fn watch_ticket(&self, id: u64, opened: &OpenTicketReply, seen_version: Option<u64>) {
+        let access = Some(Access::WatchSecret(opened.watch_secret.clone()));
+        let request = Some(WatchTicketRequest { ticket: opened.ticket.clone(), access });
+        self.send(id, Action::Ticket(pb::StartTicketWatch { request, seen_version, with_listing: true }));
     }
 
     /// The events of the next `seconds`, ordered by watch.
@@ -74,6 +77,18 @@ impl Multiplexed {
         assert!(timeout(Duration::from_secs(seconds), reading).await.is_err(), "the stream has ended");
         events.sort_by_key(|event| event.id);
         events
+    }
+
+    /// Like [`Self::events_within`] for watches of unscanned tickets: each offer's watch, and its reference's window.
+    async fn offers_within(&mut self, seconds: u64) -> Vec<(u64, u8)> {
+        let offer = |event: pb::MultiplexEvent| match event.step.unwrap() {
+            Step::Reply(reply) => match WatchTicketReply::decode(reply).unwrap().event.unwrap() {
+                TicketEvent::Offered(offered) => Some((event.id, offered.reference[17])),
+                other => panic!("{other:?}"),
+            },
+            _ => None,
+        };
+        self.events_within(seconds).await.into_iter().filter_map(offer).collect()
     }
 
     /// Like [`Self::events_within`] for watches of accounts, as text.
@@ -132,22 +147,56 @@ async fn idle_account_watches_share_one_read_a_second_which_ends_with_them() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unscanned_ticket_is_read_at_the_leader_only_for_a_new_reference() {
+async fn an_unscanned_ticket_costs_no_read_at_the_leader_and_is_repeated_for_a_caller_that_resumes() {
     let cluster = Cluster::start().await;
     let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+    stream.watch_ticket(1, &opened, Some(1));
+    stream.watch_ticket(2, &opened, None);
+    assert_eq!(stream.offers_within(29).await, [(1, 0), (2, 0)]);
     cluster.groups.take_leader_calls();
-    stream.watch_ticket(1, opened);
-    let mut offers = stream.events_within(45).await.split_off(1);
+    cluster.advance(30_000);
+    assert_eq!(stream.offers_within(30).await, [(1, 0)]);
+    cluster.advance(30_000);
+    assert_eq!(stream.offers_within(20).await, [(1, 1), (2, 1)]);
     assert_eq!(leader_reads(&cluster).0, [""; 0]);
-    cluster.advance(60_000);
-    offers.extend(stream.events_within(18).await);
-    assert_eq!(leader_reads(&cluster).0, ["read Ticket"]);
-    let offer = |event: &pb::MultiplexEvent| match event.step.clone() {
-        Some(Step::Reply(reply)) => WatchTicketReply::decode(reply).unwrap().event,
-        step => panic!("{step:?}"),
-    };
-    assert!(offers.len() == 2 && offer(&offers[0]) != offer(&offers[1]), "{offers:?}");
+
+    // The replica's clock has not advanced, so the leader must say which reference is current.
+    assert_eq!(stream.offers_within(2).await, []);
+    assert_eq!(leader_reads(&cluster).0, ["read Ticket"; 2]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_replica_that_missed_the_scan_does_not_repeat_the_qr_code() {
+    let (cluster, mut phone) = Cluster::with_account("north").await;
+    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+    stream.watch_ticket(1, &opened, Some(1));
+    assert_eq!(stream.offers_within(27).await, [(1, 0)]);
+    // The repeat falls between the monitor's verdict and the watch's first poll.
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    cluster.groups.all().into_iter().for_each(|shard| cluster.groups.freeze_local_reads(shard));
+    cluster.advance(27_000);
+    client.scan(&mut phone, &opened.reference, cluster.request()).await.unwrap();
+    let events: Vec<_> = stream.events_within(20).await.into_iter().filter_map(|event| event.step).collect();
+    let [Step::Reply(only)] = &events[..] else { panic!("{events:?}") };
+    assert!(matches!(WatchTicketReply::decode(only.clone()).unwrap().event, Some(TicketEvent::Scanned(_))));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_heartbeat_has_the_nonce_of_the_accounts_shard() {
+    let (cluster, phone) = Cluster::with_account("north").await;
+    let mut stream = Multiplexed::open(&cluster).await;
+    stream.watch_account(1, &phone.account, 1, "");
+    stream.steps_within(1).await;
+    cluster.advance(30_000);
+    let Some(Step::Reply(reply)) = stream.events_within(30).await.remove(0).step else { panic!("no reply") };
+    let Some(Event::Heartbeat(heartbeat)) = WatchAccountReply::decode(reply).unwrap().event else { panic!("no beat") };
+    let request =
+        GetNonceRequest { subject: Some(Subject::Account(raw(phone.account.as_bytes()))), ..Default::default() };
+    let asked = NoncesClient::new(cluster.channel("north")).get_nonce(request).await.unwrap().into_inner();
+    assert!(!asked.nonce.is_empty());
+    assert_eq!(heartbeat.nonce, asked.nonce);
 }
 
 #[tokio::test(start_paused = true)]
@@ -174,7 +223,7 @@ async fn watches_that_start_just_after_a_write_wait_for_the_follower() {
     let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
     cluster.groups.take_leader_calls();
     stream.watch_account(1, &phone.account, 2, "");
-    stream.watch_ticket(2, opened);
+    stream.watch_ticket(2, &opened, Some(1));
     tokio::time::sleep(Duration::from_millis(25)).await;
     cluster.groups.catch_up_local_reads();
     let events = stream.events_within(1).await;

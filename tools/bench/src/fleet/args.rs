@@ -103,10 +103,10 @@ impl Phase {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub(super) enum Sdk {
-    /// A new browser asks for the cluster id, its first token and the account's sessions.
+    /// A browser asks for the cluster id, its first token, the account's sessions and each renewal's nonce.
     #[value(name = "0.2")]
     V0_2,
-    /// A new browser takes them from the replies that it gets anyway.
+    /// A browser takes them from the replies that it gets anyway.
     #[value(name = "0.3")]
     V0_3,
 }

@@ -24,7 +24,7 @@
 //!   returns freed pages to the kernel even while they are idle. The gateway's allocator has its default settings.
 //! - **Renewals, pairings and QR pages** run beside the idle fleet, whose cost is subtracted. Heartbeats come in waves
 //!   of 30 s, so the subtraction is exact only if a phase lasts a multiple of that.
-//! - **A renewal** is `GetNonce` and `RenewToken`. The SDK leaves the device's watch open.
+//! - **A renewal** is `RenewToken`, with the nonce from the watch's latest heartbeat. SDK 0.2 calls `GetNonce` first.
 //! - **A pairing** costs everything from the browser's TLS handshake until it has a token and watches its account. Its
 //!   latency ends when both devices have the result. The phone calls `ScanTicket` and `ApproveTicket`. With SDK 0.3,
 //!   the browser calls `GetNonce`, `OpenTicket`, `WatchTicket` and `WatchAccount`. With 0.2 it also calls `GetCluster`,

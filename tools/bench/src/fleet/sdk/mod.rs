@@ -2,8 +2,8 @@
 //! `sdk/src/rpc`, and the constants are those of `sdk/src/limits.ts`.
 //!
 //! Like release 0.3 of the SDK, a device uses what a reply offers, and makes a call for what is missing. As release 0.2
-//! it ignores the cluster id in a nonce's reply and the token and listing in LINKED, keeps DPoP nonces only from
-//! NONCE_STALE and from replies to calls with a token, and never polls.
+//! it ignores the cluster id in a nonce's reply, the token and listing in LINKED and the nonce in a heartbeat, keeps
+//! DPoP nonces only from NONCE_STALE and from replies to calls with a token, and never polls.
 
 mod pairing;
 mod session;

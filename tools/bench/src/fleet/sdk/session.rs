@@ -35,6 +35,7 @@ pub(in crate::fleet) struct Session {
     pub(super) client: Client,
     pub(in crate::fleet) linked: LinkedDevice,
     nonce: Nonce,
+    heartbeat_nonce: Nonce,
     /// Empty until the device has one.
     pub(super) token: RefCell<String>,
     /// The encoded listing from LINKED, until the watch starts. Empty without one.
@@ -45,8 +46,9 @@ pub(in crate::fleet) struct Session {
 
 impl Session {
     pub(in crate::fleet) fn new(client: Client, linked: LinkedDevice) -> Self {
-        let (nonce, token, state) = (Nonce::default(), RefCell::default(), watch::Sender::new(State::Starting));
-        Self { client, linked, nonce, token, first_listing: Cell::default(), state, is_unlinked: Cell::new(false) }
+        let (nonce, heartbeat_nonce, token, first_listing, is_unlinked) = Default::default();
+        let state = watch::Sender::new(State::Starting);
+        Self { client, linked, nonce, heartbeat_nonce, token, first_listing, state, is_unlinked }
     }
 
     /// Announces an unlink of this device. Without that, a tombstone is a failure.
@@ -106,7 +108,12 @@ impl Session {
                     record_version.set(records.record_version);
                     records.set_version == set_version.get()
                 }
-                Event::Heartbeat(heartbeat) => heartbeat.set_version == set_version.get(),
+                Event::Heartbeat(heartbeat) => {
+                    if self.client.context.uses("nonce", !heartbeat.nonce.is_empty()) {
+                        self.heartbeat_nonce.keep(Some(heartbeat.nonce.to_vec()));
+                    }
+                    heartbeat.set_version == set_version.get()
+                }
                 _ => true,
             };
             (!fits).then(|| Err(Failure("WatchAccount: an event skipped or repeated a version".to_owned())))
@@ -171,9 +178,10 @@ impl Session {
         reply.tombstone.map(drop).ok_or_else(|| Failure("Unlink: the reply has no tombstone".to_owned()))
     }
 
-    /// A real device's nonce has expired by the time of its next renewal or unlink, so each of them fetches one.
+    /// A real device's calls are so far apart that the nonce from its previous reply has expired. Without one from a
+    /// heartbeat, it fetches one.
     fn account_call<'a>(&'a self, method: &'static str, message: &'a dyn Fn(Vec<u8>) -> Vec<u8>) -> Call<'a> {
-        self.nonce.0.take();
+        self.nonce.0.replace(self.heartbeat_nonce.0.borrow().clone());
         let subject = Subject::Account(raw(self.linked.account.as_bytes()));
         self.signed_call(method, &self.nonce, subject, message)
     }

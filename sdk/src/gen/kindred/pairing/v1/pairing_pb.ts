@@ -1195,7 +1195,8 @@ export const Pairing: GenService<{
    * ends after the terminal event; resume by calling again. A ticket that ended without a scan is removed after a
    * minute, and a later watch fails with TICKET_NOT_FOUND. A caller may send the latest `ticket_version` that it has
    * seen, or 1 after OpenTicket, in the request metadata `kindred-ticket-version`. The stream then starts sooner, with
-   * a state that may lag but is not older than that version.
+   * a state that may lag but is not older than that version. Such a stream also repeats the first QR code after 30 s,
+   * so that the caller need not reopen it to see that it works.
    *
    * @generated from rpc kindred.pairing.v1.Pairing.WatchTicket
    */
