@@ -13,10 +13,10 @@ use tokio::time::timeout;
 /// A batch of this size shares the fixed cost of an entry well enough, so it is proposed at once.
 pub(super) const GATHER_COMMANDS: usize = 32;
 /// How often a proposer yields for one entry.
-const GATHER_YIELDS_MAX: usize = 6;
-/// A proposer stops after this many yields without a new command. One is too few, because a request that has just
-/// arrived also waits for a yield of the signature verifier.
-const GATHER_IDLE_YIELDS: usize = 2;
+const GATHER_YIELDS_MAX: usize = 24;
+/// A proposer stops after this many yields without a new command. A request that has just arrived needs several: it
+/// waits for the signature verifier, and admission control starts only a few calls per yield.
+const GATHER_IDLE_YIELDS: usize = 6;
 /// The longest that a shard waits for others, whose quorum may be distant or lost.
 const WAIT_MAX: Duration = Duration::from_millis(10);
 
