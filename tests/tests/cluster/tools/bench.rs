@@ -141,8 +141,8 @@ fn fleet_bench_pairs_with_the_calls_of_the_previous_sdk() {
 }
 
 #[test]
-fn fleet_bench_returns_through_a_load_balancer() {
-    let figures = fleet("--only restart --devices-per-connection 8 --public-plaintext");
+fn fleet_bench_returns_to_a_restarted_region_through_a_load_balancer() {
+    let figures = fleet("--only restart --restart-nodes --devices-per-connection 8 --public-plaintext");
     assert!(figures["restart_return_s"].as_f64() > Some(0.0) && figures["device_memory_kib"].is_null(), "{figures}");
 }
 

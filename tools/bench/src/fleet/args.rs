@@ -42,6 +42,9 @@ pub(crate) struct Args {
     /// Run the gateway's public listener without TLS, as behind an ingress.
     #[arg(long)]
     pub(super) public_plaintext: bool,
+    /// In the restart phase, also kill and start the nodes, as when a whole region restarts.
+    #[arg(long)]
+    pub(super) restart_nodes: bool,
     /// Open QR pages.
     #[arg(long, default_value_t = 1_000, value_parser = value_parser!(u32).range(1..=50_000))]
     pub(super) pages: u32,

@@ -31,8 +31,9 @@
 //!   a second `GetNonce`, `RenewToken`, and `ListSessions` twice, because the first lacks a DPoP nonce.
 //! - **QR pages** open evenly during one phase, and are then held. A visitor whose code expires is replaced by another.
 //! - **Unlinks** end browsers that connect in addition to the fleet. Latency counts from the scheduled start.
-//! - **The restart** is SIGKILL and an immediate start. Unlinks and pairings begin when the new gateway listens, and
-//!   go on until all devices are back, but for one phase at most.
+//! - **The restart** is SIGKILL and an immediate start. With `--restart-nodes`, the gateway starts once the nodes are
+//!   ready again. Unlinks and pairings begin when the new gateway listens, and go on until all devices are back, but
+//!   for one phase at most.
 //! - **Checks.** Each unlinked browser must get its own tombstone, no other device may get one, and no watch may skip a
 //!   version. Devices retry as the SDK does. The report lists every retry, and every call that SDK 0.3 made because a
 //!   reply lacked what it needed.

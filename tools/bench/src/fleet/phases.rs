@@ -47,9 +47,9 @@ pub(super) async fn measure(
     harness.fixtures.key_type = KeyType::P256;
     let accounts = harness.import(&vec![ACCOUNT; args.accounts() + args.spare_accounts()]).await?;
     // The nodes free the import's memory at unknown times, which would be credited to the devices. So they start again
-    // without it. Their allocator gets its background thread, without which an idle process keeps freed pages.
+    // without it.
     harness.wait_caught_up().await?;
-    restart_with(&mut harness.cluster, "MALLOC_CONF", "background_thread:true").await?;
+    restart_nodes(&mut harness).await?;
     harness.wait_caught_up().await?;
     BalanceWatch::new(harness.cluster.operator()?).wait(NODES, BALANCE_TIMEOUT).await?;
     let gateway = Gateway::start(args, &local, &harness).await?;
@@ -58,7 +58,7 @@ pub(super) async fn measure(
     let (terms, meter) = (harness.terms().await, Meter { nodes: harness.pids(), gateway: gateway.server.pid() });
 
     let mut run = Run { args, meter, gateway, population: Population::new(network), round };
-    let result = run.phases(accounts).await;
+    let result = run.phases(accounts, &mut harness).await;
     run.count("last phase");
     run.gateway.server.check()?;
     for node in &mut harness.cluster.nodes {
@@ -66,6 +66,11 @@ pub(super) async fn measure(
     }
     run.round.record(Figure::Elections, count_new_terms(&terms, &harness.terms().await) as f64);
     result
+}
+
+/// The nodes' allocator gets its background thread, without which an idle process keeps freed pages.
+async fn restart_nodes(harness: &mut Harness<'_>) -> anyhow::Result<()> {
+    restart_with(&mut harness.cluster, "MALLOC_CONF", "background_thread:true").await
 }
 
 struct Run<'a> {
@@ -84,7 +89,7 @@ struct Latencies {
 }
 
 impl Run<'_> {
-    async fn phases(&mut self, mut accounts: Vec<TestAccount>) -> anyhow::Result<()> {
+    async fn phases(&mut self, mut accounts: Vec<TestAccount>, harness: &mut Harness<'_>) -> anyhow::Result<()> {
         let (args, spare) = (self.args, accounts.split_off(self.args.accounts()));
         let empty = if args.has(Phase::Idle) { Some(self.rest("empty").await) } else { None };
         let (fleet, _) = self.meter.measure("connect", self.population.connect(accounts)).await;
@@ -105,7 +110,7 @@ impl Run<'_> {
             self.unlinks().await?;
         }
         if args.has(Phase::Restart) {
-            self.restart().await?;
+            self.restart(harness).await?;
         }
         Ok(())
     }
@@ -186,8 +191,13 @@ impl Run<'_> {
         Ok(())
     }
 
-    async fn restart(&mut self) -> anyhow::Result<()> {
+    async fn restart(&mut self, harness: &mut Harness<'_>) -> anyhow::Result<()> {
         let killed = Instant::now();
+        if self.args.restart_nodes {
+            self.gateway.server.kill();
+            restart_nodes(harness).await?;
+            self.meter.nodes = harness.pids();
+        }
         self.gateway.restart().await?;
         self.meter.gateway = self.gateway.server.pid();
         let returned = Cell::new(None);
