@@ -97,14 +97,18 @@ fn scans_report_where_a_ticket_was_opened() {
 }
 
 #[test]
-fn links_within_a_region_are_settled_after_their_companions_are_told() {
+fn links_within_a_region_are_settled_despite_faults() {
     let summary = assert_passes("regional-sagas", 1, &[]);
     assert!(summary["checkers"]["effect_not_delivered"]["judged"].as_u64() > Some(1), "{summary:#}");
 }
 
 #[test]
 fn watches_on_a_node_that_is_cut_off_end_in_time_and_without_a_heartbeat() {
-    let summary = assert_passes("cut-off-watches", 1, &["--network", "messages"]);
+    let (summary, history, out) = run("cut-off-watches", 1, &["--network", "messages"]);
+    assert_eq!(summary["ok"], true, "{summary:#}");
+    let is_ended_by_its_node = |line: &str| line.contains("/long watch") && line.contains(r#""outcome":"unknown""#);
+    assert!(history.lines().any(is_ended_by_its_node), "no watch was on the node that was cut off");
+    std::fs::remove_dir_all(out).unwrap();
     for rule in ["watch_silent", "stale_heartbeat"] {
         assert!(summary["checkers"][rule]["judged"].as_u64() > Some(0), "{rule}: {summary:#}");
     }

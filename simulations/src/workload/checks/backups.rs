@@ -25,7 +25,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::summary::Violation;
 use crate::workload::clients::Clients;
-use crate::workload::run_state::Phase;
+use crate::workload::run_state::{Phase, Rollout};
 use crate::workload::spec::WorkloadSpec;
 use crate::world::applied::{self, Shards};
 use crate::world::{Network, Setup};
@@ -100,13 +100,14 @@ pub async fn check_after_healing(clients: &Clients, spec: &WorkloadSpec) {
 /// Returns whether the node completed a backup, or the cluster version does not have this form.
 async fn check_backup(clients: &Clients, spec: &WorkloadSpec, node: usize, form: Form) -> bool {
     let (name, began, began_us) = (clients.run_state.node_name(node), clock::now(), clients.run_state.now_us());
+    let may_be_gated = form == Form::PerShard && clients.run_state.rollout() != Rollout::Finalized;
     let taken = timeout(BACKUP_TIMEOUT, take(clients, node, form)).await;
     let backup = match taken.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok(backup) => backup,
         Err(error) => {
             trace::line(format_args!("no backup through {name}: {error}"));
             let refusal = error.downcast_ref::<kindred_client::Error>().and_then(kindred_client::Error::reason);
-            return form == Form::PerShard && refusal == Some(Reason::InvalidRequest);
+            return may_be_gated && refusal == Some(Reason::InvalidRequest);
         }
     };
     clients.run_state.record_step("operator", "backup", clock::now() - began);
