@@ -157,8 +157,10 @@ async fn an_unscanned_ticket_costs_no_read_at_the_leader_and_is_repeated_for_a_c
     cluster.groups.take_leader_calls();
     cluster.advance(30_000);
     assert_eq!(stream.offers_within(30).await, [(1, 0)]);
+    // These shards wake every watch at every entry, so the rotation must be due before the watches run.
     cluster.advance(30_000);
-    assert_eq!(stream.offers_within(20).await, [(1, 1), (2, 1)]);
+    tokio::time::advance(Duration::from_secs(2)).await;
+    assert_eq!(stream.offers_within(19).await, [(1, 1), (2, 1)]);
     assert_eq!(leader_reads(&cluster).0, [""; 0]);
 
     // The replica's clock has not advanced, so the leader must say which reference is current.
