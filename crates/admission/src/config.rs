@@ -31,7 +31,7 @@ impl Default for Config {
             address_per_minute: 1_200,
             gateway_per_minute: 120_000,
             open_tickets_max: 100_000,
-            latency_factor: 8,
+            latency_factor: 32,
         }
     }
 }

@@ -24,8 +24,6 @@ const QUEUEING_MAX: f64 = 0.05;
 const SUBSTITUTE_AFTER: Duration = Duration::from_secs(1);
 /// Below this latency, the lowest limit is accepted unless the target is missed by a factor of two.
 const SUBSTITUTE_MIN: f64 = 0.025;
-/// The target for the time that a runnable call of low priority waits for the node's processors.
-const SCHEDULER_DELAY_TARGET: f64 = 0.01;
 
 #[derive(Clone, Copy)]
 struct Quantiles {
@@ -50,10 +48,6 @@ impl Window {
             return None;
         }
         self.started = Some(now);
-        self.take()
-    }
-
-    fn take(&mut self) -> Option<Quantiles> {
         self.samples.sort_by(f64::total_cmp);
         let quantile = |divisor: usize| self.samples.get(self.samples.len() / divisor).copied();
         let quantiles = Quantiles { first_decile: quantile(10)?, median: quantile(2)? };
@@ -175,18 +169,18 @@ impl ShardLimit {
 }
 
 /// The limit over all shards, which share the node's processors. It follows the median over all commits, so one slow
-/// shard does not lower it, and the scheduler's delay, which commits across regions would hide.
+/// shard does not lower it. The delay of the low-priority queue is no signal: refusals cause most of it, and a lower
+/// limit only adds refusals.
 pub(super) struct NodeLimit {
     pub(super) limit: Limit,
     loads: Window,
-    scheduler_delays: Window,
     was_idle: bool,
 }
 
 impl Default for NodeLimit {
     fn default() -> Self {
         // The larger increment makes a shard's own limit the lower one while it is the only busy shard.
-        Self { limit: Limit::new(1.0), loads: Window::default(), scheduler_delays: Window::default(), was_idle: true }
+        Self { limit: Limit::new(1.0), loads: Window::default(), was_idle: true }
     }
 }
 
@@ -195,36 +189,11 @@ impl NodeLimit {
         self.was_idle && self.limit.peak <= 1
     }
 
-    pub(super) fn observe_scheduler_delay(&mut self, delay: Duration) {
-        if self.scheduler_delays.samples.len() < WINDOW_SAMPLES_MAX {
-            self.scheduler_delays.samples.push(delay.as_secs_f64());
-        }
-    }
-
     /// Records a commit of a shard with this `target`.
     pub(super) fn observe(&mut self, latency: f64, target: f64, now: Instant) {
         let length = Duration::from_secs_f64(target / 2.0).max(WINDOW);
         let Some(loads) = self.loads.add(latency / target, length, now) else { return };
-        let scheduler_load = self.scheduler_delays.take().map_or(0.0, |delays| delays.median) / SCHEDULER_DELAY_TARGET;
         self.was_idle = self.limit.peak <= 1;
-        self.limit.adjust(loads.median.max(scheduler_load));
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test(start_paused = true)]
-    async fn scheduler_delay_lowers_the_node_limit_although_commits_meet_their_target() {
-        let (mut node, started) = (NodeLimit::default(), Instant::now());
-        let mut run = |from: u64, delay_ms| {
-            for ms in (from..from + 10_000).step_by(10) {
-                node.observe_scheduler_delay(Duration::from_millis(delay_ms));
-                node.observe(0.2, 0.425, started + Duration::from_millis(ms));
-            }
-            node.limit.get()
-        };
-        assert_eq!([run(0, 1), run(10_000, 40), run(20_000, 1)], [CONCURRENCY_INITIAL, 2, CONCURRENCY_INITIAL]);
+        self.limit.adjust(loads.median);
     }
 }

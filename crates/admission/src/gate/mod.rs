@@ -132,12 +132,6 @@ impl Gate {
         if let Some(decision) = decision {
             decision.await.unwrap_or(Err(Refusal { scope: Scope::Node, retry_after: priority.retry_after() }))?;
         }
-        if priority == Priority::NewPairing {
-            // Every other runnable task goes first, which also measures the backlog of low-priority work.
-            let yielded = Instant::now();
-            tokio::task::yield_now().await;
-            self.scheduler.lock().observe_scheduler_delay(yielded.elapsed());
-        }
         Ok(permit)
     }
 

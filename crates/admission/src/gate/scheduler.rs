@@ -137,10 +137,6 @@ impl Scheduler {
         self.known_versions.insert(version.into(), (), self.next_id);
     }
 
-    pub(super) fn observe_scheduler_delay(&mut self, delay: Duration) {
-        self.node.observe_scheduler_delay(delay);
-    }
-
     /// Also returns the highest log index that a measured write has had.
     pub(super) fn start_measuring(&mut self, shard: u32) -> (u64, MeasuredWrite) {
         let shard = self.shard(shard);

@@ -1,7 +1,10 @@
 //! Runs the gate in paused time against a model of a node's shards.
 
 use std::collections::BTreeMap;
+use std::future::poll_fn;
+use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
 
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -27,18 +30,26 @@ struct Model {
     cpu: Duration,
     cpu_free_at: Mutex<Instant>,
     round_trips_ms: Vec<AtomicU64>,
+    /// How long a pairing of a load waits in the run queue after each wake-up.
+    backlog_ms: AtomicU64,
     log_index: AtomicU64,
     tallies: Mutex<BTreeMap<&'static str, Tally>>,
 }
 
 impl Model {
-    /// Starts with two idle seconds, in which the gate learns the baselines.
+    /// The factor is low enough to decide the target of a nearby shard.
     async fn start(shards: u32, round_trip_ms: u64, cpu_us: u64) -> Arc<Self> {
+        Self::start_with(Config { latency_factor: 8, ..Config::default() }, shards, round_trip_ms, cpu_us).await
+    }
+
+    /// Starts with two idle seconds, in which the gate learns the baselines.
+    async fn start_with(config: Config, shards: u32, round_trip_ms: u64, cpu_us: u64) -> Arc<Self> {
         let model = Arc::new(Self {
-            gate: Gate::new(&Config::default(), Clock::tokio()),
+            gate: Gate::new(&config, Clock::tokio()),
             cpu: Duration::from_micros(cpu_us),
             cpu_free_at: Mutex::new(Instant::now()),
             round_trips_ms: (0..shards).map(|_| AtomicU64::new(round_trip_ms)).collect(),
+            backlog_ms: AtomicU64::new(0),
             log_index: AtomicU64::new(0),
             tallies: Mutex::default(),
         });
@@ -85,6 +96,22 @@ impl Model {
         true
     }
 
+    async fn behind_backlog<T>(&self, future: impl Future<Output = T>) -> T {
+        let mut future = pin!(future);
+        loop {
+            let mut is_woken = false;
+            let output = poll_fn(|context| match std::mem::replace(&mut is_woken, true) {
+                false => future.as_mut().poll(context).map(Some),
+                true => Poll::Ready(None),
+            });
+            match (output.await, self.backlog_ms.load(Relaxed)) {
+                (Some(output), _) => return output,
+                (None, 0) => {}
+                (None, backlog_ms) => sleep(Duration::from_millis(backlog_ms)).await,
+            }
+        }
+    }
+
     /// Starts `per_second` pairings, each with a new device, until the result is dropped.
     fn load(self: &Arc<Self>, name: &'static str, per_second: u64, user: fn(u64) -> (u32, u64)) -> JoinSet<()> {
         let (model, mut load, started) = (self.clone(), JoinSet::new(), Instant::now());
@@ -97,7 +124,7 @@ impl Model {
                 }
                 let (model, (shard, version)) = (model.clone(), user(number));
                 let flow = Flow::new(&version.to_be_bytes(), &number.to_be_bytes());
-                users.spawn(async move { model.pair(name, shard, flow).await });
+                users.spawn(async move { model.behind_backlog(model.pair(name, shard, flow)).await });
                 while users.try_join_next().is_some() {}
             }
         });
@@ -141,6 +168,17 @@ async fn storm_keeps_throughput_and_latency_for_as_long_as_it_lasts() {
     let tally = &model.measure(5).await["calm"];
     assert!(tally.refusals.is_empty() && tally.mean_commit_ms() <= 6, "{tally:?}");
     assert_eq!(model.gate.status().queued, 0);
+}
+
+#[tokio::test(start_paused = true)]
+async fn backlog_of_refusals_does_not_cost_throughput() {
+    // Capacity is 666 pairings per second, and a commit takes 2 ms without load.
+    let model = Model::start_with(Config::default(), 1, 1, 500).await;
+    model.backlog_ms.store(20, Relaxed);
+    let _storm = model.load("storm", 2_000, |_| (0, 0));
+    sleep(5 * SECOND).await;
+    let tally = &model.measure(5).await["storm"];
+    assert!(tally.linked >= 3_000 && tally.mean_commit_ms() <= 70, "{tally:?}");
 }
 
 #[tokio::test(start_paused = true)]
