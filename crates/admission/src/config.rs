@@ -31,6 +31,7 @@ impl Default for Config {
             address_per_minute: 1_200,
             gateway_per_minute: 120_000,
             open_tickets_max: 100_000,
+            // In a storm, a commit's latency includes its wait in the low-priority queue. This leaves room for it.
             latency_factor: 32,
         }
     }
