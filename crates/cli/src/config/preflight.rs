@@ -6,7 +6,7 @@ use anyhow::{Context as _, bail};
 use kindred_core::env::Env;
 
 use super::address::{Address, check_listeners};
-use super::{Bootstrap, Config, OFF, Raft};
+use super::{Admission, Bootstrap, Config, OFF, Raft};
 use crate::region_keys::KekFile;
 
 /// A leader counts a voter as down after one second without an acknowledgement, which must allow for a round trip.
@@ -15,6 +15,8 @@ const HEARTBEAT_MS_MAX: u64 = 500;
 const ELECTION_MS_MIN: u64 = 100;
 /// A gateway's watches and revocation stream each hold a stream of its connection.
 const STREAMS_MIN: u64 = 16;
+/// Below this, the refusals of an overload can delay commits past their target, which holds writes at the lowest limit.
+const LATENCY_FACTOR_MIN: u64 = 16;
 const SECTIONS: [&str; 14] = [
     "NODE",
     "LISTEN",
@@ -178,6 +180,15 @@ impl Config {
                 limits.streams_per_connection_max < STREAMS_MIN,
                 format!(
                     "limits.streams_per_connection_max is below {STREAMS_MIN}, so watches can block calls; raise it"
+                ),
+            ),
+            (
+                self.admission.enabled && self.admission.latency_factor < LATENCY_FACTOR_MIN,
+                format!(
+                    "admission.latency_factor is {}, so few pairings may complete during an overload; remove it to use \
+                     the default of {}",
+                    self.admission.latency_factor,
+                    Admission::default().latency_factor
                 ),
             ),
             (

@@ -216,6 +216,7 @@ const DOUBTFUL_EDITS: &[(&str, &str, &str)] = &[
     ("[telemetry]", "[tokens]\nissuer = \"https://a:b\"\n[telemetry]", "tokens.issuer"),
     ("[telemetry]", "[tokens]\nissuer = \"https://a\"\nstatus_lists = true\n[telemetry]", "listen.web is off"),
     ("[telemetry]", "[testing]\npoints = true\n[telemetry]", "testing.points"),
+    ("[telemetry]", "[admission]\nlatency_factor = 8\n[telemetry]", "admission.latency_factor is 8"),
     ("log = \"info\"", "log = \"info,kindred-replica=debug\"", "`kindred-replica`"),
     ("log = \"info\"", "log = \"warning\"", "`warning`"),
     ("log = \"info\"", "log = \"inof,openraft=error\"", "`inof,openraft=error`"),
