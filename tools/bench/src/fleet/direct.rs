@@ -11,6 +11,7 @@ use super::args::Args;
 use super::report::{Figure, Round};
 use crate::harness::{ClusterArgs, Harness, print_status};
 use crate::loadgen::driver::Pace;
+use crate::overload::GENERATOR_CORES_MAX;
 
 const IN_FLIGHT: usize = 64;
 /// Each node is the home of one region.
@@ -62,6 +63,8 @@ pub(super) async fn storm(args: &Args, local: &ClusterArgs, name: &str, round: &
     round.record(Figure::CalmValidationP99, calm);
     round.record(Figure::StormValidationP99, storm);
     round.record(Figure::StormRatio, storm / calm);
+    round.record(Figure::StormSaturatedRounds, (number("storm/generator_cores")? > GENERATOR_CORES_MAX).into());
+    round.record(Figure::RecoveredShare, number("after/links_per_second")? / number("after/offered_per_second")?);
     for (figure, path) in [
         (Figure::StormProbeDelay, "storm/probe_delay_p99_ms"),
         (Figure::StormUsers, "storm/offered_per_second"),

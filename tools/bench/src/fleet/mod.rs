@@ -33,7 +33,8 @@
 //! - **Unlinks** end browsers that connect in addition to the fleet. Latency counts from the scheduled start.
 //! - **The restart** is SIGKILL and an immediate start. With `--restart-nodes`, the gateway starts once the nodes are
 //!   ready again. Unlinks and pairings begin when the new gateway listens, and go on until all devices are back, but
-//!   for one phase at most.
+//!   for one phase at most. The fleet shares one thread, so its watches start a few at a time. A browser that is
+//!   being unlinked skips that queue, but not the gateway's. Its latency is thus a lower bound.
 //! - **Checks.** Each unlinked browser must get its own tombstone, no other device may get one, and no watch may skip a
 //!   version. Devices retry as the SDK does. The report lists every retry, and every call that SDK 0.3 made because a
 //!   reply lacked what it needed.

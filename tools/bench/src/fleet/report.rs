@@ -70,12 +70,15 @@ figures! {
     StormLinks: "storm_links_per_s", "storm: links per s";
     StormNodeCores: "storm_node_cores", "storm: nodes' cores";
     StormGeneratorCores: "storm_generator_cores", "storm: load generator's cores";
+    StormSaturatedRounds: "storm_saturated_rounds", "storm: unreliable rounds (generator saturated)";
     StormFailedValidations: "storm_failed_validations", "storm: failed validations, all rounds";
     StormElections: "storm_elections", "storm: elections, all rounds";
+    RecoveredShare: "after_storm_links_per_user", "after the storm: links ÷ new users";
 }
 
 /// These are added up, because a median would hide what happened in one round.
-const TOTALS: [Figure; 3] = [Figure::Elections, Figure::StormFailedValidations, Figure::StormElections];
+const TOTALS: [Figure; 4] =
+    [Figure::Elections, Figure::StormSaturatedRounds, Figure::StormFailedValidations, Figure::StormElections];
 
 /// A figure, and for a cost the processes that it is limited to.
 type Row = (Figure, Option<&'static str>);
@@ -264,13 +267,15 @@ mod tests {
     }
 
     #[test]
-    fn an_election_in_one_round_is_reported() {
-        let mut report = Report { facts: Vec::new(), rounds: BTreeMap::new() };
-        for elections in [0.0, 1.0, 0.0] {
-            let mut round = Round::default();
-            round.record(Figure::StormElections, elections);
-            report.add(System::Kindred, round);
+    fn an_election_or_a_saturated_generator_in_one_round_is_reported() {
+        for figure in [Figure::StormElections, Figure::StormSaturatedRounds] {
+            let mut report = Report { facts: Vec::new(), rounds: BTreeMap::new() };
+            for count in [0.0, 1.0, 0.0] {
+                let mut round = Round::default();
+                round.record(figure, count);
+                report.add(System::Kindred, round);
+            }
+            assert_eq!(report.to_json()["systems"]["Kindred"]["medians"][figure.key()], 1.0);
         }
-        assert_eq!(report.to_json()["systems"]["Kindred"]["medians"]["storm_elections"], 1.0);
     }
 }

@@ -39,7 +39,7 @@ const ACCOUNT_HEADROOM: f64 = 1.3;
 /// About the longest time for which a node delays a refusal.
 const REFUSAL_WAIT: Duration = Duration::from_secs(10);
 /// A generator that uses more of its processor holds back the admitted pairings, and so relieves the cluster.
-const GENERATOR_CORES_MAX: f64 = 0.9;
+pub(crate) const GENERATOR_CORES_MAX: f64 = 0.9;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
