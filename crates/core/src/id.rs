@@ -5,8 +5,7 @@ use std::fmt;
 use std::hash::{Hash, Hasher};
 use std::sync::Arc;
 
-use sha2::{Digest as _, Sha256};
-
+use crate::crypto::canonical::sha256;
 pub use crate::crypto::device_key::{KeyType, PublicKey};
 
 /// Encodes bytes as lower-case hexadecimal.
@@ -103,7 +102,7 @@ pub const fn DeviceKey(bytes: [u8; 32]) -> PublicKey {
 impl TicketId {
     /// Derives the id deterministically, so that a device that retries Open gets the same ticket.
     pub fn compose(region: RegionIndex, slot: Slot, device_key: &PublicKey, request: &RequestId) -> Self {
-        let digest = Sha256::new().chain_update(device_key.as_bytes()).chain_update(request.0).finalize();
+        let digest = sha256(&[device_key.as_bytes(), &request.0]).0;
         let mut id = [0; 16];
         id[..2].copy_from_slice(&region.0.to_be_bytes());
         id[2..4].copy_from_slice(&slot.0.to_be_bytes());
@@ -232,7 +231,7 @@ impl Slot {
 
     /// The slot of `key`: the first ten bits of its SHA-256.
     pub fn of(key: &[u8]) -> Self {
-        let digest = Sha256::digest(key);
+        let digest = sha256(&[key]).0;
         Self(u16::from_be_bytes([digest[0], digest[1]]) >> 6)
     }
 }

@@ -3,8 +3,7 @@
 //! Domain tag, then the fields in order, each as u32 big-endian length ‖ bytes; integers as 8 bytes big-endian; an
 //! absent field has length 0.
 
-use hmac::{Hmac, KeyInit as _, Mac as _};
-use sha2::{Digest as _, Sha256};
+use ring::{digest, hmac};
 
 use crate::id::{AccountId, ClusterId, Digest, RegionKeyId, RequestId, SessionId, Signature, TicketId};
 use crate::model::{Approval, ApprovalKind};
@@ -57,22 +56,27 @@ impl Canonical {
     }
 }
 
-/// SHA-256 over the concatenation of `parts`.
+/// SHA-256 over the concatenation of `parts`. Unlike sha2, ring has vector code for CPUs without SHA extensions.
 pub fn sha256(parts: &[&[u8]]) -> Digest {
-    let mut hash = Sha256::new();
+    let mut hash = digest::Context::new(&digest::SHA256);
     for part in parts {
         hash.update(part);
     }
-    Digest(hash.finalize().into())
+    to_digest(hash.finish())
 }
 
 /// HMAC-SHA-256 under `key` over the concatenation of `parts`.
 pub fn hmac(key: &[u8; 32], parts: &[&[u8]]) -> Digest {
-    let Ok(mut mac) = Hmac::<Sha256>::new_from_slice(key) else { unreachable!("HMAC accepts keys of any length") };
+    let mut mac = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key));
     for part in parts {
         mac.update(part);
     }
-    Digest(mac.finalize().into_bytes().into())
+    to_digest(mac.sign())
+}
+
+fn to_digest(output: impl AsRef<[u8]>) -> Digest {
+    let Ok(bytes) = output.as_ref().try_into() else { unreachable!("SHA-256 has 32 bytes") };
+    Digest(bytes)
 }
 
 /// A device's signature over one request.

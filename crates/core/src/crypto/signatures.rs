@@ -8,8 +8,8 @@ use curve25519_dalek::constants::EIGHT_TORSION;
 use ed25519_dalek::VerifyingKey;
 use ed25519_zebra::batch::Verifier;
 use ring::signature::{ECDSA_P256_SHA256_FIXED, UnparsedPublicKey};
-use sha2::{Digest as _, Sha256};
 
+use crate::crypto::canonical::sha256;
 use crate::id::{KeyType, PublicKey, Signature};
 
 #[derive(Clone, Debug)]
@@ -49,7 +49,7 @@ fn ed25519(signed: &[SignedMessage]) -> impl Iterator<Item = &SignedMessage> {
 /// Whether every Ed25519 signature is valid. The library follows ZIP 215, which accepts the points that
 /// [`is_strict_point`] rejects.
 fn verify_batch(signed: &[SignedMessage]) -> bool {
-    let (mut batch, mut seed) = (Verifier::new(), Sha256::new());
+    let (mut batch, mut seed) = (Verifier::new(), Vec::new());
     for SignedMessage { key, message, signature } in ed25519(signed) {
         let parsed = ed25519_zebra::Signature::from_bytes(&signature.0);
         if !is_strict_point(&key.0) || !is_strict_point(parsed.r_bytes()) {
@@ -57,12 +57,12 @@ fn verify_batch(signed: &[SignedMessage]) -> bool {
         }
         batch.queue((key.0.into(), parsed, message));
         for field in [&key.0[..], &signature.0, &message.len().to_be_bytes(), message] {
-            seed.update(field);
+            seed.extend_from_slice(field);
         }
     }
     // A signer must not be able to predict the coefficients, and this crate has no source of randomness. They are
     // derived from the whole batch, so that changing any signature changes all of them.
-    batch.verify(ChaCha20Rng::from_seed(seed.finalize().into())).is_ok()
+    batch.verify(ChaCha20Rng::from_seed(sha256(&[&seed]).0)).is_ok()
 }
 
 /// Whether the encoding is canonical and not that of a point of small order. It compares bytes, because decoding each
@@ -82,7 +82,7 @@ mod tests {
     use curve25519_dalek::edwards::CompressedEdwardsY;
     use curve25519_dalek::scalar::Scalar;
     use ed25519_dalek::{Signer as _, SigningKey};
-    use sha2::Sha512;
+    use sha2::{Digest as _, Sha512};
 
     use super::*;
 
