@@ -25,6 +25,13 @@ impl Conformance {
         subjects.extend(self.owners.iter().filter(|(_, owner)| **owner == at.shard).map(|(it, _)| it.clone()));
         subjects.sort();
         subjects.dedup();
+        // A disaster recovery applies entries that the model has not seen, which may be notices of typed codes.
+        for pair in &real.memory.records {
+            if let (Key::Codes(account), Record::Codes(codes)) = pair {
+                let tickets = codes.attached.iter().map(|code| &code.ticket).chain(&codes.over);
+                self.model.noted_codes.extend(tickets.map(|ticket| (account.clone(), *ticket)));
+            }
+        }
         self.shards.insert(at.shard, real);
         for subject in subjects {
             let here = access(&self.shards[&at.shard].memory, &subject);

@@ -64,7 +64,7 @@ pub struct Model {
     /// What each stored reply answers, by the log index of its command.
     requests: BTreeMap<(Subject, RequestId, u64), Command>,
     /// The typed codes of which each account has had a notice.
-    noted_codes: BTreeSet<(AccountId, TicketId)>,
+    pub(crate) noted_codes: BTreeSet<(AccountId, TicketId)>,
     /// The handoffs, by account and companion, whose next stall must have an event.
     pub(crate) unannounced_stalls: BTreeSet<(AccountId, SessionId)>,
 }

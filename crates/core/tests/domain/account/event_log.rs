@@ -200,6 +200,24 @@ fn typed_code_has_one_event_however_often_it_is_attached() {
 }
 
 #[test]
+fn typed_code_in_recovered_records_has_no_second_event() {
+    let mut f = Fixture::new();
+    let requester = Requester { device: phone(), location: "Ghent".into() };
+    let attach = |n| Command::AttachCode {
+        account: account(1),
+        ticket: ticket_id(2, n),
+        requester: requester.clone(),
+        lookup: None,
+    };
+    // The reference model of `f.shard` sees only the records that these entries leave.
+    let mut recovered = f.shard.clone();
+    assert_eq!([1, 2].map(|n| recovered.by_cluster(attach(n))), [Ok(Outcome::Done), Ok(Outcome::Done)]);
+    (f.shard.memory, f.shard.index) = (recovered.memory, recovered.index);
+    assert_eq!([1, 2].map(|n| f.shard.by_cluster(attach(n))), [Ok(Outcome::Done), Ok(Outcome::Done)]);
+    f.expect([(); 2].map(|()| (0, EventKind::LinkRequested(requester.clone()))));
+}
+
+#[test]
 fn numbers_jump_past_those_that_a_disaster_recovery_lost() {
     let Fixture { mut shard, id, .. } = Fixture::new();
     shard.skip_checks();
