@@ -25,6 +25,7 @@ built_in! {
     "cut-while-approved",
     "dead-code",
     "events-after-upgrade",
+    "events-after-wipe",
     "feed-at-a-stale-leader",
     "feed-changes-source",
     "forgotten-votes",

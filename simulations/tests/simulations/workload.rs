@@ -145,6 +145,13 @@ fn node_wiped_during_catch_up_becomes_ready() {
 }
 
 #[test]
+fn wiped_node_records_events_before_it_has_read_the_cluster_version() {
+    for seed in 2..=3 {
+        assert_passes("events-after-wipe", seed, &[]);
+    }
+}
+
+#[test]
 fn until_ms_suppresses_later_faults() {
     let summary = assert_passes("rolling-restart", 1, &["--until-ms", "1"]);
     assert_eq!((&summary["faults"], &summary["restarts"]), (&serde_json::json!({}), &serde_json::json!(0)));

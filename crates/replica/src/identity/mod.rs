@@ -28,6 +28,8 @@ pub struct Identity {
     cluster_identity: watch::Sender<ClusterIdentity>,
     incarnations: watch::Sender<Incarnations>,
     format: parking_lot::Mutex<DataFormat>,
+    /// The highest cluster version in a handshake of a node of this cluster.
+    peer_version: parking_lot::Mutex<ClusterVersion>,
     /// The features that the configuration enables.
     enabled: Features,
     /// Why the cluster rejects this node, if it does.
@@ -120,6 +122,7 @@ impl Identity {
             cluster_identity: watch::Sender::new(stored.cluster_identity),
             incarnations: watch::Sender::new(stored.incarnations),
             format: parking_lot::Mutex::new(stored.format),
+            peer_version: parking_lot::Mutex::default(),
             enabled: Features::new(),
             rejection: watch::Sender::default(),
             write_lock: Mutex::default(),
@@ -145,6 +148,19 @@ impl Identity {
     /// The cluster version of the data directory. It follows the node registry with a short delay.
     pub fn cluster_version(&self) -> ClusterVersion {
         self.format.lock().version
+    }
+
+    /// Whether this node or a peer has recorded `version`. An empty node can lead a shard before it has read the node
+    /// registry, but not before a peer's handshake.
+    pub(crate) fn cluster_has_reached(&self, version: ClusterVersion) -> bool {
+        self.cluster_version() >= version || *self.peer_version.lock() >= version
+    }
+
+    pub(crate) fn observe_version(&self, hello: &Hello, version: ClusterVersion) {
+        if hello.cluster.is_some() && hello.cluster == self.cluster() {
+            let mut highest = self.peer_version.lock();
+            *highest = version.max(*highest);
+        }
     }
 
     /// The answer follows the data directory, so that it is the same from the moment that a node starts.

@@ -73,8 +73,8 @@ impl Handshakes {
             }),
         };
         let own_report = match &accepted {
-            Some(Hello { name, .. }) => {
-                reports.on_handshake(name, &report);
+            Some(hello @ Hello { name, .. }) => {
+                reports.on_handshake(hello, &report);
                 let positions = self.peers.get(name).map(|peer| peer.positions());
                 reports.encode_handshake(name, positions.unwrap_or_default())
             }

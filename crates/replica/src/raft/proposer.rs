@@ -146,7 +146,7 @@ impl Proposer {
         };
         mutant!(let elapsed_ms = crate::mutants::use_wall_clock(elapsed_ms, &mut self.previous_wall_ms, &self.env));
         self.previous = Some((term, now_ms));
-        let records_events = self.identity.cluster_version() >= ClusterVersion::EVENTS;
+        let records_events = self.identity.cluster_has_reached(ClusterVersion::EVENTS);
         Some(Entry {
             elapsed_ms,
             wall_ms: self.env.clock.wall_ms(),

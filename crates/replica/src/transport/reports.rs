@@ -19,6 +19,7 @@ use prost::Message as _;
 use tokio::time::Instant;
 
 use crate::identity::Identity;
+use crate::identity::hello::Hello;
 use crate::transport::direct_addresses::DirectAddresses;
 use crate::transport::frames::proto::{NodeReport, ReplicaReport};
 
@@ -155,10 +156,11 @@ impl Reports {
         }
     }
 
-    /// Takes in the handshake of the accepted peer `name`.
-    pub(crate) fn on_handshake(&self, name: &str, peer: &PeerReport) {
+    /// Takes in the handshake of an accepted peer.
+    pub(crate) fn on_handshake(&self, hello: &Hello, peer: &PeerReport) {
+        self.identity.observe_version(hello, peer.info.cluster_version);
         self.source.check_positions(&peer.remembered);
-        self.direct_addresses.observe(name, &peer.direct_address, &peer.relayed_addresses);
+        self.direct_addresses.observe(&hello.name, &peer.direct_address, &peer.relayed_addresses);
     }
 
     /// Why a peer's binary cannot take part in this node's cluster, if it cannot.

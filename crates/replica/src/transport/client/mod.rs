@@ -444,7 +444,7 @@ impl PeerConnection {
                 Err("the peer has a different cluster, incarnation or protocol version".to_owned())
             }
             Ok(hello) => {
-                self.reports.on_handshake(&self.name, &report);
+                self.reports.on_handshake(&hello, &report);
                 Ok((hello, report.info))
             }
         }
