@@ -28,7 +28,7 @@ use kindred_wire::shards::{BoxFuture, FailpointHook};
 use kindred_wire::status::Failure;
 use prost::Message as _;
 use subtle::ConstantTimeEq as _;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
 
@@ -58,6 +58,8 @@ const REPEAT_AFTER: Duration = Duration::from_secs(30);
 const SILENCE_MAX_MS: u64 = 35_000;
 /// Consecutive read failures before the stream ends and the caller must resume elsewhere.
 const FAILURES_MAX: u32 = 60;
+/// The stream also ends if those reads take this long. It leaves time to notice the outage of a region.
+const OUTAGE_MAX: Duration = Duration::from_secs(30);
 /// Timeout for issuing the first token. After it, LINKED is sent without one.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(1);
 
@@ -316,7 +318,7 @@ impl TicketWatch {
                 _ => break,
             }
         }
-        Box::pin(self.poll()).await
+        Box::pin(timeout(OUTAGE_MAX, self.poll())).await.map_err(|_| Failure::new(Reason::ShardUnavailable))?
     }
 
     /// Reads the ticket linearizably, retrying transient failures.
@@ -360,7 +362,7 @@ impl TicketWatch {
                     true => {
                         let reader = self.with_listing.then_some(&answer.ticket.device_key);
                         let first = Box::pin(self.watcher.issuer.first_token(account, &receipt.session, reader));
-                        tokio::time::timeout(TOKEN_TIMEOUT, first).await.ok().flatten()
+                        timeout(TOKEN_TIMEOUT, first).await.ok().flatten()
                     }
                     false => None,
                 };

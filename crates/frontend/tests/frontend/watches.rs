@@ -20,6 +20,7 @@ use kindred_wire::pb::session::v1::nonces_client::NoncesClient;
 use kindred_wire::pb::session::v1::watch_account_reply::Event;
 use kindred_wire::pb::session::v1::{GetNonceRequest, WatchAccountReply, WatchAccountRequest};
 use kindred_wire::reason::Reason;
+use kindred_wire::shards::ShardError;
 use kindred_wire::status::{from_details, metadata};
 use kindred_wire::token::{Audience, unverified_kid};
 use prost::Message as _;
@@ -263,6 +264,19 @@ async fn a_watch_that_cannot_read_its_account_ends_although_its_shard_is_availab
     // The migration stops where neither region answers.
     cluster.groups.allow_migration_steps(2);
     assert_eq!(stream.steps_within(32).await.pop().as_deref(), Some("1 SHARD_UNAVAILABLE"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_watch_that_cannot_read_its_ticket_ends_however_slowly_its_reads_fail() {
+    let (cluster, _) = Cluster::with_account("north").await;
+    let (client, mut stream) = (cluster.client(&["north"]), Multiplexed::open(&cluster).await);
+    let opened = client.open(&cluster.device(), &Requester::default(), cluster.request()).await.unwrap();
+    stream.watch_ticket(1, &opened, None);
+    assert_eq!(stream.offers_within(1).await.len(), 1);
+    for shard in cluster.groups.all() {
+        cluster.groups.fail_queries(shard, Some(ShardError::Unavailable { retry_after_ms: 1_000 }));
+    }
+    assert_eq!(stream.steps_within(41).await, ["1 SHARD_UNAVAILABLE"]);
 }
 
 #[tokio::test(start_paused = true)]
