@@ -89,7 +89,7 @@ pub struct Limits {
     pub connections_max: usize,
     /// Does not apply to trusted proxies.
     pub connections_per_address_max: usize,
-    /// Calls in progress. Unlinks and renewals each have half as many more.
+    /// Calls in progress. New pairings have as many more, and unlinks and renewals half as many each.
     pub requests_max: usize,
     /// Open streams. A connected device has one.
     pub streams_max: usize,

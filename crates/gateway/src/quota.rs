@@ -30,7 +30,7 @@ pub(crate) struct Quotas {
     pub(crate) connections: Arc<Concurrency>,
     pub(crate) streams: Arc<Concurrency>,
     /// By [`Lane`].
-    lanes: [CallQuota; 6],
+    lanes: [CallQuota; 7],
     /// For the lanes that are [`Lane::is_paced`].
     pub(crate) reconnects: Pacer,
     /// For the watches that have lost their connection to a node, which they all do at once.
@@ -44,6 +44,8 @@ pub(crate) enum Lane {
     Urgent,
     Renewal,
     Other,
+    /// An overloaded node delays its refusals of these, so they stay in progress for seconds.
+    NewPairing,
     /// The start of any stream but an account's watch.
     Watch,
     Listing,
@@ -78,7 +80,7 @@ impl Quotas {
         Self {
             connections: Concurrency::new(metrics::CONNECTIONS, limits.connections_max, connections_per_address, 0),
             streams: Concurrency::new(metrics::REQUESTS, limits.streams_max, streams_per_address, per_session),
-            lanes: [half, half, calls, watches, calls, watches].map(lane),
+            lanes: [half, half, calls, calls, watches, calls, watches].map(lane),
             reconnects: Pacer::new(limits.reconnects_max),
             resumptions: Pacer::new(RESUMPTIONS_MAX),
             anonymous_write_rate: AddressRate::new(limits.anonymous_writes_per_minute, &clock),

@@ -41,6 +41,7 @@ impl Method {
         match self.name() {
             "Session/Unlink" | "Session/UnlinkOthers" | "Session/Validate" | "Lifecycle/SignOutPrimary" => Lane::Urgent,
             "Session/RenewToken" => Lane::Renewal,
+            "Pairing/OpenTicket" => Lane::NewPairing,
             "Session/ListSessions" => Lane::Listing,
             "Session/WatchAccount" => Lane::AccountWatch,
             _ if self.kind == Kind::Watch => Lane::Watch,

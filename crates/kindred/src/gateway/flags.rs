@@ -112,7 +112,7 @@ struct LimitFlags {
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_CONNECTIONS_PER_ADDRESS",
           default_value_t = Limits::DEFAULT.connections_per_address_max, value_parser = up_to::<usize>(1_000_000))]
     max_connections_per_address: usize,
-    /// Calls in progress. Unlinks and renewals each have half as many more [default: 8192]
+    /// Calls in progress. New pairings have as many more, and unlinks and renewals half as many each [default: 8192]
     #[arg(long, value_name = "COUNT", env = "KINDRED_GATEWAY_MAX_REQUESTS", value_parser = up_to::<usize>(1_000_000))]
     max_requests: Option<usize>,
     /// Open streams, one for each connected device [default: --max-requests if it is set, or else 262144]

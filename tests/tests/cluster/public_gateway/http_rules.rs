@@ -17,8 +17,8 @@ use kindred_wire::convert::raw;
 use kindred_wire::net::Tcp;
 use kindred_wire::pb::account::v1::account_client::AccountClient;
 use kindred_wire::pb::account::v1::{DeleteRequest, GetClusterReply, GetClusterRequest};
-use kindred_wire::pb::pairing::v1::OpenTicketRequest;
 use kindred_wire::pb::pairing::v1::pairing_client::PairingClient;
+use kindred_wire::pb::pairing::v1::{ApproveTicketRequest, OpenTicketRequest};
 use kindred_wire::pb::session::v1::UnlinkRequest;
 use kindred_wire::pb::session::v1::session_client::SessionClient;
 use prost::Message as _;
@@ -244,6 +244,26 @@ async fn sizes_connections_streams_and_rates_are_limited() {
         let slow = ["", "POST / HT", &slow_body].map(|sent| read_until_closed(&gateway, sent));
         let responses = futures::future::join_all(slow).await;
         assert!(responses[..2] == ["", ""] && responses[2].contains("grpc-status: 14"), "{responses:?}");
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn waiting_new_pairings_leave_room_for_approvals() {
+    run_test(async {
+        let site = Site::start().await;
+        let slow_open = "POST /kindred.pairing.v1.Pairing/OpenTicket HTTP/1.1\r\n\
+                         content-type: application/grpc-web\r\ncontent-length: 5\r\n\r\n";
+        for (flag, expected) in [("requests", "OVERLOADED gateway"), ("requests-per-address", "RATE_LIMITED address")] {
+            let gateway = site.gateway(&format!("--open-registration --read-timeout 5m --max-{flag} 1")).await;
+            let mut held = TcpStream::connect(&gateway.address).await.unwrap();
+            held.write_all(slow_open.as_bytes()).await.unwrap();
+            gateway.wait_metric("kindred_gateway_requests", "", 1.0).await;
+            let mut client = PairingClient::new(gateway.browser().service());
+            assert_eq!(refusal(client.open_ticket(OpenTicketRequest::default()).await), expected);
+            // The approval reaches the check of its proof.
+            assert_eq!(refusal(client.approve_ticket(ApproveTicketRequest::default()).await), "CALLER_NOT_ALLOWED");
+        }
     })
     .await;
 }
