@@ -1,6 +1,8 @@
 //! Commands that end sessions. Each names them, by id or by the version of the set (I2). The reason follows from the
 //! command and its caller, who cannot choose it.
 
+use std::collections::BTreeMap;
+
 use kindred_core::account::event_log::EventKind;
 use kindred_core::id::{AccountId, PublicKey, SessionId};
 use kindred_core::model::{AuditKind, Deletion, Device, EndReason, Rejection, Role, Session};
@@ -188,7 +190,19 @@ impl Account {
 
 impl Model {
     pub(super) fn sweep(&mut self, step: &Step<'_>, sessions: &[(AccountId, SessionId)]) -> Reply {
-        let results = sessions.iter().map(|(account, id)| self.writable(step, account)?.sweep(step, *id));
+        let mut swept = BTreeMap::new();
+        let results = sessions.iter().map(|(account_id, id)| {
+            let account = self.writable(step, account_id)?;
+            let (handoffs, ended) = swept.entry(account_id).or_insert_with(|| (account.handoffs.clone(), Vec::new()));
+            let result = account.sweep(step, *id)?;
+            // For a handoff, the sessions that one command ends all end at once, whatever their order.
+            if let SweepResult::Ended(tombstone) = &result {
+                ended.push((**tombstone).clone());
+                account.handoffs.clone_from(handoffs);
+                account.end_handoffs(step.now(), ended);
+            }
+            Some(result)
+        });
         Ok(Outcome::Swept(results.map(|result| result.unwrap_or(SweepResult::Nothing)).collect()))
     }
 }

@@ -169,6 +169,28 @@ fn handoff_fails_when_either_session_ends() {
 }
 
 #[test]
+fn sweep_that_ends_both_sessions_names_the_companion_in_either_order() {
+    for source_position in [0, 1] {
+        let mut world = World::new();
+        let mut sessions = vec![(world.ann.clone(), world.laptop.id)];
+        sessions.insert(source_position, (world.ann.clone(), world.tablet.id));
+        // Two sweeps warn, and the third ends the sessions. The phone's activity keeps the idle clock running.
+        for sweep in 1..=3 {
+            for _ in 0..COMPANION_IDLE_MS / (2 * HOUR_MS) {
+                world.shard.sleep(2 * HOUR_MS);
+                world.shard.by_cluster(Command::Touch { seen: vec![(world.ann.clone(), world.phone.id)] }).unwrap();
+            }
+            if sweep == 3 {
+                assert_eq!(world.begin(&world.tablet.clone()), DONE);
+            }
+            world.shard.by_operator(Command::Sweep { sessions: sessions.clone() }).unwrap();
+        }
+        assert_eq!(world.shard.live(&world.ann), [world.phone.id]);
+        assert_eq!(world.handoff().state, State::Failed { by: Side::Companion, failure: SESSION_ENDED.into() });
+    }
+}
+
+#[test]
 fn deleting_the_account_removes_its_handoffs() {
     let mut world = World::begun();
     let (report, set_version) = (world.report_of(Side::Source, 1), world.shard.account(&world.ann).set_version);
