@@ -1,6 +1,6 @@
 //! A replica skips the leader's lease only if a majority of the voters have lost their connection from it (I35).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kindred_core::id::ShardId;
@@ -76,15 +76,34 @@ impl World {
         let EarlyElection { term, leader, voters } = election;
         let index = |name: &String| (0..self.setup.nodes).find(|node| self.setup.name(*node) == *name);
         let Some(old) = index(leader) else { return };
-        let has_lost = |voter: &usize| self.checks.early_elections.is_disturbed(old, *voter, self.elapsed());
-        let lost = voters.iter().filter_map(index).filter(has_lost).count();
-        if lost <= voters.len() / 2 {
-            let (candidate, voters) = (self.setup.name(candidate), voters.len());
+        let has_lost = |voter| self.checks.early_elections.is_disturbed(old, voter, self.elapsed());
+        let (lost, voters) = count_nodes(voters, |name| index(name).is_some_and(has_lost));
+        if lost <= voters / 2 {
+            let candidate = self.setup.name(candidate);
             let text = format!(
                 "{candidate} ended term {term} of shard {shard} early, but only {lost} of {voters} voters can have \
                  lost their connection from {leader}"
             );
             self.report("early_election", text);
         }
+    }
+}
+
+/// Counts the voters' nodes that have lost the leader, and all of them. A node that replaces its own replica is named
+/// twice, but has one vote in each half of the joint configuration.
+fn count_nodes(voters: &[String], has_lost: impl Fn(&String) -> bool) -> (usize, usize) {
+    let nodes = BTreeSet::from_iter(voters);
+    (nodes.iter().filter(|name| has_lost(name)).count(), nodes.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn node_that_replaces_its_replica_counts_once() {
+        let voters = ["b", "c", "a", "b"].map(String::from);
+        assert_eq!(count_nodes(&voters, |name| name != "b"), (2, 3));
+        assert_eq!(count_nodes(&voters, |name| name == "b"), (1, 3));
     }
 }

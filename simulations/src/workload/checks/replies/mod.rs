@@ -60,10 +60,14 @@ pub fn check(
     of_nodes.filter_map(violation).chain(unmet).chain(unexplained).take(VIOLATIONS_MAX).collect()
 }
 
-/// Whether an incident refused the call, and another attempt at its request went unanswered. No shard stores that
-/// refusal, so an attempt from before the incident may still commit.
+/// Whether an incident refused the call, and another attempt at its request went unanswered or overlapped it. No shard
+/// stores that refusal, so the other attempt may commit through a node that sees no incident. The refusal must then
+/// still have been true at some time during the call.
 fn has_rival(timeline: &Timeline<'_>, op: &Op<'_>) -> bool {
-    let is_rival = |other: &Op<'_>| other.op.request() == op.op.request() && *other.outcome == Outcome::Unknown;
+    let overlaps = |other: &Op<'_>| other.id != op.id && other.called_us < op.done_us && op.called_us < other.done_us;
+    let is_rival = |other: &Op<'_>| {
+        other.op.request() == op.op.request() && (*other.outcome == Outcome::Unknown || overlaps(other))
+    };
     op.reason() == Some("INCIDENT_FROZEN") && timeline.operations.iter().any(is_rival)
 }
 
@@ -77,4 +81,37 @@ fn require(holds: bool, otherwise: &str) -> Result<(), String> {
 pub fn has_name(variant: &impl std::fmt::Debug, name: &str) -> bool {
     let text = format!("{variant:?}");
     text.split([' ', '(']).next().is_some_and(|own| own.eq_ignore_ascii_case(&name.replace('_', "")))
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Whether an attempt that is refused between 10 and 20 µs has a rival in one that succeeds in the given period.
+    fn is_rival(reason: &str, request: &str, (called_us, done_us): (u64, u64)) -> bool {
+        let events = json!([
+            {"id": 1, "client": "a", "at_us": 10, "kind": "call", "op": "replace_primary", "account": "ann",
+             "device_key": "k", "keep_companions": false, "request": "r1"},
+            {"id": 1, "client": "a", "at_us": 20, "kind": "return", "op": "replace_primary", "outcome": "refused",
+             "reason": reason},
+            {"id": 2, "client": "b", "at_us": called_us, "kind": "call", "op": "replace_primary", "account": "ann",
+             "device_key": "k", "keep_companions": false, "request": request},
+            {"id": 2, "client": "b", "at_us": done_us, "kind": "return", "op": "replace_primary", "outcome": "ok",
+             "session": "s2", "set_version": 2},
+        ]);
+        let mut events: Vec<Event> = serde_json::from_value(events).unwrap();
+        events.sort_by_key(|event| event.at_us);
+        let timeline = Timeline::new(&events).unwrap();
+        has_rival(&timeline, timeline.operations.iter().find(|op| op.id == 1).unwrap())
+    }
+
+    #[test]
+    fn answered_attempt_is_a_rival_only_while_it_overlaps_an_incidents_refusal_of_its_request() {
+        let periods = [(1, 9), (12, 18), (21, 30)];
+        assert_eq!(periods.map(|period| is_rival("INCIDENT_FROZEN", "r1", period)), [false, true, false]);
+        assert!(!is_rival("INCIDENT_FROZEN", "r2", (12, 18)));
+        assert!(!is_rival("ACCOUNT_LOCKED", "r1", (12, 18)));
+    }
 }
