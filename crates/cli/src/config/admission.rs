@@ -32,7 +32,7 @@ pub struct Admission {
     #[serde(deserialize_with = "integer")]
     pub open_tickets_max: u64,
     /// New pairings wait once commits take this many times as long as without load; 2 to 100. A lower value keeps
-    /// validation faster.
+    /// validation faster, but below 16 few pairings may complete during an overload.
     #[serde(deserialize_with = "integer")]
     pub latency_factor: u64,
 }
