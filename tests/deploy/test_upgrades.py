@@ -153,6 +153,17 @@ def test_a_restore_left_in_the_values_ends_with_the_next_upgrade() -> None:
     assert "initContainers" in pod_spec(upgrade(live, RESTORE), "kindred")
 
 
+@pytest.mark.parametrize(
+    ("nodes", "ready", "continues"),
+    [([], 2, False), (["kindred-0", "kindred-1"], 2, True), (["kindred-0", "kindred-1"], 3, False)],
+)
+def test_a_divided_restore_continues_until_all_pods_are_ready(nodes: list[str], ready: int, continues: bool) -> None:
+    values = {**RESTORE, "restore": {**RESTORE["restore"], "nodes": nodes}}
+    live = installed(render(values))
+    named(live, "StatefulSet")["kindred"]["status"] = {"readyReplicas": ready}
+    assert ("initContainers" in pod_spec(upgrade(live, values), "kindred")) == continues
+
+
 def test_a_running_cluster_is_never_restored_over(live: list[Object]) -> None:
     named(live, "StatefulSet")["kindred"]["status"] = {}
     assert "initContainers" not in pod_spec(upgrade(live, RESTORE), "kindred")

@@ -41,12 +41,17 @@ that repairs a failed installation takes over its unfinished job.
 {{- end -}}
 {{- end }}
 
-{{/* Only an installation restores, or an upgrade that corrects a restore from which no pod has become ready. */}}
+{{/*
+Only an installation restores, or an upgrade that corrects an unfinished restore. One ready pod shows that a restore
+onto one node has finished. In a divided restore, some pods become ready while others still lack their shards.
+*/}}
 {{- define "kindred.restores" -}}
 {{- if and .Values.restore.enabled (or .Values.restore.nodes (include "kindred.isFirstRegion" .)) -}}
   {{- $live := include "kindred.liveNodes" . | fromJson -}}
   {{- $isRestoring := dig "spec" "template" "spec" "initContainers" list $live -}}
-  {{- if or .Release.IsInstall (and $isRestoring (not (dig "status" "readyReplicas" 0 $live))) }}true{{ end -}}
+  {{- $ready := dig "status" "readyReplicas" 0 $live | int -}}
+  {{- $isPartial := and .Values.restore.nodes (lt $ready (dig "spec" "replicas" 0 $live | int)) -}}
+  {{- if or .Release.IsInstall (and $isRestoring (or (not $ready) $isPartial)) }}true{{ end -}}
 {{- end -}}
 {{- end }}
 
