@@ -102,6 +102,56 @@ async fn nodes_restore_from_s3_and_start_one_after_another() {
 }
 
 #[tokio::test]
+async fn node_that_joined_without_its_share_finishes_the_restore() {
+    run_long_test(2, async {
+        let (mut cluster, client, users) = start_with_users().await;
+        let mut accounts = Vec::new();
+        for region in REGIONS {
+            accounts.push(TestAccount::new(users.register(&client, region, region).await.unwrap()));
+        }
+        let backups = Backups::in_directory(cluster.root());
+        let name = backups.save(&cluster, &["--per-shard"]).await["name"].clone();
+        destroy(&mut cluster);
+        let (id, nodes) = (users.cluster().to_string(), node_list(&cluster)[..2].join(","));
+        let args = ["--accept-loss", &id, "--nodes", &nodes];
+        let unfinished = || json_output(&backups.command("list").output().unwrap())["unfinished_restores"].clone();
+        // A node can only join if the metadata shard has been restored.
+        let metadata = cluster.shard_map().directory[0].0;
+        let preview = json_output(&backups.restore(&cluster.nodes[0].config(), &["--nodes", &nodes]));
+        let share = preview["placement"][&cluster.nodes[0].name].as_array().unwrap();
+        let (early, late) = if share.contains(&json!(metadata)) { (0, 1) } else { (1, 0) };
+
+        json_output(&backups.restore(&cluster.nodes[early].config(), &args));
+        assert_eq!(
+            unfinished(),
+            json!([{ "name": name, "cluster": id, "incarnation": 16, "nodes": 2, "finished": 1 }])
+        );
+        cluster.nodes.iter_mut().for_each(|node| node.spawn().unwrap());
+        wait_for("the restored shards to have three voters", async || {
+            let replicas = cluster.nodes[early].status().await?;
+            let has_joined = replicas.get(&metadata).is_some_and(|replica| !replica.voters.is_empty())
+                && replicas.values().all(|replica| matches!(replica.voters.len(), 0 | 3));
+            if has_joined { Ok(()) } else { Err(format!("{replicas:?}")) }
+        })
+        .await;
+        cluster.nodes[late].kill();
+        assert_refused(&backups.restore(&cluster.nodes[late].config(), &args), 3, "without its share");
+
+        cluster.nodes[late].wipe().unwrap();
+        assert_eq!(json_output(&backups.restore(&cluster.nodes[late].config(), &args))["new_incarnation"], 16);
+        assert_eq!(unfinished(), json!([]));
+        cluster.nodes[late].spawn().unwrap();
+        cluster.wait_serving().await.unwrap();
+        cluster.wait_converged(&[0, 1, 2]).await.unwrap();
+        for mut account in accounts {
+            account.assert_valid(&cluster, &[2]).await;
+            account.link(&users, &cluster, &[0], &[1]).await;
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
 async fn nodes_of_different_restores_refuse_each_other_with_advice_that_works() {
     run_long_test(2, async {
         let (mut cluster, client, users) = start_with_users().await;

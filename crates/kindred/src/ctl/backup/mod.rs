@@ -11,7 +11,7 @@ mod save_parts;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use kindred_backup::{Backup, BackupKey, Error, Listing, Location, Name, Restore, S3Settings};
+use kindred_backup::{Backup, BackupKey, Error, Listing, Location, Name, Restore, RestorePlan, S3Settings};
 use kindred_cli::connect::ClusterArgs;
 use kindred_cli::output::{self, Exit, Output, fields, lines, table, thousands, timestamp};
 use kindred_cli::records::printable;
@@ -43,7 +43,7 @@ pub enum Command {
     ///
     /// In JSON, `restored_as` has the incarnations that restores of a backup started, and `restores` all completed
     /// restores, including those of deleted backups. `unfinished` has the per-shard backups that are still being saved
-    /// or were interrupted.
+    /// or were interrupted, and `unfinished_restores` the restores with --nodes that some node has not finished.
     List(LocationArgs),
     /// Read a whole backup and check every record. Needs no cluster.
     Verify(SourceArgs),
@@ -170,8 +170,22 @@ fn list(args: &LocationArgs, output: Output) -> anyhow::Result<()> {
     for name in &unfinished {
         text = format!("{}\nStill being saved, or interrupted: {name}", text.trim_end());
     }
-    let value =
-        json!({ "location": args.location, "backups": backups, "restores": restores, "unfinished": unfinished });
+    let mut unfinished_restores = Vec::new();
+    for (RestorePlan { backup, incarnation, nodes, .. }, finished) in plan::unfinished(&listing) {
+        unfinished_restores.push(json!({
+            "name": backup.to_string(), "cluster": backup.cluster.to_string(), "incarnation": incarnation,
+            "nodes": nodes, "finished": finished,
+        }));
+        text = format!(
+            "{}\nThe restore of {backup} as incarnation {incarnation} has finished on only {finished} of its {nodes} \
+             nodes. Run the same `restore` on the others.",
+            text.trim_end()
+        );
+    }
+    let value = json!({
+        "location": args.location, "backups": backups, "restores": restores, "unfinished": unfinished,
+        "unfinished_restores": unfinished_restores,
+    });
     output.print(&value, text.trim_end())
 }
 

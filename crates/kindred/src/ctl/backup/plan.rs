@@ -61,6 +61,13 @@ pub(super) enum Next {
     AlreadyRestored(u64),
 }
 
+/// The plans that have neither finished nor been abandoned, each with the number of its nodes that have finished.
+pub(super) fn unfinished(listing: &Listing) -> impl Iterator<Item = (RestorePlan, usize)> {
+    listing.plans.iter().map(|(plan, finished)| (*plan, finished.len())).filter(|(plan, finished)| {
+        *finished < plan.nodes && plan.incarnation == listing.latest_incarnation(plan.backup.cluster)
+    })
+}
+
 /// Decides how a restore of `backup` relates to the cluster's latest plan. A restore onto one node is no `member`.
 pub(super) fn next(listing: &Listing, backup: Name, member: Option<Member>, after: u64) -> anyhow::Result<Next> {
     let latest = listing.latest_incarnation(backup.cluster);
@@ -113,6 +120,15 @@ mod tests {
         ] {
             assert!(parse(text, regions).unwrap_err().contains(problem), "{text}");
         }
+    }
+
+    #[test]
+    fn an_abandoned_plan_is_not_unfinished() {
+        let backup = Name { time_ms: 1, cluster: ClusterId([7; 16]), incarnation: 0 };
+        let plans = [16, 32].map(|incarnation| RestorePlan { incarnation, backup, id: 5, nodes: 2 });
+        let mut listing = Listing::default();
+        listing.plans.extend(plans.map(|plan| (plan, [0].into())));
+        assert_eq!(unfinished(&listing).collect::<Vec<_>>(), [(plans[1], 1)]);
     }
 
     #[test]

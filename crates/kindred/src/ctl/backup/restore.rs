@@ -223,9 +223,13 @@ fn keep_data(args: &Args, data_dir: &Path, output: Output) -> anyhow::Result<()>
     if args.if_empty {
         return skip(output, "has_data", &format!("{directory} has data"));
     }
+    let for_share = match args.nodes.is_empty() {
+        true => "",
+        false => ". If this node joined the restored cluster without its share, stop it and empty the directory first",
+    };
     Err(Exit::refused(format!(
         "data directory {directory} belongs to a cluster; restore into an empty one. If a node's data survived, \
-         `kindred recover` loses less than a restore"
+         `kindred recover` loses less than a restore{for_share}"
     )))
 }
 
